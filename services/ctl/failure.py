@@ -62,9 +62,11 @@ _CODES: Final[Mapping[grpc.StatusCode, Exit]] = {
 _NEXT_STEPS: Final[Mapping[str, str]] = {
     "INSTANCE_UNKNOWN": "`primacy topology` lists the known ones",
     "CLUSTER_UNKNOWN": "`primacy topology` lists the clusters",
+    "ROUTER_UNKNOWN": "`primacy status` names those that do not follow",
+    "NO_ACTIONABLE_FINDING": "`primacy explain HOST:PORT` shows why",
     "INSTANCE_UNREACHABLE": "check that mysqld is running there and that the address is correct",
     "ACCESS_DENIED": "check the MySQL account of the services and its privileges",
-    "NO_PROMOTION_CANDIDATE": "`primacy failover HOST:PORT --if-failed --plan` shows why each replica is refused",
+    "NO_PROMOTION_CANDIDATE": "--plan shows why each replica is refused, and `primacy status --full` what to do",
     "RECOVERY_OPEN": "watch it: primacy history ID --watch",
     "TOO_LATE_TO_CANCEL": "`primacy history ID` shows its progress",
     "NOT_PUBLIC": "this command needs the role node: run it on a node",

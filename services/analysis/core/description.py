@@ -98,9 +98,7 @@ _SENTENCES: Final[Mapping[FindingKind, str]] = {
 }
 _WARNINGS: Final[Mapping[StructureWarning, str]] = {
     StructureWarning.NO_LOGGING_REPLICAS: "no replica writes replicated changes to its binary log",
-    StructureWarning.NO_FAILOVER_SUPPORT: (
-        "not all replicas use GTIDs, so a failover may lose some of them: see `primacy cluster enable-gtid`"
-    ),
+    StructureWarning.NO_FAILOVER_SUPPORT: ("not all replicas use GTIDs, so a failover may lose some of them"),
     StructureWarning.STATEMENT_AND_MIXED_LOGGING_REPLICAS: "replicas log in the formats STATEMENT and MIXED",
     StructureWarning.STATEMENT_AND_ROW_LOGGING_REPLICAS: "replicas log in the formats STATEMENT and ROW",
     StructureWarning.MIXED_AND_ROW_LOGGING_REPLICAS: "replicas log in the formats MIXED and ROW",

@@ -16,6 +16,7 @@ from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.decision import declarations, standby_declarations
 from services.recovery.core.decision.declarations import Declaration
 from services.recovery.core.decision.standbys import Standby, servers_in, standbys_of, tops_of
+from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, LossNotAccepted, RecoveryOpen
 from services.recovery.core.model.recovery import AUTOMATIC
@@ -77,7 +78,7 @@ class Declarations:
     async def pause(self, cluster: str, pause: Pause, *, dry_run: bool) -> Outcome:
         async def attempt() -> Outcome:
             record = self._record(cluster)
-            until = f"`primacy resume {cluster}`" if pause.end_time is None else moment(pause.end_time)
+            until = advised.resume(cluster).that().text if pause.end_time is None else moment(pause.end_time)
             effects = [f"nothing is failed over, fenced or rejoined automatically until {until}"]
             if (running := self._state.open_record(record.cluster_id)) is not None:
                 effects.append(f"recovery {running.recovery.recovery_id} is running, and continues")
@@ -140,7 +141,7 @@ class Declarations:
         if not responds and self._node.policies.policy(record.cluster_id).fence_required:
             raise DeclarationRefused(
                 f"{record.endpoint} does not respond, and policy requires a fence;"
-                f" `primacy failover {record.endpoint} --to SERVER` calls agents and fencing hooks"
+                f" only a failover calls agents and fencing hooks"
             )
 
     async def split(self, endpoint: InstanceKey, alias: str, owner: str, *, dry_run: bool) -> Outcome:
@@ -295,7 +296,7 @@ class Declarations:
         merged = self._state.primaries.get(other_id)
         top = snapshot.at(merged.endpoint) if merged else next(iter(tops_of(None, snapshot.members(other_id))), None)
         if top is None:
-            raise DeclarationRefused(f"the primary of {named} is not known: see `primacy topology {named}`")
+            raise DeclarationRefused(f"the primary of {named} is not known")
         return declarations.branch_of(top, snapshot.members(top.cluster_id)), other_id
 
     def _name_of(self, named: str, cluster_id: str) -> str:
@@ -326,7 +327,7 @@ class Declarations:
                     await self._app.requests.start_rejoin(key, "", owner)
                     is_requested = True
             await asyncio.sleep(_AGAIN_S)
-        return f"{key} does not replicate from {record.endpoint} yet: `primacy server rejoin {key}` shows why"
+        return f"{key} does not replicate from {record.endpoint} yet: {advised.rejoin(key).text} shows why"
 
     async def unset_standby(self, name: str, alias: str, owner: str, *, dry_run: bool) -> Outcome:
         """Remove the channel of a standby, and split it off. A repetition completes an interrupted request.
@@ -338,7 +339,7 @@ class Declarations:
         async def detach() -> Outcome:
             record = self._state.with_subcluster(name)
             if record is None:
-                raise DeclarationRefused(f"there is no standby {name}: see `primacy cluster standby show CLUSTER`")
+                raise DeclarationRefused(f"there is no standby {name}")
             servers = await self._read(self._idle(record))
             top = standby_declarations.primary_to_release(record, servers, name)
             self._require_free(alias, self._id_for(alias), subcluster=name)
@@ -349,7 +350,7 @@ class Declarations:
             effects = (
                 *(f"{top.key} no longer replicates from {source}" for source in top.sources),
                 *planned.effects,
-                f"`primacy server read-only {top.key} off` makes it writable",
+                advised.read_only(top.key, on=False).that("makes it writable").text,
             )
             return Outcome("", replace(planned, effects=effects))
 
@@ -398,7 +399,7 @@ class Declarations:
                 for server in members
             ]
             if not servers:
-                raise DeclarationRefused(f"no server of {cluster} is known: `primacy discover {record.endpoint}`")
+                raise DeclarationRefused(f"no server of {cluster} is known: discover {record.endpoint} first")
             declaration = declarations.acceptance(
                 record, servers, channel, password_name, skip_login_check=skip_login_check
             )
@@ -420,7 +421,7 @@ class Declarations:
         deadline = utc_now() + _PATIENCE
         while outcome.record is not None and self._has_removed_upstream(outcome.record):
             if utc_now() > deadline:
-                effect = f"{outcome.record.endpoint} still has it: `primacy status --full` shows why"
+                effect = f"{outcome.record.endpoint} still has it: the status shows why"
                 return replace(outcome, declaration=Declaration((*outcome.declaration.effects, effect)))
             await asyncio.sleep(_AGAIN_S)
         return outcome

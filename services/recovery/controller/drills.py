@@ -23,7 +23,7 @@ from services.shared.runtime.errors import DomainError
 log = logging.getLogger(__name__)
 
 _INTERVAL_S: Final = 5.0
-_INTERRUPTED: Final = "its outcome is not recorded; see `primacy history`"
+_INTERRUPTED: Final = "its outcome is not recorded"
 
 
 class Drills:

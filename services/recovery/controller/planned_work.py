@@ -20,6 +20,7 @@ from primacy.recovery.v1.health_pb2 import ClusterHealth
 from services.recovery.controller.declarations import Declarations
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.cluster.record import ClusterRecord, RecordUpdate
+from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRefused, ChangeRequest
 from services.recovery.core.model.errors import ObserveOnly, PlanRefused, RecoveryOpen, WorkRefused
 from services.recovery.core.model.planned_work import DrainedServer, Drill, PlannedWork, Roll
@@ -40,6 +41,7 @@ from services.recovery.core.procedures.planned_work.moves import (
     Workplace,
 )
 from services.recovery.ports import AdminLogin, ClusterStore, JournalRefused, JournalUnavailable, Monitoring, Provision
+from services.shared.advice.advice import by_hand
 from services.shared.registry.items import moment
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
@@ -133,7 +135,7 @@ class PlannedWorkRequests:
         servers = {cluster_id: keys for cluster_id, keys in servers.items() if cluster_id in self._state.primaries}
         if not servers:
             raise WorkRefused(
-                f"{unrecorded[0]} belongs to no cluster with a primary: use `primacy server downtime begin`"
+                f"{unrecorded[0]} belongs to no cluster with a primary", by_hand("use `primacy server downtime begin`")
             )
         progress = Progress([f"{key} is left out: its cluster has no published primary" for key in sorted(unrecorded)])
         jobs = [_Job(key, partial(drains.drain, endpoints=keys, terms=terms)) for key, keys in servers.items()]
@@ -190,7 +192,7 @@ class PlannedWorkRequests:
         work = await self.update(cluster, lambda work: replace(work, roll=None))
         if work.roll is None or not work.roll.remaining:
             return Progress(["no roll is unfinished"])
-        drained = (f"{entry.endpoint} stays drained: `primacy undrain {entry.endpoint}`" for entry in work.drained)
+        drained = (f"{entry.endpoint} stays drained: {advised.undrain(entry.endpoint).text}" for entry in work.drained)
         return Progress(["the roll is discarded", *drained])
 
     async def add(
@@ -204,7 +206,7 @@ class PlannedWorkRequests:
             drains.require_source(place.primary)
             known = self._state.snapshot.at(endpoint)
             if known is not None and known.cluster_id in self._state.primaries.keys() - {job.cluster_id}:
-                raise WorkRefused(f"{endpoint} belongs to another cluster: run `primacy retire {endpoint}` first")
+                raise WorkRefused(f"{endpoint} belongs to another cluster: retire it there first")
             is_copying = known is not None and known.reading.last_check_valid and place.role_of(known) is not None
             if login is not None and not is_copying:
                 guard = self._node.lease.guard()
@@ -393,7 +395,7 @@ class PlannedWorkRequests:
                     drained = move.afterwards.drained
                     await self.update(record.cluster_id, lambda work: _with_replicas_of(work, drained))
                 elif problem:
-                    raise WorkRefused(f"{problem}; `primacy status {record.alias}` shows what is drained")
+                    raise WorkRefused(f"{problem}; a server may still be drained")
                 return [problem or move.effect]
             case CloseSessions(drain, timeout):
                 request = ChangeRequest(ChangeKind.DRAIN_CLIENTS, drain.endpoint, timeout=timeout, owner=drain.owner)
@@ -498,7 +500,7 @@ class PlannedWorkRequests:
         if scope.instance is not None:
             raise InstanceUnknown(str(scope.instance))
         where = f"on the host {scope.host}" if scope.host else f"in the site {scope.site}"
-        raise WorkRefused(f"no server is known {where}; `primacy topology` lists the servers")
+        raise WorkRefused(f"no server is known {where}")
 
 
 @contextmanager

@@ -119,19 +119,16 @@ class Policies:
         return self.policy(cluster_id, instance).mode is Mode.ACT
 
     def why_not_reconciled(self, primary: Instance) -> str:
-        """Return what keeps primacy from applying the durability of a cluster, with the remedy; empty = nothing."""
+        """Return what keeps primacy from applying the durability of a cluster; empty = nothing."""
         policy = self.policy(primary.cluster_id, primary.key)
         if policy.mode is not Mode.ACT:
-            advice = allowing_changes(policy.scope_of("mode"), self._node_state.registry)
-            return f"the mode is `{policy.mode.value}`: {advice.text}"
+            return f"the mode is `{policy.mode.value}`, and not `act`"
         if (switch := self._node_state.registry.recoveries_off) is not None:
-            return (
-                f"recoveries are disabled by {author(switch.written)}: `primacy setting set recoveries on --reason WHY`"
-            )
+            return f"recoveries are disabled by {author(switch.written)}"
         if (pause := self._node_state.pause_of(primary.cluster_id, utc_now())) is not None:
-            return f"the cluster is paused by {pause.owner}: see `primacy resume`"
+            return f"the cluster is paused by {pause.owner}"
         if primary.downtime is not None:
-            return f"{primary.key} is in downtime by {primary.downtime.owner}: see `primacy server downtime list`"
+            return f"{primary.key} is in downtime by {primary.downtime.owner}"
         return ""
 
     def forbids(self, step: Step, instance: Instance | None, cluster_id: str, *, automatic: bool) -> str:

@@ -34,6 +34,7 @@ from services.recovery.core.cluster.situation import Situation, dead_between, de
 from services.recovery.core.decision.directory import primary_to_replace, why_superseded
 from services.recovery.core.decision.standbys import successor_in
 from services.recovery.core.engine.dry_run import plan
+from services.recovery.core.model import advised
 from services.recovery.core.model.change import (
     ChangeKind,
     ChangePlan,
@@ -309,7 +310,7 @@ class Requests:
         if cluster_id != own and own in self._state.primaries:
             reason = (
                 f"{instance} belongs to another cluster than {cluster}; if that was its standby:"
-                f" `primacy cluster standby set {instance} --of {cluster} --rebuild --plan`"
+                f" set it as a standby again, with --rebuild"
             )
             raise PlanRefused(str(instance), PlanRefusal.VETO, reason)
         situation = await self._refresh(self._instance(instance))
@@ -327,7 +328,7 @@ class Requests:
         for step in plan.steps if plan.refusal is None else ():
             if step.source is not None and step.operations_of(Clone):
                 tables = await self._node.executor.uncloned_tables(self._instance(step.source))
-                if reason := why_not_cloned(tables, self._state.snapshot.scope_argument(cluster_id)):
+                if reason := why_not_cloned(tables):
                     return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
         return plan
 
@@ -343,7 +344,7 @@ class Requests:
             read = await asyncio.gather(*(self._node.executor.read(server) for server in others))
             snapshot = snapshot.with_instances(read)
         if listed is not None and snapshot.uuid_of(snapshot.known_as(listed.endpoint)) not in ("", listed.server_uuid):
-            reason = f"another server has the address of the primary {listed.endpoint}: see `primacy status --full`"
+            reason = f"another server has the address of the primary {listed.endpoint}"
             return refused(situation, (), PlanRefusal.VETO, reason)
         member = cluster.member_at(server)
         errant = member.record.errant if member is not None else None
@@ -404,9 +405,9 @@ class Requests:
         if finding is not None:
             way_out = finding.advice.text or "a person"
             if known is not None and known.reading.last_seen_time is None:
-                way_out = f"`primacy failover {failed}`, if it was the primary: it was never reached"
+                way_out = f"{advised.failover(failed).text}, if it was the primary: it was never reached"
             return f"no recovery exists for {finding.kind.code}; to resolve it: {way_out}"
-        return f"`primacy explain {failed}` shows why"
+        return "no failure is confirmed"
 
     async def plan(
         self, failed: InstanceKey, kind: RecoveryKind | None = None, target: InstanceKey | None = None

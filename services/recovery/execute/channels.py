@@ -57,7 +57,7 @@ def rejoin_remedy(server: InstanceKey, channel: ReplicationChannel | None) -> st
     """Return what may help a server whose rejoin has failed."""
     if channel is not None and channel.io_errno in ACCOUNT_ERRORS:
         return f"store the current password in its channel, or correct the account on {channel.source}"
-    return f"if its data is the cause: `primacy server rebuild {server}`"
+    return f"if its data is the cause, {server} needs a rebuild"
 
 
 def when_applied(work: AnyWork, source: InstanceKey) -> Instance:

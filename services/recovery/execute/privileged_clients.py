@@ -100,7 +100,7 @@ def _require_bound(work: AnyWork, start: Operations) -> None:
         effect = "stays locked and applies nothing" if is_kept or keep_read_lock(work) else "could not be locked"
         raise StillWritten(
             f"{', '.join(overriding)} overrides tx_read_only, and the server {effect}:"
-            f" point that client at the primary, then run `primacy server rejoin {work.instance.key}`"
+            f" point that client at the primary, then rejoin the server"
         )
 
 

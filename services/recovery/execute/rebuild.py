@@ -79,8 +79,7 @@ def compare_copy(work: Work[CompareCommand]) -> StepResult:
         with work.reader(command.step.source) as session:
             donor = _inventory(work, session)
     copy = _inventory(work, work.session)
-    scope = work.session.servers().scope_argument(command.recovery.cluster_id)
-    if command.is_clone and (reason := why_not_cloned(copy.engines, scope)):
+    if command.is_clone and (reason := why_not_cloned(copy.engines)):
         return work.failed(reason)  # They were created during the clone.
 
     faults, doubt = [with_parents(fault, work.session.referenced_tables) for fault in differences(copy, donor)], ""

@@ -91,9 +91,7 @@ def export_to_directory(
             except sqlite3.Error as error:
                 raise Incomplete(f"{directory}: {error}") from error
             if errant is not None and _logged_only_on(source, target, rewound) != errant:
-                raise Incomplete(
-                    f"they changed during the export; stop its writes: `primacy server read-only {server} on`"
-                )
+                raise Incomplete("they changed during the export; stop its writes by making it read-only")
             gtid_set = _gtids_in(tail or b"") if errant is None else str(errant)
             export = Export(server, primary, path, gtid_set, **counts)
             summary = {**asdict(export), "server": str(server), "primary": str(primary)}

@@ -130,6 +130,6 @@ async def cancelled_while_it_copies(node_state: LabWorld, fleet: Fleet) -> None:
     assert clone is not None
     assert clone.state is StepState.FAILED
     print(clone.error, clone.remaining_statements)
-    assert f"`primacy server rebuild {p.endpoint}` copies it again" in ended.error
+    assert "a further rebuild copies it again" in ended.error
     assert await is_writable(r1)
     assert ended.last_step(StepKind.ATTACH) is None

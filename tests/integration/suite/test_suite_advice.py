@@ -27,7 +27,6 @@ async def status_with(operator: Operator, *texts: str, options: str = "") -> str
         return all(text in " ".join(status.split()) for text in texts)
 
     await eventually(has_texts, within=40, message=lambda: status)
-    print(status)
     return status
 
 
@@ -81,4 +80,5 @@ async def test_status_names_no_refused_command_after_the_last_writes_are_gone(la
         await operator.run("failover {p} --if-failed", code=1)
         assert "primacy failover" not in status
         await operator.run(commands(status)[0])
+        await operator.run("failover {p} --if-failed", code=None)  # Or it would start after `replica_wait`.
         await operator.await_roles("shop", {"p": "deposed", "a": "left", "b": "primary"})

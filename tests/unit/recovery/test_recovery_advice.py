@@ -10,6 +10,7 @@ import pytest
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.advice.problem import Problem
+from services.recovery.core.cluster.errant import ErrantContent, is_harmless
 from services.recovery.core.model import advised
 from services.shared.advice.advice import (
     NO_ADVICE,
@@ -26,6 +27,7 @@ from services.shared.advice.advice import (
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.policy import Durability, Mode, Policy
 from services.shared.topology.channel import ThreadState, Upstream, UpstreamState
+from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.findings import FindingKind as K
 from services.shared.topology.instance import Instance, Setback
 from services.shared.topology.reading import FailureKind
@@ -122,12 +124,12 @@ RETURNS = {
         UP, replace(DETACHED, version="8.0.40", executed_gtid_set=AHEAD), [Upgrade, "server rebuild a"],
     ),
     "no GTIDs": (UP, replace(DETACHED, gtid_mode="OFF"), [ByHand]),
-    "primary is read-only": (replace(UP, read_only=True), DETACHED, [ByHand, "server rejoin a"]),
+    "primary is read-only": (replace(UP, read_only=True), DETACHED, [WaitUntil]),
     "clients write": (
         UP, replace(DETACHED, executed_gtid_set=AHEAD, read_only_write_time=NOW), [StopClients, "server rebuild a"],
     ),
     "no hook": (
-        mariadb_primary(reading=READ), mariadb_replica("a", 101, channels=()), [ByHand, "server rebuild a"],
+        mariadb_primary(reading=READ), mariadb_replica("a", 101, channels=()), [ByHand, ByHand],
     ),
 }  # fmt: skip
 
@@ -285,3 +287,20 @@ def test_primary_is_never_advised_a_rebuild_or_a_rejoin(kind: K) -> None:
     methods = {step.method for option in options for step in option.steps if isinstance(step, Request)}
     assert options
     assert methods.isdisjoint((advised.rebuild(UP.key).method, advised.rejoin(UP.key).method))
+
+
+@pytest.mark.parametrize(
+    ("content", "facts", "expected"),
+    [
+        pytest.param(ErrantContent.NO_DATA, {}, True, id="flush"),
+        pytest.param(ErrantContent.DATA, {}, False, id="rows"),
+        pytest.param(ErrantContent.UNREADABLE, {}, False, id="purged"),
+        pytest.param(ErrantContent.NO_DATA, {"errant_gtid_set": f"{B.server_uuid}:1"}, False, id="skip"),
+        pytest.param(ErrantContent.NO_DATA, {"drift": (Drift(Cause.SKIPPED, ""),)}, False, id="drift"),
+    ],
+)
+def test_only_own_transactions_without_data_are_harmless(
+    content: ErrantContent, facts: dict[str, Any], expected: bool
+) -> None:
+    flushed = replace(A, role=Role.REPLICA, errant_gtid_set=f"{A.server_uuid}:1")
+    assert is_harmless(replace(flushed, **facts), content) is expected

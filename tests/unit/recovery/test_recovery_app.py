@@ -234,7 +234,7 @@ async def test_request_is_refused_by_a_node_that_does_not_lead() -> None:
 
 async def test_request_that_finds_nothing_to_act_upon_says_why() -> None:
     node = Node(dead_primary())
-    with pytest.raises(NoActionableFinding, match=f"`primacy explain {P}`"):
+    with pytest.raises(NoActionableFinding, match="no failure is confirmed"):
         await node.app.requests.start(P, "", RecoveryOptions(), "me")
     unreachable = replace(FINDING, actionable=False, advice=by_hand("a replica that responds"))
     node.node_state.change_findings((unreachable,), (), first=False)

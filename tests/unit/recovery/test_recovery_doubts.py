@@ -271,7 +271,7 @@ def test_mariadb_member_that_has_lost_all_its_data_is_rejoined_only_by_request(
     member = at_position(mariadb_replica("a", setback=setback), position)
     cluster = cluster_of(current, member, record=record_of(current, left=member))
     plan = plan_rejoin(Situation(cluster, member.key, NOW, RecoveryKind.REJOIN, P, automatic=automatic))
-    assert ("primacy server rebuild" in plan.refusal_reason, plan.successor is None) == (is_refused, is_refused)
+    assert ("needs a rebuild" in plan.refusal_reason, plan.successor is None) == (is_refused, is_refused)
 
 
 def test_filtered_member_cannot_become_the_primary_of_a_standby() -> None:

@@ -492,4 +492,4 @@ async def test_no_reconciliation_starts_while_changes_are_forbidden(item: Messag
         await eventually(lambda: node.node_state.registry.durability, within=10)
         assert not node.consensus.records
         plan = await node.app.requests.plan_durability(P, None)
-        assert ("recoveries on" if isinstance(item, Setting) else "--mode act") in plan.refusal_reason
+        assert ("are disabled" if isinstance(item, Setting) else "not `act`") in plan.refusal_reason

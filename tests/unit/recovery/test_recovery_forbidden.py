@@ -59,7 +59,7 @@ async def test_forbidden_recovery_is_a_blocker_until_what_forbids_it_changes(
         (blocked,) = node.app.blocked("")
         assert "ops" in blocked.reason
         assert "because" in blocked.reason
-        assert remedy in blocked.reason
+        assert remedy in blocked.advice.text
         await quiet(node)
         assert journal.script.index == tried, "it is not tried again while nothing has changed"
         assert journal.kept == {}
@@ -96,18 +96,17 @@ async def test_recovery_that_was_requested_is_not_forbidden() -> None:
             (
                 "[::1]:3306 is in downtime until 2026-11-21T12:00",
                 "ada (disk)",
-                "primacy server downtime end [::1]:3306",
             ),
             id="downtime",
         ),
         pytest.param(
-            "RECOVERIES_DISABLED", {"owner": "ada"}, BlockerKind.RECOVERIES_DISABLED, ("by ada;",), id="switch"
+            "RECOVERIES_DISABLED", {"owner": "ada"}, BlockerKind.RECOVERIES_DISABLED, ("by ada",), id="switch"
         ),
         pytest.param("POLICY_CHANGED", {"newest": "41"}, BlockerKind.POLICY, ("log index 41",), id="policies"),
         pytest.param("DOWNTIMED", {}, BlockerKind.DOWNTIME, ("an unknown user",), id="facts-are-missing"),
     ],
 )
-def test_sentence_says_who_until_when_and_how_to_lift_it(
+def test_sentence_says_who_and_until_when(
     reason: str, facts: dict[str, str], blocker: BlockerKind, words: tuple[str, ...]
 ) -> None:
     forbidden = forbidden_by(reason, facts)

@@ -393,10 +393,7 @@ def test_it_is_left_to_a_person_where_policy_allows_no_such_loss(policy: Policy)
 def test_server_that_may_have_taken_writes_is_not_rolled_back() -> None:
     _, finished = ended_in_its_promotion(DEFAULT_POLICY, alone=True)
     assert finished.state is RecoveryState.FAILED
-    assert (
-        "check which server is writable; if none is, `primacy failover p:3306 --if-failed` chooses a candidate again"
-        in finished.error
-    )
+    assert "check which server is writable; if none is, a further failover chooses a candidate again" in finished.error
     assert finished.last_step(StepKind.RESTORE, key("a")) is None
 
 

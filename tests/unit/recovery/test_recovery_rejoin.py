@@ -96,7 +96,7 @@ def test_errant_transactions_need_a_rebuild(known: ExtraTransactions | None) -> 
     refusal = plan(former(103), present(), sibling(), known=known)
     assert (refusal.steps, refusal.refusal) == ((), PlanRefusal.QUARANTINED)
     assert ONLY_HERE in refusal.refusal_reason
-    assert "`primacy server rebuild p:3306`" in refusal.refusal_reason
+    assert "needs a rebuild" in refusal.refusal_reason
     assert ("never acknowledged" in refusal.refusal_reason) is (known is NEVER)
 
 
@@ -153,7 +153,7 @@ def test_server_that_the_cluster_needs_is_not_rebuilt() -> None:
 
 def test_only_replica_is_rebuilt_after_the_command_that_the_refusal_names() -> None:
     broken = sibling("p", semi_sync=SemiSync(replica_status=True), sql_state=ThreadState.OFF, sql_errno=1062)
-    assert "--durability async" in clone(broken, present(semi_sync=SemiSync(source_enabled=True))).refusal_reason
+    assert "lower the durability" in clone(broken, present(semi_sync=SemiSync(source_enabled=True))).refusal_reason
     assert clone(broken, present(semi_sync=SemiSync(source_enabled=False))).refusal is None
 
 

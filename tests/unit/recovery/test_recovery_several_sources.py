@@ -94,7 +94,7 @@ def test_replica_with_two_sources_is_promoted_only_if_nothing_else_is_left_and_a
     both = with_two(replica("m", 100), executed=f"{gtids(100)},{gtids(50, of=Q)}")
     automatic = planned(primary(), both)
     assert (automatic.successor, automatic.candidates[0].refusal) == (None, Refusal.MULTI_SOURCE)
-    assert "`primacy failover` promotes m:3306 anyway" in automatic.refusal_reason
+    assert "a forced failover promotes m:3306 anyway" in automatic.refusal_reason
     assert planned(primary(), both, kind=RecoveryKind.FORCED_FAILOVER).successor == key("m")
     other = replica("z", 90, log_bin=False)
     assert planned(primary(), both, other, kind=RecoveryKind.FORCED_FAILOVER).successor == key("z")

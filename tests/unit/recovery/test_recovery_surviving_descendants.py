@@ -98,7 +98,7 @@ def test_without_a_person_nobody_is_promoted_but_it_is_told_who_could_be() -> No
     made = planned(primary(), DEAD, below("b"), below("c", reading=UNREADABLE))
     assert made.successor is None
     assert "further below, b:3306 could be promoted; if p:3306 is dead" in made.refusal_reason
-    assert "`primacy failover` promotes one of them" in made.refusal_reason
+    assert "a forced failover promotes one of them" in made.refusal_reason
 
 
 def test_dead_replica_that_comes_back_in_the_middle_takes_no_part_any_more() -> None:

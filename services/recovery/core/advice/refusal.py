@@ -53,7 +53,10 @@ def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, split_brain.of_other_writer(known, action))
     if reopens and (holders := evidence.ahead_of_primary(known)):
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_refused_reopening(known, holders))
-    return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_no_candidate(action.server))
+    advice = _of_no_candidate(action.server)
+    if any(candidate.refusal is Refusal.MULTI_SOURCE for candidate in plan.candidates):
+        advice |= rehearsed.failover(known, action.server).when("its replication from other sources may stop")
+    return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
 
 
 def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFinding) -> Advice:

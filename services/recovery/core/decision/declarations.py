@@ -13,11 +13,13 @@ from typing import Final
 from services.recovery.core.cluster.drift import drift_by_writes, drift_of, passed_on
 from services.recovery.core.cluster.record import ClusterRecord, RecordUpdate
 from services.recovery.core.decision.notes import as_primary, renewed
+from services.recovery.core.model import advised
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import Loss, LossState, RivalTransactions
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.single_writer import why_never_writable
 from services.recovery.core.servers.positions import applied_all
+from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.extra_transactions import Has, Unknown, compare
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ReplicationFilters, ThreadState, Upstream, UpstreamState
@@ -80,8 +82,10 @@ def resumption(record: ClusterRecord, servers: Sequence[Instance]) -> Declaratio
     if len(writers) > 1:
         other = next(server for server in writers if server.server_uuid != record.server_uuid)
         raise DeclarationRefused(
-            f"{_names(writers)} take writes; leave one of them writable, with `primacy server read-only SERVER on`,"
-            f" or run `primacy adopt {other.key}` or `primacy cluster split {other.key} --name NEW`"
+            f"{_names(writers)} take writes",
+            by_hand("leave only one server writable")
+            | Advice.of(advised.split(other.key))
+            | Advice.of(advised.adopt(other.key)),
         )
     writer = writers[0] if writers else None
     if writer is None or writer.server_uuid == record.server_uuid:
@@ -147,7 +151,7 @@ def _confirmation(record: ClusterRecord, servers: Sequence[Instance], primary: I
     effects += _closure_effects(record, primary.key)
     if not primary.writable and record.closure is None:
         effects.append(
-            f"unless it has restarted, it stays read-only until `primacy server read-only {primary.key} off`"
+            f"unless it has restarted, it stays read-only until {advised.read_only(primary.key, on=False).text}"
         )
     return Declaration(tuple(effects), RecordUpdate(notes=notes), abandoned=abandoned)
 
@@ -158,11 +162,11 @@ def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: I
         raise DeclarationRefused(why_never_writable(successor) or f"the group of {successor.key} chooses its primary")
     others = [server for server in servers if server.server_uuid != successor.server_uuid]
     if not successor.writable and (successor.sources or any(server.takes_writes for server in others)):
-        raise DeclarationRefused(f"{successor.key} is not writable; `primacy switchover` or `failover` promotes it")
+        raise DeclarationRefused(f"{successor.key} is not writable, so only a switchover or a failover promotes it")
     if (source := _source_among(successor, others)) is not None and not successor.co_primary:
         raise DeclarationRefused(
-            f"{successor.key} is writable, but still replicates from {source}:"
-            f" run `primacy server replication reset {successor.key}`, or `primacy server read-only {successor.key} on`"
+            f"{successor.key} is writable, but still replicates from {source}",
+            Advice.of(advised.reset_replication(successor.key)) | Advice.of(advised.read_only(successor.key, on=True)),
         )
 
     readings = {server.server_uuid: server for server in others if server.reading.last_check_valid}
@@ -185,7 +189,7 @@ def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: I
     if drifts:
         effects.append("all other members get data drift")
     if not successor.writable and record.closure is None:
-        effects.append(f"it stays read-only until `primacy server read-only {successor.key} off`")
+        effects.append(f"it stays read-only until {advised.read_only(successor.key, on=False).text}")
     effects += _closure_effects(record, successor.key)
     rivals = tuple(
         RivalTransactions(member.endpoint, member.server_uuid, abandoned[member.endpoint])
@@ -203,7 +207,7 @@ def _without_imports(record: ClusterRecord, servers: Sequence[Instance], transac
 def _closure_effects(record: ClusterRecord, primary: InstanceKey) -> tuple[str, ...]:
     if record.closure is None:
         return ()
-    return (f"{record.closure}, so {primary} is kept read-only until `primacy server read-only {primary} off`",)
+    return (f"{record.closure}, so {primary} is kept read-only until {advised.read_only(primary, on=False).text}",)
 
 
 def split(record: ClusterRecord, servers: Sequence[Instance], server: Instance, alias: str) -> Declaration:
@@ -215,8 +219,7 @@ def split(record: ClusterRecord, servers: Sequence[Instance], server: Instance, 
         raise DeclarationRefused(f"{server.key} belongs to a Galera cluster or a replication group")
     if server.sources:
         raise DeclarationRefused(
-            f"{server.key} has the source {server.sources[0]};"
-            f" remove it with `primacy server replication reset {server.key}`"
+            f"{server.key} has the source {server.sources[0]}", Advice.of(advised.reset_replication(server.key))
         )
     branch = branch_of(server, servers)
     if any(member.server_uuid == record.server_uuid for member in branch):
@@ -244,9 +247,7 @@ def partnership(record: ClusterRecord, servers: Sequence[Instance], partner: Ins
     if partner is None:
         return Declaration((f"{record.endpoint} has no co-primary",), RecordUpdate(partner=""))
     if record.subclusters:
-        raise DeclarationRefused(
-            f"a cluster with a standby has no co-primary: see `primacy cluster standby show {partner.key}`"
-        )
+        raise DeclarationRefused("a cluster with a standby has no co-primary")
     member = record.member(partner.server_uuid)
     primaries = {server.key for server in servers if server.server_uuid == record.server_uuid}
     if member is None or member.role is not Role.REPLICA or primaries.isdisjoint(partner.sources):
@@ -310,7 +311,7 @@ def acceptance(
     effects = [
         f"{described(channel)} moves with the role of the primary",
         f"each node needs the password of {channel.settings.user} in the file upstream-{password_name},"
-        " beside mysql.password_file; `primacy status` reports a node that lacks it",
+        " beside mysql.password_file; the status reports a node that lacks it",
         "no node tries that password, so a wrong one may be noticed only on a new primary"
         if skips
         else f"each node tries that password with a login to {channel.endpoint}",
@@ -361,13 +362,11 @@ def forgetting(record: ClusterRecord, servers: Sequence[Instance], endpoint: Ins
     named = [member for member in record.members if member.endpoint == endpoint or member.server_uuid == uuid]
     if any(member.role is Role.PRIMARY for member in named):
         if len(record.members) > len(named) or any(other.key != endpoint for other in servers):
-            raise DeclarationRefused(
-                f"{endpoint} is the primary: replace it first, or run `primacy cluster forget {record.alias}`"
-            )
+            raise DeclarationRefused(f"{endpoint} is the primary: replace it first, or forget the whole cluster")
     elif server is not None and server.reading.last_check_valid and (source := _source_among(server, servers)):
         raise DeclarationRefused(
-            f"{endpoint} still replicates from {source}, so it may acknowledge commits, and would be discovered again:"
-            f" stop the server first, or run `primacy server replication reset {endpoint}`"
+            f"{endpoint} still replicates from {source}, so it may acknowledge commits, and would be discovered again",
+            by_hand("stop the server first") | Advice.of(advised.reset_replication(endpoint)),
         )
     forgotten = tuple(member.server_uuid for member in named)
     work = record.planned_work.without_drained(endpoint)
@@ -385,7 +384,7 @@ def _require_own_data(record: ClusterRecord, server: Instance) -> None:
         raise DeclarationRefused(f"{server.key} does not respond: {server.reading.error}")
     member = record.member(server.server_uuid)
     if member is not None and member.role is Role.COPYING:
-        raise DeclarationRefused(f"a copy to {server.key} was not completed; run `primacy server rebuild {server.key}`")
+        raise DeclarationRefused(f"a copy to {server.key} was not completed", Advice.of(advised.rebuild(server.key)))
 
 
 def _source_among(server: Instance, others: Collection[Instance]) -> InstanceKey | None:

@@ -112,7 +112,7 @@ def primary_to_replace(
     roots = [key for key in dead if not instance_of(snapshot, key).sources]
     if named in roots or len(roots) == 1:
         return replace(instance_of(snapshot, named if named in roots else roots[0]), cluster_id=cluster.cluster_id)
-    which = f"name one of {', '.join(map(str, roots))}" if roots else f"`primacy topology {name}` shows what is known"
+    which = f"name one of {', '.join(map(str, roots))}" if roots else "no server of it is without a source"
     raise PlanRefused(name, PlanRefusal.PRIMARY_NOT_FOUND, f"the primary of {name} is not known; {which}")
 
 

@@ -30,7 +30,9 @@ from services.recovery.core.model import advised
 from services.recovery.core.model.errors import RecoveryForbidden
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding, GateState
 from services.recovery.core.model.step import RecoveryKind
-from services.shared.advice.advice import Advice, Request, WaitUntil, by_hand, manual_repair
+from services.shared.advice.advice import NO_ADVICE, Advice, Request, WaitUntil, by_hand, manual_repair
+from services.shared.registry.items import Scope
+from services.shared.topology.key import InstanceKey
 
 
 @dataclass(frozen=True, slots=True)
@@ -131,7 +133,9 @@ def _forbidden(_: Finding, context: GateContext) -> Closed | None:
     return (
         None
         if forbidden is None
-        else Closed(forbidden.blocker, forbidden.reason, by_hand("change the setting that forbids it"))
+        else Closed(
+            forbidden.blocker, forbidden.reason, forbidden.advice or by_hand("change the setting that forbids it")
+        )
     )
 
 
@@ -212,30 +216,23 @@ def forbidden_by(reason: str, facts: Mapping[str, str]) -> RecoveryForbidden | N
         case "DOWNTIMED":
             scope = facts.get("scope", "")
             target = scope.partition(":")[2] or scope
-            noun = "cluster" if scope.startswith("cluster:") else "server"
             blocker = BlockerKind.DOWNTIME
-            sentence = (
-                f"{target} is in downtime until {facts.get('until', 'it is ended')}, set by {_by(facts)}; "
-                f"`primacy {noun} downtime end {target}` ends it, or start the recovery by hand"
-            )
+            sentence = f"{target} is in downtime until {facts.get('until', 'it is ended')}, set by {_by(facts)}"
+            subject = Scope(instance=InstanceKey.parse(target)) if scope.startswith("instance:") else Scope(target)
+            advice = Advice.of(advised.end_downtime(subject, target)) if target else NO_ADVICE
         case "PAUSED":
-            blocker = BlockerKind.PAUSED
-            sentence = f"the cluster was paused by {_by(facts)}; `primacy resume {facts.get('cluster_id')}` resumes it"
+            blocker, sentence = BlockerKind.PAUSED, f"the cluster was paused by {_by(facts)}"
+            advice = Advice.of(advised.resume(facts.get("cluster_id", "CLUSTER")))
         case "RECOVERIES_DISABLED":
-            blocker = BlockerKind.RECOVERIES_DISABLED
-            sentence = (
-                f"automatic recoveries are disabled by {_by(facts)}; "
-                "`primacy setting set recoveries on --reason WHY` enables them, or start the recovery by hand"
-            )
+            blocker, sentence = BlockerKind.RECOVERIES_DISABLED, f"automatic recoveries are disabled by {_by(facts)}"
+            advice = Advice.of(advised.enable_recoveries())
         case "POLICY_CHANGED":
             blocker = BlockerKind.POLICY
-            sentence = (
-                f"policies changed at log index {facts.get('newest', '?')}, after this node read them; "
-                "the finding is checked again with the new policies; `primacy policy list` shows them"
-            )
+            sentence = f"policies changed at log index {facts.get('newest', '?')}, after this node read them"
+            advice = Advice.of(WaitUntil("the finding has been checked with the new policies"))
         case _:
             return None
-    return RecoveryForbidden(blocker, sentence)
+    return RecoveryForbidden(blocker, sentence, advice)
 
 
 def _by(facts: Mapping[str, str]) -> str:

@@ -216,8 +216,8 @@ def _end_of_pause(name: str, record: ClusterRecord, servers: Sequence[Instance])
     """Return how a pause ends, by the check of that request on the last readings: roles may have changed during it."""
     try:
         declaration = resumption(record, servers)
-    except DeclarationRefused as refusal:
-        return by_hand(str(refusal)).then(advised.resume(name))
+    except DeclarationRefused:
+        return by_hand("leave only the intended primary writable, without a source").then(advised.resume(name))
     if declaration.primary is not None and declaration.abandoned:
         return Advice.of(advised.resume_with_loss(name, declaration.primary.key))
     return Advice.of(advised.resume(name))

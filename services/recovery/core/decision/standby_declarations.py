@@ -12,9 +12,11 @@ from services.recovery.core.cluster.situation import silence
 from services.recovery.core.decision.declarations import Declaration, branch_of
 from services.recovery.core.decision.notes import renewed
 from services.recovery.core.decision.standbys import tops_of
+from services.recovery.core.model import advised
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.procedures.rebuild import rebuild_order
 from services.recovery.core.servers.replicate_from import why_not_replicate_from
+from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.extra_transactions import (
     Has,
     Same,
@@ -53,12 +55,12 @@ def standby(
     """
     top, primary = joining[0], next((server for server in servers if server.server_uuid == record.server_uuid), None)
     if primary is None or not primary.writable:
-        raise DeclarationRefused(f"the primary {record.endpoint} takes no writes: see `primacy status {alias}`")
+        raise DeclarationRefused(f"the primary {record.endpoint} takes no writes")
     if any(server.key == primary.key for server in joining):
         raise DeclarationRefused(f"{primary.key} is the primary of {alias}: name a replica, or another cluster")
     if is_endpoint(alias) and not record.subclusters:
         raise DeclarationRefused(
-            f"the cluster needs a name for the way back: `primacy cluster name set {primary.key} NAME`"
+            "the cluster needs a name for the way back", by_hand(f"`primacy cluster name set {primary.key} NAME`")
         )
     if name == alias and not record.subclusters:
         raise DeclarationRefused(f"{name} is the name of the cluster itself: choose another one with --name")
@@ -125,7 +127,7 @@ def _require_reversible(record: ClusterRecord, primary: Instance, top: Instance,
     own = {server.key for server in servers}
     if len(top.channels) + len(top.upstreams) > 1 or any(channel.source not in own for channel in top.upstreams):
         raise DeclarationRefused(
-            f"{top.key} has a channel from outside: end it with `primacy cluster upstream remove {top.key}`"
+            f"{top.key} has a channel from outside", Advice.of(advised.remove_upstream(str(top.key), ""))
         )
 
 
@@ -175,7 +177,8 @@ def replacement(member: MemberRecord, server: Instance, primary: Instance, alias
     has_own_data = member.role is Role.DIVERGED and server.executed_gtid_set
     if are_read and has_own_data and not _have_common_history(server, primary):
         raise DeclarationRefused(
-            f"{server.key} has never been a copy of {alias}: leave it out with `primacy server forget {server.key}`"
+            f"{server.key} has never been a copy of {alias}",
+            Advice.of(advised.forget(server.key).that("leaves it out")),
         )
     discarded = _discarded(server, primary) if are_read else "what it would lose could not be read"
     return f"all data of {server.key} is replaced with a copy of {alias}; {discarded}"
@@ -215,13 +218,11 @@ def primary_to_release(record: ClusterRecord, servers: Sequence[Instance], name:
     own = {member.server_uuid: member for member in record.members if member.subcluster == name}
     top = next(iter(tops_of(record, [server for server in servers if server.server_uuid in own])), None)
     if top is None or not top.reading.last_check_valid or own[top.server_uuid].role not in (Role.REPLICA, Role.LEFT):
-        raise DeclarationRefused(
-            f"{name} has no working primary: `primacy server forget` removes servers that are gone"
-        )
+        raise DeclarationRefused(f"{name} has no working primary", by_hand("forget the servers that are gone"))
     below = {server.server_uuid: server for server in branch_of(top, servers)}
     if apart := next((member.endpoint for uuid, member in own.items() if uuid not in below), None):
         raise DeclarationRefused(
-            f"{apart} is not below {top.key}: let it return first, or `primacy server forget {apart}`"
+            f"{apart} is not below {top.key}", by_hand("let it return first") | Advice.of(advised.forget(apart))
         )
     if foreign := next((server.key for uuid, server in below.items() if uuid not in own), None):
         raise DeclarationRefused(f"{foreign} replicates from {name}, and is no member of it: relocate it first")

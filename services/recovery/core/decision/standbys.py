@@ -199,8 +199,6 @@ def successor_in(situation: Situation, standby: str) -> InstanceKey:
     responding = [server for server in own if server.reading.last_check_valid]
     tops = [top for top in tops_of(cluster.record, responding) if top.key in candidates]
     if not tops:
-        reason = (
-            f"no responding member of {standby} replicates from {primary}: see `primacy cluster standby show {standby}`"
-        )
+        reason = f"no responding member of {standby} replicates from {primary}"
         raise PlanRefused(primary, PlanRefusal.SUCCESSOR_NOT_DIRECT_REPLICA, reason)
     return tops[0].key

@@ -40,7 +40,7 @@ def plan(
         hangs: A primary that is alive is assumed to hang or to be cut off, instead of having crashed.
     """
     if situation.kind is RecoveryKind.TOPOLOGY_CHANGE:
-        reason = "topology changes are planned by TopologyService, for example with `primacy server relocate --plan`"
+        reason = "topology changes are planned by TopologyService"
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, reason)
     model = _Model(situation, hangs=hangs)
     snapshot, now = situation.snapshot.with_instances(model.changed.values()), situation.now

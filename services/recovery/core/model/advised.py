@@ -217,8 +217,3 @@ def enable_recoveries() -> Request:
 
 def delete_server_key(server: InstanceKey) -> Request:
     return Request.of(_REGISTRY + "DeleteServerKey", {"instance": server}, "server", "key", "delete", server)
-
-
-def durability_command(scope: str, level: str) -> str:
-    """Return the command that sets the durability of a cluster, between backticks, for the text of a refusal."""
-    return f"`primacy policy set {scope} --durability {level} --reason WHY`"

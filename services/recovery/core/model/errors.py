@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
-from services.shared.advice.advice import Advice
+from services.shared.advice.advice import NO_ADVICE, Advice
 from services.shared.mysql.gtid import abbreviated
 from services.shared.runtime.errors import DomainError
 
@@ -18,7 +18,7 @@ class RecoveryUnknown(DomainError):
     recovery_id: str
 
     def __str__(self) -> str:
-        return f"recovery {self.recovery_id} is not known; `primacy history` lists those that are stored"
+        return f"recovery {self.recovery_id} is not known"
 
 
 @dataclass
@@ -26,7 +26,7 @@ class NoActionableFinding(DomainError):
     """Analysis has no finding with a possible recovery for this instance, or it is no longer the primary."""
 
     instance: str
-    problem: str = "`primacy explain` shows why"
+    problem: str = "no failure is confirmed"
 
     def __str__(self) -> str:
         return f"{self.instance} has no actionable finding: {self.problem}"
@@ -69,13 +69,22 @@ class PlanRefused(DomainError):
 
 
 @dataclass
-class DeclarationRefused(DomainError):
-    """The servers contradict what an operator declares about a cluster; the reason includes the remedy."""
+class RequestRefused(DomainError):
+    """A request is refused. Only its caller gets the advice, which holds at that moment."""
 
     reason: str
+    advice: Advice = NO_ADVICE
 
     def __str__(self) -> str:
-        return self.reason
+        return f"{self.reason}: {self.advice.text}" if self.advice else self.reason
+
+    def facts(self) -> dict[str, str]:
+        return {"reason": self.reason}
+
+
+@dataclass
+class DeclarationRefused(RequestRefused):
+    """The servers contradict what an operator declares about a cluster."""
 
 
 @dataclass
@@ -85,17 +94,12 @@ class RouterUnknown(DomainError):
     name: str
 
     def __str__(self) -> str:
-        return f"no gateway knows a router {self.name}; `primacy status` names those that do not follow"
+        return f"no gateway knows a router {self.name}"
 
 
 @dataclass
-class WorkRefused(DomainError):
-    """Planned work cannot begin or continue; the reason includes the remedy."""
-
-    reason: str
-
-    def __str__(self) -> str:
-        return self.reason
+class WorkRefused(RequestRefused):
+    """Planned work cannot begin or continue."""
 
 
 @dataclass
@@ -161,11 +165,12 @@ class RecoveryForbidden(DomainError):
 
     Attributes:
         blocker: The kind of entry that forbids it.
-        reason: Who set it, until when, and how to remove it, in one sentence.
+        reason: Who set it, and until when.
     """
 
     blocker: BlockerKind
     reason: str
+    advice: Advice = NO_ADVICE
 
     def __str__(self) -> str:
         return self.reason

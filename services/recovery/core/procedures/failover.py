@@ -21,7 +21,6 @@ from services.recovery.core.candidates.choice import Choice, choose, explain
 from services.recovery.core.candidates.eligibility import RefusedCandidate, loss_refusal, why_banned
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, fetched_drift, only_in_relay_log, outcome
 from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below, instance_of, is_absent
-from services.recovery.core.model.advised import durability_command
 from services.recovery.core.model.plan import CandidateVerdict, Loss, Plan, PlanRefusal, PromotionCandidate, Refusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.outage import record_outage
@@ -498,12 +497,7 @@ def _loss_refusal(situation: Situation, successor: Instance, loss: Loss) -> Refu
         return None
     if situation.is_forced and is_absent(situation.primary) and has_every_copy(situation, successor, loss):
         return None  # An operator has declared that its data will not return.
-    refusal = loss_refusal(loss, situation.policy)
-    if refusal and situation.policy.is_strict and not situation.automatic:  # A blocker has its own remedy.
-        scope = situation.snapshot.scope_argument(situation.primary.cluster_id)
-        remedy = f"{durability_command(scope, 'async')} accepts the loss; raise it again later"
-        return refusal[0], f"{refusal[1]}: {remedy}"
-    return refusal
+    return loss_refusal(loss, situation.policy)
 
 
 def _no_candidate(situation: Situation, choice: Choice) -> Plan:
@@ -533,7 +527,7 @@ def _hint_at_refused(situation: Situation, candidates: Sequence[PromotionCandida
     left = ", ".join(str(candidate.instance) for candidate in candidates if candidate.refusal is Refusal.MULTI_SOURCE)
     if not left or situation.is_forced:
         return ""
-    return f"; `primacy failover` promotes {left} anyway; its replication from other sources then stops"
+    return f"; a forced failover promotes {left} anyway; its replication from other sources then stops"
 
 
 def _hint_at_standby(situation: Situation, candidates: Sequence[PromotionCandidate]) -> str:
@@ -541,7 +535,7 @@ def _hint_at_standby(situation: Situation, candidates: Sequence[PromotionCandida
     banned = (candidate.instance for candidate in candidates if candidate.refusal is Refusal.STANDBY)
     if situation.target is not None or not (standby := situation.cluster.standby_of(next(banned, None))):
         return ""
-    return f"; a standby is promoted only by request: `primacy failover {situation.failed} --to {standby}`"
+    return f"; the standby {standby} is promoted only by request"
 
 
 def _hint_at_descendants(situation: Situation) -> str:
@@ -554,7 +548,7 @@ def _hint_at_descendants(situation: Situation) -> str:
         return ""
     return (
         f"; further below, {able} could be promoted; if {situation.failed} is dead, and not isolated together with its"
-        " replicas, `primacy failover` promotes one of them"
+        " replicas, a forced failover promotes one of them"
     )
 
 

@@ -242,7 +242,7 @@ def _roll_back(run: Run) -> Procedure[str]:
     if in_doubt:
         return (
             f"{''.join(problems)}; {in_doubt[0]} may have been promoted: check which server is writable;"
-            f" if none is, `primacy failover {recovery.failed} --if-failed` chooses a candidate again"
+            f" if none is, a further failover chooses a candidate again"
         )
     if problems:
         return f"{''.join(problems)}; their steps list the statements that remain"

@@ -10,7 +10,6 @@ from typing import Final
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.drift import rewound
 from services.recovery.core.cluster.situation import Situation, instance_of
-from services.recovery.core.model.advised import durability_command
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import Step, StepKind, step_on
@@ -76,7 +75,7 @@ def rebuild(run: Run) -> Procedure[None]:
         if run.recovery.begun_copy.subject and not run.recovery.cancelled_by.startswith(PREEMPTED_BY):
             yield from _detach_uncompared(run)
         state = "" if run.is_done(StepKind.COPY) else "its data may be gone: "
-        raise Abort(f"{abort}; {state}`primacy server rebuild {server}` copies it again") from None
+        raise Abort(f"{abort}; {state}a further rebuild copies it again") from None
 
 
 def _plan_of(run: Run) -> Plan:
@@ -90,8 +89,7 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
     *preparations, copy = run.accept(_plan_of(run)).steps
     listing = yield from require(Step(0, StepKind.INVENTORY, copy.source))
     inventory = listing.inventory if isinstance(listing, InventoryResult) else None
-    scope = run.snapshot.scope_argument(run.recovery.cluster_id)
-    if inventory is not None and not copy.subject and (reason := why_not_cloned(inventory.engines, scope)):
+    if inventory is not None and not copy.subject and (reason := why_not_cloned(inventory.engines)):
         run.accept(refused(run.situation(), (), PlanRefusal.NOT_SUPPORTED, reason))
     for step in preparations:
         yield from require(step)
@@ -112,10 +110,7 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
     errant = _errant(run)
     has_moved = isinstance(errant, Unknown) and run.subject.executed_gtid_set != position
     if has_moved or (isinstance(errant, Has) and errant != exported):
-        raise Abort(
-            f"its errant transactions have changed during the export;"
-            f" `primacy server rebuild {copy.instance}` repeats it"
-        )
+        raise Abort("its errant transactions have changed during the export; a further rebuild repeats it")
     yield from require(copy)
     return inventory
 
@@ -174,14 +169,12 @@ def plan_rebuild(situation: Situation) -> Plan:
     if not clones and not situation.rebuild_hook:
         reason = (
             f"the copy to {server.key} needs a `rebuild` hook, see docs/how-to/rebuild.md; or restore it from a"
-            f" backup after `primacy server errant export {server.key}`, then `primacy server rejoin {server.key}`"
+            f" backup after an export of its errant transactions, and then rejoin it"
         )
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
-    scope = situation.snapshot.scope_argument(primary.cluster_id)
     donors = (donor for donor in _donors(server, primary, situation) if not clones or _can_clone(server, donor))
     if (donor := next(donors, None)) is None:
-        by_hook = f"`primacy policy set {scope} --rebuild-by-hook --reason WHY` copies it with the hook"
-        by_hook = by_hook if situation.rebuild_hook else "use a `rebuild` hook"
+        by_hook = "set --rebuild-by-hook in its policy" if situation.rebuild_hook else "use a `rebuild` hook"
         reason = (
             f"no healthy server has a version from which {server.key} ({server.version}) can be cloned: run that"
             f" version on another replica, or {primary.version} on {server.key}, or {by_hook}"
@@ -191,7 +184,7 @@ def plan_rebuild(situation: Situation) -> Plan:
     if donor is primary and _commits_wait(primary, situation):
         reason = (
             f"{primary.key} is the only donor, and no copy completes while its commits wait for a replica: start"
-            f" another replica, or {durability_command(scope, 'async')} until the rebuild ends"
+            f" another replica, or lower the durability until the rebuild ends"
         )
         return refused(situation, (), PlanRefusal.NO_DONOR, reason)
 
@@ -234,10 +227,9 @@ def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Re
     if server.cluster_id != primary.cluster_id and (replicas or set(server.sources) - {primary.key}):
         return PlanRefusal.VETO, f"{server.key} belongs to another cluster than {primary.key}"
     if _is_awaited(server, primary, situation):
-        scope = situation.snapshot.scope_argument(primary.cluster_id)
         return PlanRefusal.VETO, (
             f"commits on {primary.key} would wait for {server.key} during the copy:"
-            f" add a replica that acknowledges, or {durability_command(scope, 'async')} until the rebuild ends"
+            f" add a replica that acknowledges, or lower the durability until the rebuild ends"
         )
     return None
 

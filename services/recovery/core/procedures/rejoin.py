@@ -67,7 +67,7 @@ def plan_rejoin(situation: Situation) -> Plan:
     """Plan how an instance becomes a replica of the current primary, the target of the situation."""
     if situation.cluster.role_of(situation.failed) is Role.COPYING:
         reason = (  # Its GTIDs prove nothing about its tables.
-            f"a copy to {situation.failed} was not completed: `primacy server rebuild {situation.failed}`;"
+            f"a copy to {situation.failed} was not completed, so it needs a rebuild;"
             " if you have restored it since, start its replication by SQL"
         )
         return refused(situation, (), PlanRefusal.VETO, reason)
@@ -127,10 +127,10 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
 
 def why_data_differs(server: Instance, primary: Instance, situation: Situation) -> RefusedPlan | None:
     """Return why a server cannot follow the primary with the data that it has."""
-    known, rebuild = situation.extra, f"`primacy server rebuild {server.key}`"
+    known, rebuild = situation.extra, "it needs a rebuild"
     if not situation.cluster.is_comparable(server):
         drift = drift_text(situation.cluster.drift_of(server), server.key)
-        return PlanRefusal.QUARANTINED, f"{drift}; back it up, then {rebuild}"
+        return PlanRefusal.QUARANTINED, f"{drift}; {rebuild}, after a backup"
     match compare(server, situation.with_waiting_commits(primary, server)):
         case Unknown(why):
             reason = f"the errant transactions of {server.key}, which {primary.key} lacks, cannot be determined"
@@ -144,7 +144,7 @@ def why_data_differs(server: Instance, primary: Instance, situation: Situation) 
             seen = "which were never acknowledged to a client" if is_harmless else "clients may have seen committed"
             return PlanRefusal.QUARANTINED, (
                 f"{server.key} has {extra}, which {primary.key} lacks and {seen}; it stays detached:"
-                f" {rebuild} exports them and replaces its data"
+                f" {rebuild}, which exports them and replaces its data"
             )
     record, checks = situation.cluster.record_at(server.key), situation.steps_on(server, StepKind.CHECK_ROWS)
     if needs_row_check(record, server) and not (checks and checks[-1].state is StepState.DONE):

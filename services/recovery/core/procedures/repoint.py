@@ -86,8 +86,7 @@ def steps_by_position(
     raise Refused(
         ChangeRefusal.NO_GTID,
         f"{replica.key} uses file and offset, which are not valid on {target.key}, so it can be moved "
-        "only beside its source or below a sibling; or switch it to GTID first: "
-        f"`primacy server replication gtid {replica.key} on`",
+        "only beside its source or below a sibling; or switch it to GTID first",
     )
 
 
@@ -224,7 +223,7 @@ def _check_positioning(replica: Instance, target: Instance, channel: Replication
         raise Refused(
             ChangeRefusal.NO_GTID,
             f"{replica.key} uses file and offset, which are not valid on {target.key} without GTID; "
-            "switch it to GTID first (`primacy server replication gtid HOST:PORT on`)",
+            "switch it to GTID first",
         )
     if replica.flavor is not target.flavor:
         raise Refused(ChangeRefusal.NO_GTID, f"GTIDs of {replica.key} and {target.key} are of different flavors")
@@ -275,7 +274,7 @@ def check_sets(
     if lost:
         raise Refused(
             ChangeRefusal.PURGED,
-            f"{target.key} has purged {lost}, which {replica.key} lacks: `primacy server rebuild {replica.key}`",
+            f"{target.key} has purged {lost}, which {replica.key} lacks, so it needs a rebuild",
         )
     alone = missing(has, will_have)
     if alone and source is not None:
@@ -291,7 +290,7 @@ def check_sets(
         raise Refused(
             ChangeRefusal.ERRANT_GTID,
             f"{replica.key} has {alone}, which neither {target.key} nor any server above it has; "
-            f"`primacy server rebuild {replica.key}` exports them and replaces its data",
+            f"a rebuild exports them and replaces its data",
         )
     parted = (
         has.parted_domains(will_have)
@@ -300,7 +299,7 @@ def check_sets(
     )
     if parted:
         problem = f"the history of {replica.key} has diverged from that of {target.key} in domain {min(parted)}"
-        raise Refused(ChangeRefusal.ERRANT_GTID, f"{problem}: `primacy server rebuild {replica.key}`")
+        raise Refused(ChangeRefusal.ERRANT_GTID, f"{problem}, so it needs a rebuild")
 
 
 def _will_have(snapshot: TopologySnapshot, target: Instance, *, may_lag: bool) -> GtidSet | None:

@@ -42,10 +42,7 @@ def plan_standby_move(situation: Situation) -> Plan:
             reason = f"{source.key} may have errant transactions, which would spread: {extra.why}"
             return refused(situation, (), PlanRefusal.QUARANTINED, reason)
         if errant := extra.transactions if isinstance(extra, Has) else logged_alone(source, [above]):
-            reason = (
-                f"the errant transactions of {source.key} would spread ({errant}):"
-                f" `primacy server rebuild {source.key}`"
-            )
+            reason = f"the errant transactions of {source.key} would spread ({errant})"
             return refused(situation, (), PlanRefusal.QUARANTINED, reason)
     change = _change(situation)
     if change.refusal is not None:

@@ -180,7 +180,7 @@ def _preflight_and_choose(run: Run) -> Procedure[None]:
     if of_target.refused_logins and not run.options.force:
         raise Abort(
             f"{plan.successor} cannot be promoted: {of_target.refused_logins};"
-            " `primacy switchover --force` promotes it without these accounts"
+            " --force promotes it without these accounts"
         )
     if run.options.start_replication and plan.successor not in primary.sources and not of_target.has_account:
         raise Abort(
@@ -256,16 +256,17 @@ def _why_not_in_pair(situation: Situation, partner: Instance) -> RefusedPlan | N
     """Return why two co-primaries cannot exchange their roles. Both keep their channels, so no other is promoted."""
     primary = situation.primary
     if situation.target not in (None, partner.key):
-        remedy = f"switch over to that one, or end the pair with `primacy server replication reset {primary.key}`"
+        remedy = "switch over to that one, or end the pair"
         return PlanRefusal.PRIMARY_NOT_UNIQUE, f"{primary.key} has the co-primary {partner.key}: {remedy}"
     if partner.read_only is not True or partner.takes_writes:
-        remedy = f"`primacy server read-only {partner.key} on` makes it passive"
-        return PlanRefusal.PRIMARY_NOT_UNIQUE, f"the co-primary {partner.key} may take writes too; {remedy}"
+        return (
+            PlanRefusal.PRIMARY_NOT_UNIQUE,
+            f"the co-primary {partner.key} may take writes too, and must be read-only",
+        )
     if by_position(primary, partner.key) or by_position(partner, primary.key) or not situation.start_replication:
         return PlanRefusal.NOT_SUPPORTED, "co-primaries need GTID positioning for a switchover, and keep replicating"
     if not primary.replicating:
-        remedy = f"`primacy server replication start {primary.key}`"
-        return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} does not replicate from its co-primary: {remedy}"
+        return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} does not replicate from its co-primary"
     return None
 
 
@@ -313,12 +314,12 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Refus
     if banned is not None:
         return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} is never promoted: {banned[1]}"
     if target.key in situation.cluster.drained:
-        return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} is drained: `primacy undrain {target.key}`"
+        return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} is drained"
     positions = _all_by_position(choice, target)
     broken = why_broken(target, situation.failed, None if positions else choice.replica_set.flavor)
     if broken is not None:
         mixed = broken[0] is Refusal.NO_GTID and by_position(target, situation.failed) and choice.replica_set.by_gtid
-        remedy = f", as other replicas do: `primacy server replication gtid {target.key} on`" if mixed else ""
+        remedy = ", as other replicas do" if mixed else ""
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {broken[1]}{remedy}"
     no_source = why_no_source(target)
     if no_source is not None and (positions or len(situation.replicas) > 1):
@@ -331,8 +332,7 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Refus
     if reason := _why_drift_would_spread(situation, target):
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
     if not positions and (surplus := _surplus(situation, choice, target)):
-        remedy = f"`primacy server rebuild {target.key}` exports and removes them"
-        reason = f"it has errant transactions ({abbreviated(str(surplus))}); {remedy}"
+        reason = f"it has errant transactions ({abbreviated(str(surplus))})"
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
     policy, loss = situation.policy, _loss(situation, target)
     if forbidden := policy_refusal(target, situation.primary, situation.failed, policy) or loss_refusal(loss, policy):
@@ -350,7 +350,7 @@ def _why_drift_would_spread(situation: Situation, target: Instance) -> str:
         return f"{drift_text(drifts)}, but {better} has all rows"
     if situation.force or not cluster.handling_of(target).is_alarm:
         return ""
-    remedy = f"run `primacy server rebuild {target.key}` first, or add --force and rebuild the others"
+    remedy = "rebuild it first, or add --force and rebuild the others"
     return f"{drift_text(drifts)}; {remedy}"
 
 

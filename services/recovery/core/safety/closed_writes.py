@@ -28,11 +28,11 @@ def opens_writes(recovery: Recovery) -> bool:
 
 
 def why_closed(cluster: Cluster, recovery: Recovery) -> str:
-    """Return why a recovery must not enable writes, with the remedy; empty if it may."""
+    """Return why a recovery must not enable writes; empty if it may."""
     record = cluster.record
     if record is None or record.closure is None or opens_writes(recovery):
         return ""
-    return f"{record.closure}; `primacy server read-only {record.endpoint} off` opens them"
+    return str(record.closure)
 
 
 def keeping_closed(step: Step, cluster: Cluster) -> Step:

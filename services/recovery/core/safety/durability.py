@@ -73,8 +73,7 @@ def why_unattainable(situation: Situation) -> str:
     running = [server for server in situation.direct_replicas if server.reading.last_check_valid and server.replicating]
     for replica in running:
         if by_position(replica, primary.key):
-            remedy = f"`primacy cluster enable-gtid {primary.key}`"
-            return f"{replica.key} replicates without GTIDs, so no failover could be proven lossless: {remedy}"
+            return f"{replica.key} replicates without GTIDs, so no failover could be proven lossless"
     return _why_none_acknowledges(situation, running)
 
 
@@ -113,7 +112,7 @@ def _should_acknowledge(situation: Situation, primary: Instance, replica: Instan
 def _why_none_acknowledges(situation: Situation, replicas: Iterable[Instance]) -> str:
     primary, durability = situation.primary, situation.policy.durability
     if durability is Durability.STRICT_CROSS_SITE and not primary.data_center:
-        return f"the site of {primary.key} is unknown: run `primacy server site set HOST:PORT SITE` for each server"
+        return f"the site of {primary.key} is unknown, and each server needs one"
     if not any(_should_acknowledge(situation, primary, replica) for replica in replicas):
         where = f" outside {primary.data_center}" if durability is Durability.STRICT_CROSS_SITE else ""
         return f"{primary.key} has no running replica{where} that can acknowledge, so no commit would complete"

@@ -281,7 +281,7 @@ def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss)
         return ""
     return (
         f"{candidate.key} lacks {loss.gtid_set}, which {', '.join(holders)} may have, so the failover waits until"
-        f" {until:%H:%M:%S} UTC (replica_wait); `primacy failover {situation.failed} --if-failed` accepts the loss now"
+        f" {until:%H:%M:%S} UTC (replica_wait)"
     )
 
 

@@ -67,7 +67,7 @@ def why_second_writer(writers: Iterable[Writer], *, automatic: bool = False) -> 
         automatic: The remedy is left out, because a blocker has its own advice.
     """
     rivals = "; ".join(str(writer) for writer in writers if writer.waiver is None)
-    remedy = "" if automatic else "; make that server read-only, or stop it and run `primacy failover`"
+    remedy = "" if automatic else "; make that server read-only, or stop it and force a failover"
     return rivals and f"two servers could accept writes, because {rivals}{remedy}"
 
 

@@ -90,13 +90,10 @@ def volatile_tables(engines: Mapping[Table, str]) -> list[str]:
     return [str(table) for table, engine in sorted(engines.items()) if engine.upper() == _VOLATILE]
 
 
-def why_not_cloned(engines: Mapping[Table, str], scope: str) -> str:
+def why_not_cloned(engines: Mapping[Table, str]) -> str:
     """Return which tables a clone would leave empty, with the remedy; empty if there is none.
 
     A table that is empty now counts too: it may get rows before the clone ends.
-
-    Args:
-        scope: Names the cluster in `primacy policy set`.
     """
     cloned = {*_WITHOUT_OWN_ROWS, "INNODB"}
     tables = [f"{table} ({engine})" for table, engine in sorted(engines.items()) if engine.upper() not in cloned]
@@ -104,7 +101,7 @@ def why_not_cloned(engines: Mapping[Table, str], scope: str) -> str:
         return ""
     return (
         f"a clone copies only InnoDB rows, and would leave these tables empty: {listed(tables)}; configure a `rebuild`"
-        f" hook and run `primacy policy set {scope} --rebuild-by-hook --reason WHY`, or convert them to InnoDB"
+        f" hook and set --rebuild-by-hook in the policy, or convert them to InnoDB"
     )
 
 

@@ -107,7 +107,7 @@ def why_out_of_order(
     Args:
         inherited: See `ClusterRecord.inherited` and `would_skip`.
     """
-    rebuild = f"`primacy server rebuild {replica.key}`"
+    rebuild = "it needs a rebuild"
     if passed := written_past(replica, source):
         return f"it has written past {passed} of {source.key}, and would skip it: {rebuild}"
     for endpoint, promoted_state in inherited.items():

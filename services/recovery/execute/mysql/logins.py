@@ -261,7 +261,7 @@ def _why_tables_not_cloned(session: MysqlSession, server: Instance) -> str:
         tables = session.table_engines(with_innodb=False)
     except MysqlError:
         return ""
-    return why_not_cloned(tables, session.servers().scope_argument(server.cluster_id))
+    return why_not_cloned(tables)
 
 
 def _accounts_of(server: Instance) -> object:

@@ -251,7 +251,7 @@ def test_replica_and_its_source_are_swapped_in_one_lane() -> None:
     lower, kind = running("a", source=key("b")), ChangeKind.TAKE_SOURCE
     plan = planned(ALIVE, lower, running("b"), running("c", source=key("b")), kind=kind)
     assert (moves(plan), len(plan.lanes)) == ([("a", "p"), ("b", "a")], 1)
-    assert "primacy switchover" in planned(ALIVE, running("a"), kind=kind).refusal_reason
+    assert "only a switchover" in planned(ALIVE, running("a"), kind=kind).refusal_reason
     unlogged = replace(lower, log_replica_updates=False)
     assert planned(ALIVE, unlogged, running("b"), kind=kind).refusal is ChangeRefusal.CANNOT_REPLICATE_FROM
 

@@ -149,7 +149,7 @@ class ChangeContext:
         if (upstream := next((channel for channel in upstreams if channel.name == wanted), None)) is not None:
             return upstream
         if not instance.channels:
-            remedy = "" if instance.key == self.primary else f"; `primacy server rejoin {instance.key}` creates one"
+            remedy = "" if instance.key == self.primary else "; a rejoin creates one"
             raise Refused(ChangeRefusal.NOT_A_REPLICA, f"{instance.key} is not a replica: it has no channel{remedy}")
         name = self.request.channel
         if name is None and len(instance.channels) == 1:

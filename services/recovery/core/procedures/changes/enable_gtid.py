@@ -82,9 +82,7 @@ def _members(context: ChangeContext) -> list[Instance]:
         try:
             members.append(context.answering(known.key))
         except Refused as refused:
-            remedy = (
-                f"every member must take part: start it; if it is permanently gone: `primacy server forget {known.key}`"
-            )
+            remedy = "every member must take part: start it, or forget it if it is permanently gone"
             raise Refused(refused.refusal, f"{refused.reason}; {remedy}") from None
         if known.flavor is not primary.flavor:
             raise Refused(ChangeRefusal.NO_GTID, f"GTIDs of {known.key} and {primary.key} are of different flavors")
@@ -108,7 +106,7 @@ def _check_replicates(
         raise Refused(
             ChangeRefusal.NOT_A_REPLICA,
             f"{member.key} replicates from no member, and would miss transactions without a GTID unnoticed:"
-            f" attach it first, or `primacy server forget {member.key}`",
+            f" attach it first, or forget it",
         )
     for channel in channels:
         if channel.gtid_positioning and not must_catch_up:
@@ -116,8 +114,7 @@ def _check_replicates(
         if not channel.replicating:
             raise Refused(
                 ChangeRefusal.NOT_A_REPLICA,
-                f"{member.key} does not replicate from {channel.source}, and must catch up with it:"
-                f" `primacy server replication start {member.key}`",
+                f"{member.key} does not replicate from {channel.source}, and must catch up with it",
             )
         if channel.sql_delay >= context.request.timeout:
             raise Refused(
@@ -143,7 +140,7 @@ def _check_neighbours(context: ChangeContext, member: Instance, members: Sequenc
             raise Refused(
                 ChangeRefusal.UNKNOWN_REPLICA,
                 f"{report.key} replicates from {member.key} and is not a member; with gtid_mode = OFF it would stop at"
-                f" the first GTID: `primacy discover {report.key}`, or prepare it and add --ignore-other-replicas",
+                f" the first GTID: discover it, or prepare it and add --ignore-other-replicas",
             )
 
 
@@ -158,7 +155,7 @@ def _check_positioning(context: ChangeContext, replica: Instance, channel: Repli
         raise Refused(
             ChangeRefusal.CHANNEL_NOT_NAMED,
             f"{replica.key} has several channels, which share one GTID position: if each source has a gtid_domain_id"
-            f" of its own, `primacy server replication gtid {replica.key} on --channel NAME`",
+            f" of its own, switch each channel to GTID separately",
         )
     if own := missing(has, MariadbGtidSet.parse(state.replica_position)):
         raise Refused(

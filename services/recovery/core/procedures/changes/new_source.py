@@ -109,7 +109,7 @@ def plan_take_source(context: ChangeContext) -> ChangePlan:
     if not source.sources or source.co_primary or source.key == context.primary:
         raise Refused(
             ChangeRefusal.NO_SOURCE_ABOVE,
-            f"{source.key} is a primary: use `primacy switchover {source.key} --to {replica.key}`",
+            f"{source.key} is a primary, which only a switchover replaces",
         )
     if source.read_only is not True:
         raise Refused(ChangeRefusal.WRITABLE, f"{source.key} is not read-only: {replica.key} would miss its writes")

@@ -6,7 +6,6 @@ from dataclasses import replace
 
 from services.recovery.core.cluster.record import PASSING_CAUSES
 from services.recovery.core.cluster.stops import stop_cause
-from services.recovery.core.model.advised import durability_command
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.changes.context import ChangeContext
@@ -220,9 +219,7 @@ def plan_semi_sync_switch(context: ChangeContext) -> ChangePlan:
     """Plan to change the source side of an instance, its replica side, or both."""
     instance = context.instance
     if context.policy.durability is not None:
-        scope = context.snapshot.scope_argument(instance.cluster_id)
-        remedy = durability_command(scope, "LEVEL")
-        raise Refused(ChangeRefusal.UNSUPPORTED, f"the durability of its cluster decides this setting: use {remedy}")
+        raise Refused(ChangeRefusal.UNSUPPORTED, "the durability of its cluster decides this setting")
     wanted = {"source": context.request.source_side, "replica": context.request.replica_side}
     has = {"source": instance.semi_sync.source_enabled, "replica": instance.semi_sync.replica_enabled}
     steps = []

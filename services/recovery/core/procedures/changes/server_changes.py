@@ -111,8 +111,7 @@ def transactions_to_inject(context: ChangeContext) -> MysqlGtidSet:
     if not isinstance(has, MysqlGtidSet) or not isinstance(there, MysqlGtidSet):
         raise Refused(
             ChangeRefusal.UNSUPPORTED,
-            f"empty transactions need MySQL GTIDs, and cannot be injected in MariaDB:"
-            f" `primacy server rebuild {replica.key}`",
+            f"empty transactions need MySQL GTIDs, and cannot be injected in MariaDB: {replica.key} needs a rebuild",
         )
     alone = missing(has, there)
     assert isinstance(alone, MysqlGtidSet)
@@ -126,8 +125,7 @@ def transactions_to_inject(context: ChangeContext) -> MysqlGtidSet:
     if chosen.count() > MAX_INJECTED:
         raise Refused(
             ChangeRefusal.TOO_MANY,
-            f"{chosen.count()} transactions exceed {MAX_INJECTED}: name some,"
-            f" or `primacy server rebuild {replica.key}`",
+            f"{chosen.count()} transactions exceed {MAX_INJECTED}: name some, or rebuild {replica.key}",
         )
     return chosen
 
@@ -138,7 +136,7 @@ def plan_inject(context: ChangeContext) -> ChangePlan:
         raise Refused(
             ChangeRefusal.ERRANT_GTID,
             f"{chosen} {'changed' if changes_data else 'could not be read, and may have changed'} data on"
-            f" {replica.key}, which empty transactions would hide: `primacy server rebuild {replica.key}`;"
+            f" {replica.key}, which empty transactions would hide, so it needs a rebuild;"
             " if you have made the data equal, add --force",
         )
     step = change_step(_primary(context, replica), f"count {chosen} as executed", *map(InjectEmpty, chosen.each()))
@@ -264,13 +262,12 @@ def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
     if claimed := context.cluster.addresses_of(Role.CLAIMED, Role.RIVAL):
         raise Refused(
             ChangeRefusal.SECOND_WRITER,
-            f"{claimed[0]} may have been promoted in place of {instance.key}, and may have newer writes:"
-            " `primacy status --full` shows how to keep either",
+            f"{claimed[0]} may have been promoted in place of {instance.key}, and may have newer writes",
         )
     if refusal := why_abandons(situation, instance):
         raise Refused(
             ChangeRefusal.ERRANT_GTID,
-            f"{refusal}: new writes would reuse these GTIDs; `primacy failover` promotes a replica",
+            f"{refusal}: new writes would reuse these GTIDs",
         )
 
 
@@ -280,7 +277,7 @@ def _notes(context: ChangeContext, instance: Instance, *, sets_intent: bool) -> 
     if sets_intent:
         return [
             "this closes the writes of the cluster: every later primary stays read-only too, even one that you promote"
-            " by hand, until `primacy server read-only PRIMARY off`"
+            " by hand, until you open the writes again"
         ]
     if instance.key == context.primary and not context.cluster.is_closed:
         return [f"{instance.key} is the primary, but the writes of its cluster stay open: a successor would take them"]

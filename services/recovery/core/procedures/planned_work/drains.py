@@ -18,7 +18,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.candidates.outcome import why_no_acknowledger
 from services.recovery.core.cluster.situation import instance_of, silence
-from services.recovery.core.model.advised import durability_command
+from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.planned_work import DrainedServer
@@ -38,6 +38,7 @@ from services.recovery.core.procedures.switchover import plan_switchover
 from services.recovery.core.safety.durability import acknowledges, desired, enforced
 from services.recovery.core.servers.positions import executed, lag_of, received, without
 from services.recovery.core.servers.replicate_from import has_filters
+from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.auth_plugins import PLUGIN_NOT_LOADED
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel, ThreadState
@@ -109,8 +110,8 @@ def plan_drain(place: Workplace, keys: Collection[InstanceKey], successor: Insta
     primary, leaving = place.primary, {*place.cluster.drained, *keys}
     if primary.group is not None:
         raise WorkRefused(
-            f"{primary.key} belongs to a Galera cluster or a replication group, which moves roles by itself:"
-            " use `primacy server downtime begin`"
+            f"{primary.key} belongs to a Galera cluster or a replication group, which moves roles by itself",
+            by_hand("use `primacy server downtime begin`"),
         )
     effects = []
     for server in map(place.server, keys):
@@ -128,7 +129,7 @@ def _errant(place: Workplace, server: Instance) -> tuple[str, ...]:
     key = server.key
     if not instance_of(place.discovered, key).errant_gtid_set and place.role_of(server) is not Role.DIVERGED:
         return ()
-    return (f"warning: {key} has transactions that the primary lacks; `primacy server errant export {key}` saves them",)
+    return (f"warning: {key} has transactions that the primary lacks; {advised.export_errant(key).text} saves them",)
 
 
 def _entry(place: Workplace, server: Instance, leaving: Collection[InstanceKey], terms: DrainTerms) -> DrainedServer:
@@ -196,9 +197,9 @@ def _shortage(place: Workplace, primary: Instance, leaving: Collection[InstanceK
     if staying >= needed:
         return ""
     drained = ", ".join(map(str, sorted(situation.cluster.drained - {place.primary.key})))
-    scope = situation.snapshot.scope_argument(place.record.cluster_id)
-    lowering = durability_command(scope, "async")
-    remedy = f"undrain {drained} first" if drained else f"add a replica, or accept a possible loss with {lowering}"
+    remedy = (
+        f"undrain {drained} first" if drained else "add a replica, or accept a possible loss with the durability async"
+    )
     return f"commits on {primary.key} wait for {needed} of its replicas, and {staying} would acknowledge; {remedy}"
 
 
@@ -306,23 +307,23 @@ def _replicate(place: Workplace, server: Instance, owner: str) -> Move | None:
     broken = (channel for channel in server.channels if channel.sql_errno or channel.io_errno in BINLOG_UNAVAILABLE)
     if (channel := next(broken, None)) is not None and role is Role.REPLICA:
         error = channel.sql_error or channel.io_error
-        raise WorkRefused(f"{key} stays drained, because it cannot replicate: {error}; see `primacy explain {key}`")
+        raise WorkRefused(f"{key} stays drained, because it cannot replicate: {error}")
     if role in (Role.RIVAL, Role.DIVERGED, Role.COPYING) or (role is None and not server.sources):
         raise WorkRefused(
-            f"{key} stays drained, because its data is not that of its cluster: `primacy server rebuild {key}`"
+            f"{key} stays drained, because its data is not that of its cluster", Advice.of(advised.rebuild(key))
         )
     if role is not Role.REPLICA:
         return Waiting(f"{key} has not rejoined yet{_blocker(place, key)}")
     if server.takes_writes and server.server_uuid != place.record.partner:
         return Waiting(f"{key} is not read-only{_blocker(place, key)}")
     if not server.sources:
-        raise WorkRefused(f"{key} stays drained, because it has no source: `primacy server rejoin {key}`")
+        raise WorkRefused(f"{key} stays drained, because it has no source", Advice.of(advised.rejoin(key)))
     for channel in server.channels:
         if channel.io_state is ThreadState.OFF and channel.sql_state is ThreadState.OFF and not channel.io_errno:
             request = ChangeRequest(ChangeKind.START_REPLICATION, key, channel=channel.name, owner=owner)
             return Change(request, f"replication was started on {key}")
         if not channel.replicating:
-            return Waiting(f"{key} does not replicate from {channel.source}: see `primacy explain {key}`")
+            return Waiting(f"{key} does not replicate from {channel.source}")
         if not _has_caught_up(place, server, channel):
             lag = lag_of(server, channel.source)
             return Waiting(f"{key} is catching up" + (f", {lag.total_seconds():.0f} s behind" if lag else ""))
@@ -364,14 +365,15 @@ def unprotected(place: Workplace) -> Waiting | None:
 def require_source(primary: Instance) -> None:
     """Refuse to add a server to a primary that could not send it the transactions after the copy."""
     if not primary.reading.last_check_valid:
-        raise WorkRefused(f"the primary {primary.key} does not respond: see `primacy status {primary.key}`")
+        raise WorkRefused(f"the primary {primary.key} does not respond")
     if primary.log_bin is False:
         is_mariadb = primary.flavor is Flavor.MARIADB
         lines = "log_bin; log_slave_updates" if is_mariadb else "log_bin (in place of skip-log-bin or disable-log-bin)"
         raise WorkRefused(f"{primary.key} needs these lines under [mysqld] in its option file, and a restart: {lines}")
     if primary.allows_anonymous:
         raise WorkRefused(
-            f"{primary.key} has no GTIDs: `primacy cluster enable-gtid {primary.key}` enables them while it runs"
+            f"{primary.key} has no GTIDs",
+            Advice.of(advised.enable_gtid(str(primary.key)).that("enables them while it runs")),
         )
 
 
@@ -384,7 +386,7 @@ def single_server(members: Sequence[Instance]) -> Instance:
         )
     require_source(first)
     if not first.leads:
-        raise WorkRefused(f"{first.key} is read-only: `primacy server read-only {first.key} off` makes it writable")
+        raise WorkRefused(f"{first.key} is read-only", Advice.of(advised.read_only(first.key, on=False)))
     return first
 
 
@@ -396,8 +398,8 @@ def is_in_service(place: Workplace, endpoint: InstanceKey) -> bool:
         return False
     if entry is None and (server.replicating or server.key == place.primary.key):
         return True
-    remedy = f"`primacy {'undrain' if entry else 'server rebuild'} {server.key}`"
-    raise WorkRefused(f"{server.key} belongs to {place.record.alias} already, and is not in service: {remedy}")
+    remedy = Advice.of(advised.undrain(server.key) if entry else advised.rebuild(server.key))
+    raise WorkRefused(f"{server.key} belongs to {place.record.alias} already, and is not in service", remedy)
 
 
 def join(place: Workplace, endpoint: InstanceKey, site: str, owner: str) -> Move | None:

@@ -47,7 +47,7 @@ def roll(place: Workplace, terms: RollTerms) -> Move | None:
     if state is None or state.client_id != terms.client_id:
         if not terms.begin:
             fate = "cancelled" if state is None else f"taken over by {state.owner}"
-            raise WorkRefused(f"the roll was {fate}; `primacy status {place.record.alias}` shows what is drained")
+            raise WorkRefused(f"the roll was {fate}, and a server may still be drained")
         return begin(place, terms)
     current = state.current
 
@@ -128,7 +128,7 @@ def begin(place: Workplace, terms: RollTerms) -> Store:
         if state.task != terms.task and not terms.resume:
             raise WorkRefused(
                 f"{origin} is unfinished, and has another command: continue it with --resume,"
-                f" or discard it with `primacy roll {name} --cancel`"
+                f" or discard it with --cancel"
             )
         state = replace(state, task=terms.task, client_id=terms.client_id, owner=terms.drain.owner)
         continuing = f"continuing {origin}; left: {_names(state.remaining)}"
