@@ -74,6 +74,7 @@ nav:
   - Concepts:
       - concepts/architecture.md
       - What primacy does: concepts/roles.md
+      - When a replica is ready: concepts/readiness.md
       - Data drift: concepts/drift.md
       - concepts/safety.md
       - concepts/limits.md

@@ -40,7 +40,8 @@ ExpectEpochOption = Annotated[
 ForceOption = Annotated[
     bool,
     typer.Option(
-        "--force", help="Replace the primary even if routers or replicas would not follow, or would lack a write."
+        "--force",
+        help="Replace the primary even if its successor is not ready, or routers or replicas would not follow.",
     ),
 ]
 SkipHooksOption = Annotated[bool, typer.Option("--skip-hooks", help="Skip all hooks except fencing hooks.")]

@@ -16,6 +16,7 @@ from services.discovery.own_host import OwnHost
 from services.discovery.ports import Prober
 from services.discovery.probe.operator_queries import OperatorQueries
 from services.discovery.probe.prober import PymysqlProber
+from services.discovery.probe.profiles import MysqlProfiles
 from services.discovery.probe.worker_prober import WorkerProber
 from services.discovery.resolver import SystemResolver
 from services.discovery.settings import DiscoverySettings
@@ -54,6 +55,7 @@ async def serve(
     writer = StoreWriter(store, settings.store_delay, history=settings.history)
     connection = replace(probing, read_timeout=settings.preflight_timeout, program_name="primacy-preflight")
     inspections = OperatorQueries(connection, settings.query_pool_size)
+    profiles = MysqlProfiles(replace(connection, program_name="primacy-comparison"), settings.query_pool_size)
     connection = replace(probing, read_timeout=settings.query_timeout, program_name="primacy-query")
     queries = OperatorQueries(connection, settings.query_pool_size)
     connection = replace(connection, read_timeout=settings.write_probe_timeout, program_name="primacy-write-probe")
@@ -78,6 +80,7 @@ async def serve(
         store=writer,
         history=store,
         remembered=remembered,
+        profiles=profiles,
     )
     telemetry = Telemetry(settings, "discovery")
     writer.start()
@@ -110,6 +113,7 @@ async def serve(
         await queries.close()
         await writes.close()
         await inspections.close()
+        profiles.close()
         resolver.close()
         resolver_of_callers.close()
         telemetry.close()

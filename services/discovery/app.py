@@ -17,6 +17,7 @@ from operator import attrgetter
 from typing import Final
 
 from services.discovery.background_tasks import Classifier, NameRefresher, WriteProber
+from services.discovery.comparisons import Comparer
 from services.discovery.core.classification import Classifiers
 from services.discovery.core.feed import Revised
 from services.discovery.core.frontier import IgnoreFilters
@@ -37,7 +38,7 @@ from services.discovery.core.naming import HostName, Naming
 from services.discovery.core.selection import InstanceFilter
 from services.discovery.core.topology import Topology
 from services.discovery.polling import Poller
-from services.discovery.ports import Clock, History, Prober, QueryRunner, Resolver, Store
+from services.discovery.ports import Clock, History, Prober, ProfileReader, QueryRunner, Resolver, Store
 from services.discovery.publisher import Publisher
 from services.discovery.settings import DiscoverySettings
 from services.shared.registry.items import Registry
@@ -82,6 +83,7 @@ class DiscoveryApp:
         self._classifier = Classifier(settings, classifiers, clock, self._topology, self._publisher)
         self._writing = WriteProber(settings, clock, self._topology, self._publisher)
         self._name_keeping = NameRefresher(clock, self._topology, self._publisher)
+        self.comparer = Comparer(settings, clock, self._topology, self._publisher)
         guarded = (self._classifier, self._writing)
         self._poller = Poller(settings, clock, self._topology, self._publisher, self._ready, *guarded, filters)
 
@@ -91,6 +93,7 @@ class DiscoveryApp:
         queries: QueryRunner | None = None,
         writes: QueryRunner | None = None,
         resolver: Resolver | None = None,
+        profiles: ProfileReader | None = None,
     ) -> None:
         """Probe the fleet until cancelled.
 
@@ -98,10 +101,13 @@ class DiscoveryApp:
             queries: Runs the queries that operators configured; None = none are run.
             writes: Runs write probes on primaries; None = none are run.
             resolver: Resolves host names; None = names are not resolved.
+            profiles: None = replicas are not compared with their primary.
         """
         async with asyncio.TaskGroup() as tasks:
             if resolver is not None:
                 tasks.create_task(self._name_keeping.run(resolver))
+            if profiles is not None:
+                tasks.create_task(self.comparer.run(profiles, self._ready))
             if queries is not None:
                 self._classifier.start(tasks, queries)
             if writes is not None:

@@ -21,7 +21,7 @@ from services.discovery.core.naming import Naming
 from services.discovery.group_stream import follow_consensus
 from services.discovery.inspection import Inspector
 from services.discovery.peers import PeersInterceptor, learn
-from services.discovery.ports import Clock, History, Prober, QueryRunner, Resolver, Store
+from services.discovery.ports import Clock, History, Prober, ProfileReader, QueryRunner, Resolver, Store
 from services.discovery.server import DOMAIN, ERRORS, SERVICE, DiscoveryServicer
 from services.discovery.settings import DiscoverySettings
 from services.shared.runtime.assembly import Api, OpenChannel, SetServing
@@ -52,6 +52,7 @@ class DiscoveryPorts:
         resolver_of_callers: Resolves names for calls of the API, because a lookup for a caller may hang.
         is_genuine: Returns whether the password may be sent to an endpoint; None = to all that the settings allow.
         remembered: The content of the store at startup.
+        profiles: None = replicas are not compared with their primary.
     """
 
     open_channel: OpenChannel
@@ -67,6 +68,7 @@ class DiscoveryPorts:
     store: Store
     history: History
     remembered: Remembered
+    profiles: ProfileReader | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +138,7 @@ async def assemble(settings: DiscoverySettings, ports: DiscoveryPorts) -> AsyncI
                     with suppress(TimeoutError):
                         async with asyncio.timeout(DIRECTORY_WAIT_S):
                             await directory_read.wait()
-                tasks.create_task(app.run(prober, ports.queries, ports.writes, ports.resolver))
+                tasks.create_task(app.run(prober, ports.queries, ports.writes, ports.resolver, ports.profiles))
 
         api = Api(DOMAIN, ERRORS, (SERVICE,), add_servicers, [PeersInterceptor(peers.current)])
         prober = ports.open_prober(app.on_signal)

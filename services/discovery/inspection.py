@@ -78,6 +78,7 @@ class Inspector:
     async def _inspect(self, cluster: str) -> pb.InspectResponse:
         async with self._turn:
             del self._waiting[cluster]
+            await self._app.comparer.compare(cluster)
             probed = await asyncio.gather(*(self._probe(instance.key) for instance in self._app.instances(cluster)))
             instances = [probe for probe in probed if probe is not None]
             answering = [instance for instance in instances if _answers(instance)]

@@ -11,6 +11,7 @@ from primacy.discovery.v1.discovery_pb2 import ResolveResponse
 from services.discovery.core.history import HistoryEvent, HistoryQuery
 from services.discovery.core.model import Answers, PoolState, ProbeDepth, ProbeResult
 from services.discovery.core.naming import LookupResult
+from services.discovery.core.profile import Profile
 from services.discovery.core.schedule import Slot
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -55,6 +56,13 @@ class Prober(Protocol):
 
     async def close(self) -> None:
         """Stop all probes and close all connections."""
+
+
+class ProfileReader(Protocol):
+    """Reads what replicas are compared by."""
+
+    async def read(self, server: Instance) -> Profile | str | None:
+        """Return the profile of a server, or the error with which it refuses the query; None: it has not responded."""
 
 
 class QueryRunner(Protocol):

@@ -27,12 +27,15 @@ from services.shared.topology.channel import ThreadState
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.readiness import Harm, reasons_of, text_of
 
 PATIENCE: Final = timedelta(seconds=15)
 """How long evidence may be missing without an alarm: a restarted server or service is back within this time."""
 SECOND_READING: Final = timedelta(minutes=3)
 """The same for a comparison that needs another reading. Discovery sends 100 readings of healthy clusters a second."""
 
+_NEXT_COMPARISON: Final = timedelta(seconds=5)
+"""A promotion is followed by a comparison, which may find that a shortfall has been corrected."""
 _MOST_FURTHER_CAUSES: Final = 10
 _MOST_AFFECTED: Final = 20
 _NEVER_ACCEPTED: Final = frozenset(
@@ -119,6 +122,10 @@ def _open(view: ClusterView) -> Iterator[Gap]:
     if view.writers and published is not None and published.group is None and published not in view.writers:
         yield Gap(published.key, "it is the published primary, and accepts no writes", is_critical=True)
     for writer in view.writers:
+        denied = [reason for reason in reasons_of(writer.shortfalls) if reason.effect.harm is Harm.ACCESS_DENIED]
+        if denied and writer is published:
+            text, work = f"it was promoted although {text_of(denied)}", by_hand(denied[0].work_on(writer))
+            yield Gap(writer.key, text, work, patience=_NEXT_COMPARISON, is_critical=True)
         if writer.fails_writes:
             yield Gap(writer.key, "its write probe fails")
         if writer.tx_read_only:

@@ -30,6 +30,11 @@ from services.shared.topology.convert import drift_from_proto
 from services.shared.topology.drift import drift_text
 
 _SETTLED = (topology_pb2.ROLE_PRIMARY, topology_pb2.ROLE_REPLICA)
+_GRADES = {
+    health_pb2.ReplicaVerdict.GRADE_READY: good("ready"),
+    health_pb2.ReplicaVerdict.GRADE_LAST_RESORT: warn("last resort"),
+    health_pb2.ReplicaVerdict.GRADE_UNFIT: warn("unfit"),
+}
 
 
 def record_lines(cluster: health_pb2.ClusterHealth, monitored: Collection[str]) -> list[Line]:
@@ -44,7 +49,17 @@ def record_lines(cluster: health_pb2.ClusterHealth, monitored: Collection[str]) 
         for standby in cluster.standbys
         for content in (standby_line(standby), *indent([_members_line(standby)]))
     ]
-    return [*wrapped([*_pause_lines(cluster), *remarks]), *map(_upstream, cluster.upstreams), *wrapped(standbys)]
+    about_members = [*_verdict_lines(cluster), *_pause_lines(cluster), *remarks]
+    return [*wrapped(about_members), *map(_upstream, cluster.upstreams), *wrapped(standbys)]
+
+
+def _verdict_lines(cluster: health_pb2.ClusterHealth) -> Iterator[Line]:
+    """Yield one line for all replicas that are ready without a remark, and one for each other."""
+    if ready := [endpoint_text(replica.endpoint) for replica in cluster.replicas if not replica.reasons]:
+        yield line(good("ready"), f": {', '.join(ready)}")
+    for replica in cluster.replicas:
+        if reasons := "; ".join(reason.text for reason in replica.reasons):
+            yield line(_GRADES.get(replica.grade, "?"), f": {endpoint_text(replica.endpoint)} ({reasons})")
 
 
 def unsettled_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
@@ -131,7 +146,7 @@ def _remarks(member: ClusterMember, cluster: health_pb2.ClusterHealth, *, is_mon
         yield f"has the role {enum_word(topology_pb2.Role, member.role)}, but is not monitored"
     if member.server_uuid == cluster.partner:
         yield "is the declared co-primary"
-    if member.drift:
+    if member.drift and all(replica.endpoint != member.endpoint for replica in cluster.replicas):
         yield drift_text(map(drift_from_proto, member.drift), subject="").lstrip()
     if member.HasField("next_try_time"):
         yield f"gets no automatic attempt before {time_text(member.next_try_time)}"

@@ -51,6 +51,7 @@ _OWN_DERIVED: Final = (
     "cluster_id",
     "role",
     "drift",
+    "shortfalls",
     "errant_gtid_set",
     "errant_gtid_unknown_reason",
     "data_center",

@@ -42,6 +42,7 @@ from services.discovery.core.naming import LookupResult, Names, Naming, leads_el
 from services.discovery.core.observe import with_membership
 from services.discovery.core.replication_graph import Graph, LeftOverChannels, edges
 from services.discovery.core.setbacks import may_be_set_back, setback_of
+from services.discovery.core.standstill import Standstills
 from services.discovery.core.suspicion import is_over
 from services.shared.registry.items import FLEET, Registry, scopes_of
 from services.shared.topology.instance import Instance, Setback, UnreadEndpoint
@@ -50,6 +51,7 @@ from services.shared.topology.reading import Reading, ReadingGap, Suspicion
 from services.shared.topology.reading_update import with_age, with_reading_of
 from services.shared.topology.role import Role
 from services.shared.topology.server import GreyState
+from services.shared.topology.shortfall import Lack, Shortfall
 from services.shared.topology.snapshot import Cluster
 from services.shared.topology.value import altered
 
@@ -85,6 +87,8 @@ class Topology:
         self._writes: dict[InstanceKey, GreyState] = {}
         self._setbacks: dict[InstanceKey, Setback | None] = {}
         self._unread: dict[InstanceKey, tuple[UnreadEndpoint, ...]] = {}
+        self._standstills = Standstills()
+        self._shortfalls: dict[InstanceKey, tuple[Shortfall, ...]] = {}
         self._next_registry_change: datetime | None = None  # When the next downtime begins or ends.
         self._left_over = LeftOverChannels(self._graph, self._published)
         self.instances: dict[InstanceKey, Instance] = {}
@@ -140,13 +144,16 @@ class Topology:
         slow = result.latency > self._limits.slow
         gaps = (*result.gaps, *self._annotations.gaps(key))
         reading = freshness.after_success(old.reading, now, result.latency, slow=slow, gaps=gaps)
+        channels = result.outcome.channels
+        source = self.instances.get(channels[0].source) if len(channels) == 1 else None
+        has_new_verdict = self._standstills.note(old, result.outcome, source, now)
         if may_be_set_back(old, result.outcome):
             primary = old.co_primary or self._is_primary(old)
             self._setbacks[key] = setback_of(old, result.outcome, self.replicas(key), now, primary=primary)
             return self._update(result.outcome, now, reading)
         known = self._as_recent(old)
         is_routine = same_place and result.depth is not ProbeDepth.FULL and self._stays_healthy(known, reading)
-        if is_routine and shows_same_shape(known, result.outcome):
+        if is_routine and not has_new_verdict and shows_same_shape(known, result.outcome):
             newer = with_reading_of(known, result.outcome, reading)
             delta = self._renew(known, newer, moved=shows_new_positions(known, newer))
             return delta if known is old or key not in delta.moved | delta.renewed.keys() else self._aged((key,))
@@ -216,6 +223,17 @@ class Topology:
         """Record the endpoints that a known instance names, and at which no instance is known."""
         self._unread[key] = endpoints
         return self._publish((key,), now)
+
+    def note_shortfalls(self, shortfalls: Mapping[InstanceKey, tuple[Shortfall, ...]], now: datetime) -> Delta:
+        """Record what a comparison of known instances has found."""
+        changed = {key: found for key, found in shortfalls.items() if found != self._compared(self.instances[key])}
+        self._shortfalls.update(changed)
+        return self._publish(changed, now)
+
+    def _compared(self, published: Instance) -> tuple[Shortfall, ...]:
+        """Return the result of the last comparison, which may be from before the start of this process."""
+        stored = tuple(shortfall for shortfall in published.shortfalls if shortfall.lack is not Lack.STANDSTILL)
+        return self._shortfalls.get(published.key, stored)
 
     def note_name(self, host: str, answer: LookupResult, now: datetime) -> Delta:
         """Record the DNS result of a host."""
@@ -294,6 +312,8 @@ class Topology:
         self._writes.pop(key, None)
         self._setbacks.pop(key, None)
         self._unread.pop(key, None)
+        self._shortfalls.pop(key, None)
+        self._standstills.forget(key)
         self._peers.pop(key, None)
         self._read.pop(key, None)
         self._elsewhere.discard(key)
@@ -550,6 +570,7 @@ class Topology:
             cluster_id=cluster_id,
             role=role,
             drift=self._membership.drift(instance),
+            shortfalls=(*self._standstills.of(instance.key), *self._compared(published)),
             depth=self._membership.depth(instance.key),
             co_primary=co_primary,
             errant_gtid_set=errant.gtids,

@@ -184,9 +184,15 @@ def health_row(cluster: health_pb2.ClusterHealth) -> Row:
         agents={server: MessageToDict(report) for server, report in sorted(cluster.agents.items())} or None,
         agentsSummary=cluster.agents_summary,
         roles=_roles(cluster) or None,
+        replicas={replica.endpoint: _verdict(replica) for replica in cluster.replicas} or None,
         lastPromotion=MessageToDict(cluster.last_promotion) or None,
         drill=MessageToDict(cluster.planned_work.drill) or None,
     )
+
+
+def _verdict(replica: health_pb2.ReplicaVerdict) -> Row:
+    grade = _word(health_pb2.ReplicaVerdict.Grade, replica.grade, "GRADE_").replace("_", " ")
+    return _compact(grade=grade, reasons="; ".join(reason.text for reason in replica.reasons))
 
 
 def _roles(cluster: health_pb2.ClusterHealth) -> Row:

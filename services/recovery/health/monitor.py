@@ -37,6 +37,7 @@ from services.recovery.health.budget import BURST_S, Budget
 from services.recovery.health.group import GroupView, group_conditions, not_ready
 from services.recovery.health.lag_history import LagHistory, highest_lag
 from services.recovery.health.readiness import DryRun
+from services.recovery.health.replicas import replica_verdicts
 from services.recovery.health.routers import doubtful_routes, misrouted
 from services.recovery.health.story import ClusterFacts, story_of
 from services.recovery.health.verdict import (
@@ -413,6 +414,7 @@ class HealthMonitor:
         for key, report in reports.items():
             health.agents[str(key)].CopyFrom(report)
         if primary:
+            health.replicas.extend(replica_verdicts(cluster, primary))
             health.agents_summary = agents_summary(reports, primary.key, members, policy)
         self._lags[cluster_id].note(now, highest_lag(members) if shared.blindness is None else None)
         history = state.history_of(cluster_id)

@@ -28,6 +28,7 @@ from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.health.group import not_ready
+from services.recovery.health.replicas import no_ready_replica, server_problems
 from services.recovery.health.verdict import condition_of
 from services.shared.advice.advice import NO_ADVICE, Advice, RunSql, WaitUntil, by_hand
 from services.shared.registry.policy import LossRule, Mode, Policy
@@ -189,10 +190,12 @@ def failover_ready(
     else:
         problems += _broken_promises(cluster, dry_run.plan, dry_run.worst.weaknesses if dry_run.worst else ())
         problems += _lost_replicas(dry_run.plan, members)
+        problems += no_ready_replica(cluster, primary)
         lost = ", ".join(map(str, dry_run.plan.lost_replicas))
         proof = f"a dry run promotes {dry_run.plan.successor}" + (
             f"; {lost} could not replicate from it" if lost else ""
         )
+    problems += server_problems(cluster, primary) if primary is not None else ()
     for server in members:  # A drain takes a candidate or an acknowledging replica away, as its operator knows.
         if server.downtime is not None and server.downtime.is_drain:
             problems = [_despite_drain(cause, server.key, server.downtime.owner) for cause in problems]
@@ -203,7 +206,7 @@ def failover_ready(
 
 
 def _despite_drain(cause: Condition, drained: InstanceKey, owner: str) -> Condition:
-    of_rehearsal = (_NOT_REHEARSED.reason, *(reason for reason, _ in _REASONS.values()))
+    of_rehearsal = (_NOT_REHEARSED.reason, "no-ready-replica", *(reason for reason, _ in _REASONS.values()))
     if cause.severity == SEVERITY_CRITICAL or (cause.reason not in of_rehearsal and cause.instance != str(drained)):
         return cause
     excused = copy(cause)

@@ -28,6 +28,7 @@ from services.shared.topology.server import (
     SemiSync,
     ServerSettings,
 )
+from services.shared.topology.shortfall import Shortfall
 from services.shared.topology.value import Value
 
 
@@ -189,6 +190,8 @@ class Instance(Value, frozen=True):
     """Its role in the record of its cluster; None = there is no record, or it is not a member. Set by discovery."""
     drift: tuple[Drift, ...] = ()
     """Its data drift in that record. Set by discovery."""
+    shortfalls: tuple[Shortfall, ...] = ()
+    """What keeps it from serving as its primary does. Set by discovery; `readiness.py` judges them."""
 
     @property
     def address(self) -> InstanceKey | None:

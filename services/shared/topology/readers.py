@@ -11,7 +11,8 @@ from primacy.topology.v1 import topology_pb2
 
 from services.shared.mysql.gtid import GtidFormatError, difference
 from services.shared.runtime.mapping import enum_mapping
-from services.shared.topology.convert import flavor_from_proto
+from services.shared.topology.convert import flavor_from_proto, shortfall_from_proto
+from services.shared.topology.readiness import Harm, reasons_of
 from services.shared.topology.reading import NO_RESPONSE, FailureKind
 
 DEFAULT_MAX_LAG: Final = timedelta(seconds=10)
@@ -61,6 +62,8 @@ def problem_of(replica: topology_pb2.Instance, max_lag: timedelta, down: DownPri
         return "does not respond"
     if replica.HasField("downtime"):
         return "is in downtime"
+    if _stands_still(replica):
+        return "has stopped applying transactions"
     for channel in replica.channels:
         lag = _lag(replica, channel, down)
         if channel.sql_state != topology_pb2.THREAD_STATE_ON or lag is None:
@@ -80,7 +83,13 @@ def lag_of(replica: topology_pb2.Instance, down: DownPrimary | None = None) -> t
         if channel.sql_state == topology_pb2.THREAD_STATE_ON
     ]
     known = [lag for lag in lags if lag is not None]
-    return max(known) if len(known) == len(replica.channels) else None
+    return max(known) if len(known) == len(replica.channels) and not _stands_still(replica) else None
+
+
+def _stands_still(replica: topology_pb2.Instance) -> bool:
+    """Return whether its verdict says that its data is older than the lag that it reports."""
+    reasons = reasons_of(map(shortfall_from_proto, replica.shortfalls))
+    return any(reason.effect.harm is Harm.OLD_DATA for reason in reasons)
 
 
 def _responds(member: topology_pb2.Instance) -> bool:

@@ -1,4 +1,4 @@
-"""Finds the source of a replica, the servers whose transactions reach it, and whether it is fit for promotion. Pure.
+"""Finds the source of a replica, and the servers whose transactions reach it. Pure.
 
 A server may have a name, an alias, an address and a virtual IP address, and its replicas may use any of them. Each
 server is listed under one endpoint, by which the channels refer to it.
@@ -15,7 +15,7 @@ from datetime import timedelta
 from typing import Final, Protocol
 
 from services.shared.topology.channel import ReplicationChannel, ThreadState
-from services.shared.topology.instance import Instance, PromotionRule
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import altered
 
@@ -152,27 +152,6 @@ def _in_one_group(one: Instance, other: Instance) -> bool:
 SLOWEST_HEARTBEAT: Final = timedelta(seconds=5)
 """With longer heartbeat intervals, a hung primary looks like an idle one for that long."""
 SLOWEST_RETRY: Final = timedelta(seconds=10)
-
-
-def unfit_because(replica: Instance) -> list[str]:
-    """Return why a replica is unfit as the new primary; empty = it is fit. Unknown values count as unfit."""
-    errant = ["it has errant transactions"] if replica.errant_gtid_set else []
-    return [*unpromotable_because(replica), *errant]
-
-
-def unpromotable_because(replica: Instance, *, by_gtid: bool = True) -> list[str]:
-    """Return why a replica must never be promoted, empty = it may be; `by_gtid`: its siblings use GTID positioning."""
-    reasons = {
-        "it does not respond": replica.reading.has_failed,
-        "its binary log is disabled, or not known to be enabled": replica.log_bin is not True,
-        "it does not log replicated transactions, or is not known to": replica.log_replica_updates is not True,
-        "its promotion rule is must-not": replica.promotion_rule is PromotionRule.MUST_NOT,
-        "it does not use GTID positioning": by_gtid
-        and not all(channel.gtid_positioning for channel in replica.channels),
-        "its applier stopped with an error": any(channel.sql_errno for channel in replica.channels),
-        "it replicates from several sources": len(replica.sources) > 1,
-    }
-    return [reason for reason, holds in reasons.items() if holds]
 
 
 def slow_heartbeat(channel: ReplicationChannel) -> str:

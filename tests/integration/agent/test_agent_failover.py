@@ -337,7 +337,7 @@ async def test_a_replica_that_verifies_its_source_verifies_the_agent(
     lab: Lab, tmp_path: Path, flavor: Flavor, is_certified: bool
 ) -> None:
     with tempfile.TemporaryDirectory() as readable:  # The servers run as another user.
-        certificate = Authority(Path(readable)).issue("localhost")
+        certificate = Authority(Path(readable)).issue("localhost", valid_for=timedelta(days=30))
         for path in (Path(readable), certificate.ca, certificate.cert, certificate.key):
             path.chmod(0o755)
         options = (f"--ssl-cert={certificate.cert}", f"--ssl-key={certificate.key}")

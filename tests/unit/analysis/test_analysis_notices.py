@@ -320,7 +320,7 @@ def test_nodes_that_do_not_see_the_same_are_told_each_with_its_word() -> None:
         {"promotion_rule": PromotionRule.MUST_NOT},
         {"errant_gtid_set": f"{MINE}:1"},
         {"channels": (replace(R1.channels[0], gtid_positioning=False),)},
-        {"channels": (replace(R1.channels[0], sql_errno=1062),)},
+        {"channels": (replace(R1.channels[0], sql_errno=1062, sql_state=ThreadState.OFF),)},
         {"channels": (*R1.channels, ReplicationChannel(R2.key, gtid_positioning=True))},
     ],
     ids=lambda changes: next(iter(changes)),

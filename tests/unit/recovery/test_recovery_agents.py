@@ -205,6 +205,12 @@ def test_the_verdict_has_what_keeps_applications_away(
     assert [cause.reason for cause in agent_problems({P: own, key("a"): of_candidate}, P, key("a"))] == reasons
 
 
+def test_a_disk_is_reported_before_it_is_full() -> None:
+    reports = {P: AgentReport(free_percent={"/data": 5}), key("a"): AgentReport(free_percent={"/data": 50, "/log": 4})}
+    (cause,) = agent_problems(reports, P, None)
+    assert (cause.reason, cause.instance) == ("disk-nearly-full", str(key("a")))
+
+
 @pytest.mark.parametrize("is_encrypted", [False, True])
 def test_no_rescue_is_promised_from_an_encrypted_log(is_encrypted: bool) -> None:
     members = [primary(settings=ServerSettings(binlog_encryption=is_encrypted)), replica("a")]

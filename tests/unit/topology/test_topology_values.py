@@ -70,6 +70,7 @@ from services.shared.topology.server import (
     WaitCause,
     WriteProbeState,
 )
+from services.shared.topology.shortfall import Lack, Shortfall
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 KEY = InstanceKey("db1", 3306)
@@ -308,6 +309,7 @@ FULL = Instance(
     unread_endpoints=(UnreadEndpoint(InstanceKey("tool", 3306), "ignored", excluded=True),),
     resolves_elsewhere=True,
     drift=(Drift(Cause.SKIPPED, "0-2-3"),),
+    shortfalls=(Shortfall(Lack.ACCOUNT, "the account app@% is missing", "app@%"),),
     has_complete_log=True,
     state_before_writes="0-1-5",
     role=Role.REPLICA,

@@ -39,10 +39,11 @@ from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel,
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.readiness import Flaw, Grade, any_by_gtid, verdict_on
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import CommitWait, GroupMemberState, GroupState, WaitCause
-from services.shared.topology.sources import Ancestry, ancestry_of, unpromotable_because
+from services.shared.topology.sources import Ancestry, ancestry_of
 
 _SAY_NO_ANSWER: Final = frozenset(kind for kind in VERDICTS if kind.dead or kind.unreachable)
 """Findings of the decision table that already report that the server does not respond."""
@@ -484,10 +485,11 @@ def unprotected(view: ClusterView) -> Iterator[Seen]:
                 yield Seen(primary.key, description, by_hand("start or add members: a group needs three to lose one"))
             continue
         replicas = view.replicas_of(primary.key)
-        by_gtid = any(channel.gtid_positioning for replica in replicas for channel in replica.channels)
-        reasons = [(replica.key, unpromotable_because(replica, by_gtid=by_gtid)) for replica in replicas]
-        if all(why for _, why in reasons) and view.context.judged.get(primary.key) not in _SAY_UNPROTECTED:
-            details = "; ".join(f"{key}: {', '.join(why)}" for key, why in reasons[:3])
+        by_gtid = any_by_gtid(replicas)
+        verdicts = [(replica.key, verdict_on(replica, by_gtid=by_gtid)) for replica in replicas]
+        is_exposed = all(verdict.grade is Grade.UNFIT or verdict.has(Flaw.NO_LOG) for _, verdict in verdicts)
+        if is_exposed and view.context.judged.get(primary.key) not in _SAY_UNPROTECTED:
+            details = "; ".join(f"{key}: {verdict.reasons[0].text}" for key, verdict in verdicts[:3])
             why = details or "no server replicates from it"
             advice = by_hand(f"repair or add a replica; `primacy preflight {primary.key}` shows what each one lacks")
             yield Seen(primary.key, f"if it fails now, no server can take over: {why}", advice)

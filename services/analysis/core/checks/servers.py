@@ -37,6 +37,8 @@ from services.shared.mysql.privileges import (
     missing_privileges,
 )
 from services.shared.mysql.read_only import exempting_privilege, is_set_by_hand
+from services.shared.topology.readiness import reasons_of, text_of
+from services.shared.topology.shortfall import Lack
 
 _SUPPORTED: Final = {False: ((8, 0), (8, 4), (9, 7)), True: ((10, 11), (11, 8))}
 """The series of MySQL, and of MariaDB."""
@@ -347,7 +349,17 @@ def _unfenced_accounts(subject: Subject) -> Verdict:
     )
 
 
+def _not_ready(subject: Subject) -> Verdict:
+    """The other reasons of the verdict on a replica have rules with statements."""
+    reasons = sorted(reasons_of(subject.instance.shortfalls), key=lambda reason: -reason.effect.harm)
+    if faults := [reason for reason in reasons if reason.effect.work]:
+        impact = Impact.BREAKS if faults[0].effect.harm else Impact.NOTE
+        return Fault(text_of(faults), remedy=faults[0].work_on(subject.instance), severity=impact)
+    return next((Undecided(reason.text) for reason in reasons if reason.kind is Lack.NOT_CHECKED), None)
+
+
 ACCOUNT_RULES: Final = (
+    Problem("not-ready", Impact.BREAKS, "as the primary, it would not serve applications as before", _not_ready),
     Problem(
         "unfenced-accounts",
         Impact.SLOWS,

@@ -13,7 +13,10 @@ from services.analysis.core.view import ClusterView, Seen, names_of
 from services.shared.advice.advice import Advice, ByHand, by_hand
 from services.shared.topology.findings import code_for
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.sources import unfit_because
+from services.shared.topology.readiness import Flaw, text_of, verdict_on
+
+_LEFT_OUT = (Flaw.STOPPED, Flaw.LAGS, Flaw.DRIFT, Flaw.DELAYED)
+"""Reasons that have a finding of their own, or are intended."""
 
 
 def several_writable(view: ClusterView) -> Iterator[Seen]:
@@ -44,8 +47,9 @@ def seen_twice(view: ClusterView) -> Iterator[Seen]:
 def unfit(view: ClusterView) -> Iterator[Seen]:
     for primary in view.in_order():
         for replica in view.replicas_of(primary.key) if is_primary(primary) else ():
-            if reasons := unfit_because(replica):
-                yield Seen(replica.key, "; ".join(reasons), by_hand("correct that, if it is meant to be promoted"))
+            objections = verdict_on(replica).objections
+            if reasons := [reason for reason in objections if reason.kind not in _LEFT_OUT]:
+                yield Seen(replica.key, text_of(reasons), by_hand("correct that, if it is meant to be promoted"))
 
 
 def gtid_incomplete(view: ClusterView) -> Iterator[Seen]:

@@ -49,7 +49,7 @@ export function clusterView(name, selected) {
     h(
       'div',
       { class: selected ? 'with-panel' : '' },
-      h('div', { class: 'main' }, tree(id, servers, cluster, selected), timeline(id, cluster.primary, recoveries), h('div', { class: 'beside' }, rehearsal(cluster), agents(cluster.health), past(recoveries), h('section', null, conditions(cluster.health), findings(id, servers)))),
+      h('div', { class: 'main' }, tree(id, servers, cluster, selected), timeline(id, cluster.primary, recoveries), h('div', { class: 'beside' }, rehearsal(cluster), verdicts(cluster.health), agents(cluster.health), past(recoveries), h('section', null, conditions(cluster.health), findings(id, servers)))),
       selected && servers.has(selected) && panel(id, cluster, selected, servers),
     ),
   ];
@@ -175,7 +175,7 @@ function role(name, server, cluster) {
   if (server.readOnly === false && !server.down) return 'writable';
   if (server.groupRole) return server.groupRole;
   if (cluster.health?.roles?.[name]) return cluster.health.roles[name];
-  return isReplica(server) ? '' : 'no source';
+  return isReplica(server) ? (cluster.health?.replicas?.[name]?.grade ?? '') : 'no source';
 }
 
 function details(server) {
@@ -262,6 +262,12 @@ function rehearsal({ health, primary, running, loss: outlook }) {
 }
 
 /** Return the last real promotion with its outage, unless the story has it, and the drill. */
+function verdicts(health) {
+  const remarked = Object.entries(health?.replicas ?? {}).filter(([, verdict]) => verdict.reasons);
+  const entry = ([name, { grade, reasons }]) => h('p', { key: name }, h('b', null, shorten(name)), `: ${grade} (${reasons})`);
+  return remarked.length > 0 && h('section', { key: 'verdicts' }, h('h2', null, 'Readiness of replicas'), remarked.map(entry));
+}
+
 function lastPromotion(health) {
   const { lastPromotion: last, drill } = health ?? {};
   const when = (time) => new Date(time).toLocaleString();

@@ -37,6 +37,7 @@ from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.drift import Use, drift_text, handling_of
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.readiness import Harm, text_of, verdict_on
 
 PREFERRED: Final = (PromotionRule.MUST, PromotionRule.PREFER)
 
@@ -53,6 +54,7 @@ class _Cost(NamedTuple):
         may_lack_rows: Its own drift, and that of its donor, would make the loss unknown.
         is_alone: No replica would remain. A promotion rule is not meant to dissolve the cluster.
         has_drift: Its promotion would give drift to all other members.
+        harm: What applications would notice, by its verdict.
     """
 
     is_partial: bool
@@ -62,6 +64,7 @@ class _Cost(NamedTuple):
     commits_wait: bool
     is_alone: bool
     has_drift: bool
+    harm: Harm
     rule: tuple[int, bool]
     is_indirect: bool
     lost_count: int
@@ -178,7 +181,9 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
     failed, rule, delay = replica_set.failed, replica.promotion_rule, configured_delay(replica)
     holding, is_slow = replica_set.holdings.get(replica.key), replica_set.is_slow(replica)
     is_delayed = delay > (replica_set.policy.reasonable_maintenance_lag if rule in PREFERRED else timedelta())
+    harm = verdict_on(replica).harm
     if is_delayed or replica.key in replica_set.cluster.drained:
+        harm = max(harm, Harm.OTHER_BEHAVIOUR)  # A mere setting of another replica does not outweigh that.
         rule = PromotionRule.MUST_NOT  # Worse than every rule that a candidate can have.
     elif is_slow and rule in PREFERRED:
         rule = PromotionRule.NEUTRAL  # A preference is not worth a long outage.
@@ -192,6 +197,7 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
         commits_wait=False,
         is_alone=False,
         has_drift=handling.promoted is not Use.FREELY,
+        harm=harm,
         rule=(rule.value, rule in PREFERRED and not near(replica, failed)),
         is_indirect=holding is None,
         lost_count=0,
@@ -317,6 +323,8 @@ def _describe(replica_set: ReplicaSet, replica: Instance, lacking: _Lacking) -> 
         facts.append(drift)
     if no_source := why_no_source(replica):
         facts.append(no_source[1])
+    if harms := verdict_on(replica).harms:
+        facts.append(text_of(harms))
     return "; ".join(facts)
 
 

@@ -5,6 +5,7 @@ Nothing here compares replicas. Whatever only makes one promotion worse than ano
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
@@ -12,37 +13,29 @@ from services.recovery.core.cluster.situation import silence
 from services.recovery.core.model.plan import Loss, LossState, Refusal
 from services.recovery.core.servers.positions import applied_all, channel_from, lag_at_failure
 from services.shared.registry.policy import LossRule, Policy
-from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.readiness import Flaw, applier_failure, verdict_on, why_without_gtids, why_without_log
 from services.shared.topology.server import Flavor
+from services.shared.topology.shortfall import Lack
 
 RefusedCandidate = tuple[Refusal, str]
 """The code of a refusal, and its reason as a sentence."""
 
-_APPLIER_KILLED: Final = 1756
-"""MySQL leaves this error on a parallel applier that was killed, as a failover does to one that waits for the rest of a
-transaction. The transaction is rolled back, so the applier is merely stopped."""
+_BROKEN: Final[Mapping[Flaw | Lack, Refusal]] = {
+    Flaw.NO_GTID: Refusal.NO_GTID,
+    Flaw.APPLIER_FAILED: Refusal.APPLIER_FAILED,
+    Flaw.MULTI_SOURCE: Refusal.MULTI_SOURCE,
+}
 
 
 def why_applier_failed(replica: Instance, source: InstanceKey) -> str:
-    channel = channel_from(replica, source)
-    if channel is None or channel.sql_errno in (0, _APPLIER_KILLED) or channel.sql_state is ThreadState.ON:
-        return ""
-    return f"its applier stopped with error {channel.sql_errno}"
+    return applier_failure(filter(None, [channel_from(replica, source)]))
 
 
 def why_no_gtid(replica: Instance, source: InstanceKey, flavor: Flavor) -> str:
     """Return why a replica cannot change its source by GTID; empty if it can."""
-    if replica.flavor is not flavor:
-        return "its GTIDs are of a different flavor than the primary's"
-    channel = channel_from(replica, source)
-    if channel is not None and not channel.gtid_positioning:
-        return "it does not use GTID auto-positioning"
-    # A server refuses GTID auto-positioning with another gtid_mode; an unread mode cannot contradict it.
-    if flavor is Flavor.MYSQL and replica.gtid_mode.upper() not in ("", "ON", "ON_PERMISSIVE"):
-        return f"its gtid_mode is {replica.gtid_mode}"
-    return ""
+    return why_without_gtids(replica, filter(None, [channel_from(replica, source)]), flavor)
 
 
 def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) -> RefusedCandidate | None:
@@ -53,11 +46,9 @@ def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) ->
     """
     if silent := silence(replica):
         return Refusal.UNREACHABLE, f"it {silent}"
-    if flavor is not None and (no_gtid := why_no_gtid(replica, source, flavor)):
-        return Refusal.NO_GTID, no_gtid
-    if applier_failed := why_applier_failed(replica, source):
-        return Refusal.APPLIER_FAILED, applier_failed
-    return (Refusal.MULTI_SOURCE, "it also replicates from another source") if len(replica.channels) > 1 else None
+    channel = channel_from(replica, source)
+    reasons = verdict_on(replica, by_gtid=flavor is not None, flavor=flavor, channel=channel).reasons
+    return next(((_BROKEN[reason.kind], reason.text) for reason in reasons if reason.kind in _BROKEN), None)
 
 
 def why_banned(replica: Instance, cluster: Cluster) -> RefusedCandidate | None:
@@ -73,11 +64,9 @@ def why_banned(replica: Instance, cluster: Cluster) -> RefusedCandidate | None:
 
 def why_no_source(replica: Instance) -> RefusedCandidate | None:
     """Return why the binary log of a replica lacks the transactions that it has applied; None if it has them."""
-    if not replica.log_bin:
-        return Refusal.NO_BINLOG, "its binary log is off"
-    if not replica.log_replica_updates:
-        return Refusal.NO_LOG_REPLICA_UPDATES, "its log_replica_updates is off"
-    return None
+    if not (reason := why_without_log(replica)):
+        return None
+    return Refusal.NO_LOG_REPLICA_UPDATES if replica.log_bin else Refusal.NO_BINLOG, reason
 
 
 def policy_refusal(replica: Instance, failed: Instance, source: InstanceKey, policy: Policy) -> RefusedCandidate | None:

@@ -30,6 +30,7 @@ from services.shared.topology.drift import Drifts, Handling, Use, drift_text, ha
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, match_process
+from services.shared.topology.readiness import Verdict, verdict_on
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.snapshot import TopologySnapshot
 
@@ -316,6 +317,11 @@ class Cluster:
             return "its promotion rule is must-not"
         item = self.policy.ignores(instance.key)
         return f"promotion_ignore_hosts excludes it by {item!r}" if item else ""
+
+    def verdict_on(self, replica: Instance, primary: Instance, *, by_gtid: bool) -> Verdict:
+        """Return the verdict on a replica, with what the record and the policy add to its reading."""
+        drifts, ban = self.drift_of(replica), self.banned(replica)
+        return verdict_on(replica, by_gtid=by_gtid, flavor=primary.flavor, drifts=drifts, ban=ban)
 
     # Durability: what the registry remembers, and what recoveries have done since.
 

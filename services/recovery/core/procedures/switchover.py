@@ -65,6 +65,7 @@ from services.shared.mysql.gtid import GtidSet, abbreviated, parse_gtid_set
 from services.shared.topology.drift import drift_text, why_loss_hidden
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.readiness import text_of, verdict_on
 
 NO_LOSS = Loss(
     LossState.PROVEN_NONE,
@@ -334,6 +335,8 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Refus
     if not positions and (surplus := _surplus(situation, choice, target)):
         reason = f"it has errant transactions ({abbreviated(str(surplus))})"
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
+    if not situation.force and (harms := verdict_on(target).harms):
+        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} is not ready, because {text_of(harms)}"
     policy, loss = situation.policy, _loss(situation, target)
     if forbidden := policy_refusal(target, situation.primary, situation.failed, policy) or loss_refusal(loss, policy):
         return PlanRefusal.VETO, f"{target.key} would be promoted, but {forbidden[1]}"

@@ -1,0 +1,72 @@
+"""Finds replicas that stand still although they report no problem, as with a full disk. No I/O, no clock."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Final
+
+from services.shared.mysql.gtid import GtidFormatError, difference
+from services.shared.topology.channel import REASONABLE_LAG, BinlogPosition
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.shortfall import Lack, Shortfall
+
+_NO_LAG: Final = timedelta(seconds=1)
+_STANDSTILL: Final = Shortfall(Lack.STANDSTILL, "it has stopped applying transactions without an error")
+
+
+class Standstills:
+    """The replicas that stand still. That outlasts the failure of their source, and ends when they apply again."""
+
+    def __init__(self) -> None:
+        self._behind_since: dict[InstanceKey, datetime] = {}
+        self._still: set[InstanceKey] = set()
+
+    def of(self, key: InstanceKey) -> tuple[Shortfall, ...]:
+        return (_STANDSTILL,) if key in self._still else ()
+
+    def note(self, before: Instance, replica: Instance, source: Instance | None, now: datetime) -> bool:
+        """Apply a new reading of a server, with the last one of its only source; return whether `of` has changed."""
+        key, was_still = replica.key, replica.key in self._still
+        has_moved = _applied(before) != _applied(replica)
+        if source is None or has_moved or not _lacks(replica, replica.channels[0].executed_position, source):
+            self.forget(key)
+        elif not _hides_it(before, replica, source):
+            self._behind_since.pop(key, None)
+        elif now - self._behind_since.setdefault(key, source.reading.last_seen_time or now) >= REASONABLE_LAG:
+            self._still.add(key)
+        return was_still != (key in self._still)
+
+    def forget(self, key: InstanceKey) -> None:
+        self._behind_since.pop(key, None)
+        self._still.discard(key)
+
+
+def _applied(replica: Instance) -> object:
+    positions = [channel.executed_position for channel in replica.channels]
+    has_gtids = replica.executed_gtid_set and not replica.allows_anonymous
+    return replica.process, replica.executed_gtid_set if has_gtids else positions
+
+
+def _lacks(replica: Instance, position: BinlogPosition | None, source: Instance) -> bool:
+    """Return whether both measures show more on a source: filters leave gaps in GTIDs, and some events have none."""
+    if position is None or source.binlog_position is None or not source.binlog_position.follows(position):
+        return False
+    if source.allows_anonymous or source.flavor is not replica.flavor:
+        return True
+    try:
+        return bool(difference(source.flavor, source.served_gtid_set, replica.executed_gtid_set))
+    except GtidFormatError:
+        return False
+
+
+def _hides_it(before: Instance, replica: Instance, source: Instance) -> bool:
+    """Return whether neither a stop, a delay, a long transaction nor its source explains a standstill."""
+    channel = replica.channels[0]
+    if not (before.replicating and channel.replicating) or channel.sql_delay:
+        return False
+    if source.commit_wait is not None or not source.reading.last_check_valid:
+        return False
+    if channel.lag is not None and channel.lag <= _NO_LAG:
+        return True
+    return channel.read_position == before.channels[0].read_position and _lacks(replica, channel.read_position, source)

@@ -1,0 +1,35 @@
+"""Shortfalls: what keeps a server from serving applications as its primary does. Discovery finds them."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass
+
+
+class Lack(enum.Enum):
+    """The kinds of shortfalls; described in `topology.proto`."""
+
+    UNKNOWN = "unknown"
+    STANDSTILL = "standstill"
+    ACCOUNT = "account"
+    PASSWORD = "password"  # noqa: S105
+    GRANTS = "grants"
+    PLUGIN = "plugin"
+    SETTING = "setting"
+    CERTIFICATE_EXPIRED = "certificate-expired"
+    CERTIFICATE_EXPIRES = "certificate-expires"
+    NOT_CHECKED = "not-checked"
+
+
+@dataclass(frozen=True, slots=True)
+class Shortfall:
+    """One result of a comparison.
+
+    Attributes:
+        text: A clause for people, in which "it" is the server.
+        subject: The account as `user@host`, or the variable; empty for other kinds.
+    """
+
+    lack: Lack
+    text: str
+    subject: str = ""

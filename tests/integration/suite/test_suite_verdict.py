@@ -1,0 +1,105 @@
+"""A replica that replicates, but could not serve applications. A real node and real servers."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import timedelta
+from pathlib import Path
+
+import pytest
+from primacy.recovery.v1 import health_pb2 as pb
+
+from lab import Lab
+from lab.errors import MissingPrerequisite
+from lab.eventually import eventually
+from lab.nodes.certificates import Authority
+from lab.nodes.operator import named_shop, suite_of
+from lab.nodes.suite import Suite
+from lab.small_disk import fill, small_disk
+from services.shared.runtime.nodes import Service
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
+from tests.support.http import fetch
+
+pytestmark = pytest.mark.timeout(300)
+
+
+async def expect(suite: Suite, verdict: int, text: str = "") -> pb.ClusterHealth:
+    async def is_told() -> pb.ClusterHealth:
+        (cluster,) = (await suite.node(1).health()).clusters
+        assert cluster.verdict == verdict, cluster.story
+        assert text in " ".join(cluster.story.why), cluster.story
+        return cluster
+
+    return await eventually(is_told, within=90)
+
+
+@pytest.mark.mariadb
+async def test_account_that_has_never_replicated_is_named_before_and_after_a_failover(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB, options=["--binlog-do-db=app"])
+    p, r = fleet
+    create = ("CREATE USER web IDENTIFIED BY 'secret'", "GRANT ALL ON app.* TO web")
+    await p.execute("INSERT INTO app.writes (id) VALUES (1)", "USE mysql", *create)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator, missing = await named_shop(suite, fleet), "the account web@% is missing"
+        await expect(suite, pb.VERDICT_WARNING, missing)
+        assert f"last resort: {r.endpoint} ({missing})" in await operator.run("topology shop")
+        assert "web@%" in await operator.run("preflight shop", code=5)
+        assert "web@%" in await operator.run("switchover shop", code=1)
+
+        p.kill()
+        cluster = await expect(suite, pb.VERDICT_CRITICAL, f"{r.endpoint} was promoted although {missing}")
+        assert cluster.story.writes != pb.Story.WRITES_WORK
+        await r.execute(*create)
+        await operator.run("preflight shop", code=None)
+        await expect(suite, pb.VERDICT_WARNING)
+
+
+@pytest.mark.mariadb
+async def test_replica_with_an_expired_certificate_is_promoted_last(lab: Lab, tmp_path: Path) -> None:
+    authority, options = Authority(tmp_path / "tls"), {}
+    for name, days in {"a": -1, "b": 13}.items():
+        certificate = authority.issue(name, valid_for=timedelta(days))
+        options[name] = [f"--ssl-cert={certificate.cert}", f"--ssl-key={certificate.key}"]
+    fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB, options_for=options)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await operator.run("server rule set {a} prefer")
+        await expect(suite, pb.VERDICT_WARNING, "certificate expired at")
+        await expect(suite, pb.VERDICT_WARNING, "certificate expires at")
+        await suite.caught_up()
+        fleet["p"].kill()
+        await operator.await_roles("shop", {"p": "deposed", "a": "replica", "b": "primary"})
+
+
+@pytest.mark.mysql
+async def test_replica_with_a_full_disk_gets_no_readers_and_is_not_tried(tmp_path: Path) -> None:
+    with small_disk(tmp_path / "small", 2) as disk:
+        if disk is None:
+            raise MissingPrerequisite("a small file system needs root")
+        async with Lab() as lab:
+            fleet = await lab.deploy("p -> a b", options_for={"a": [f"--relay-log={disk}/relay"]})
+            p, a, b = fleet
+            async with suite_of(fleet, tmp_path) as suite:
+                operator, node = await named_shop(suite, fleet), suite.node(1)
+                await operator.run("server rule set {a} prefer")
+                cluster = await expect(suite, pb.VERDICT_HEALTHY)
+                assert [list(replica.reasons) for replica in cluster.replicas] == [[], []]
+                await asyncio.to_thread(fill, disk / "ballast")
+                await p.execute(*(f"INSERT INTO app.writes (id) VALUES ({number})" for number in range(60)))
+
+                async def only_b_is_read() -> bool:
+                    port = InstanceKey.parse(node.node.endpoint(Service.GATEWAY)).port
+                    checks = [await fetch(port, f"/replica/shop?max_lag=1h&instance={one.endpoint}") for one in (a, b)]
+                    assert [check.status for check in checks] == [503, 200]
+                    return True
+
+                await eventually(only_b_is_read, within=60)
+                await suite.caught_up()
+                assert (await expect(suite, pb.VERDICT_WARNING)).rehearsal.successor == b.endpoint
+                p.kill()
+
+                async def is_promoted() -> bool:
+                    return (await node.health()).clusters[0].primary == b.endpoint
+
+                await eventually(is_promoted, within=60)
