@@ -7,13 +7,19 @@ from typing import Any
 from google.protobuf import descriptor_pool, json_format, message_factory
 
 from services.ctl.client import Call
-from services.shared.advice.advice import Option, Request
+from services.shared.advice.advice import Option, Request, WaitUntil
 from services.shared.runtime.nodes import Service
 
 
 def changes_of(option: Option) -> list[Request]:
-    """Return the requests of an option, apart from an export, which changes nothing."""
-    return [step for step in option.steps if isinstance(step, Request) and not step.method.endswith("/ExportErrant")]
+    """Return the requests of an option up to a wait for their effect, apart from an export, which changes nothing."""
+    changes: list[Request] = []
+    for step in option.steps:
+        if isinstance(step, WaitUntil) and changes:
+            break
+        if isinstance(step, Request) and not step.method.endswith("/ExportErrant"):
+            changes.append(step)
+    return changes
 
 
 def _method_of(request: Request) -> Any:

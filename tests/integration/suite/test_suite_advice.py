@@ -82,3 +82,4 @@ async def test_status_names_no_refused_command_after_the_last_writes_are_gone(la
         await operator.run(commands(status)[0])
         await operator.run("failover {p} --if-failed", code=None)  # Or it would start after `replica_wait`.
         await operator.await_roles("shop", {"p": "deposed", "a": "left", "b": "primary"})
+        assert "--durability strict" in commands(status)[1]

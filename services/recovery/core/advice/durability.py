@@ -46,7 +46,7 @@ def of_waiting_commits(problem: Problem, primary: Instance, known: DecisionInput
     is_unusable = roles and roles <= {Role.DIVERGED, Role.COPYING}
     is_indirect = roles == {Role.REPLICA} and not any(primary.key in server.sources for server in awaited)
     repair = rejoin.attachment(known, awaited[0].key) if is_unusable or is_indirect else problem.manual
-    return advice | repair | Advice.of(rehearsed.without_durability(known))
+    return advice | repair | Advice.of(rehearsed.without_durability(known), *rehearsed.restoring(known, "durability"))
 
 
 def of_durability(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:

@@ -68,7 +68,11 @@ def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFind
     if fence is not None and fence.state is not StepState.DONE and known.cluster.policy.fence_required:
         unfenced = Advice.of(_fence_by_hand(action.server), rehearsed.policy_change(known, fence_required=False))
         retry = WaitUntil("the next attempt", blocked.until_time)
-        return outage.revival(known, action.server) | unfenced.then(retry) | alternatives
+        return (
+            outage.revival(known, action.server)
+            | unfenced.then(retry, *rehearsed.restoring(known, "fence_required"))
+            | alternatives
+        )
     if not action.is_met_by(plan := known.plan(action)):
         return of_refusal(known, action, plan).advice
     if (
@@ -144,8 +148,8 @@ def _of_loss(known: DecisionInput, action: Action) -> Advice:
     return start | replicas | forced
 
 
-def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey) -> list[AdviceStep]:
-    """Return the steps after which the policy allows any loss; none if it does already."""
+def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey, *promotion: AdviceStep) -> list[AdviceStep]:
+    """Return the steps that allow any loss for one promotion; none if the policy does already."""
     policy, values = known.cluster.policy, dict[str, object]()
     if policy.is_strict:
         values["durability"] = Durability.ASYNC
@@ -156,7 +160,10 @@ def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey) -> list[Advic
     if not values:
         return []
     check = [_fence_by_hand(failed)] if "fence_required" in values else []
-    return [*check, rehearsed.policy_change(known, **values).that(gives_up="what no replica has")]
+    lowering = rehearsed.policy_change(known, **values).that(gives_up="what no replica has")
+    if policy.is_strict and not check:  # It implies its loss rule, which would otherwise outlast it.
+        values.pop("loss_rule", None)
+    return [*check, lowering, *promotion, *rehearsed.restoring(known, *values, "max_lost_transactions")]
 
 
 def _fence_by_hand(server: InstanceKey) -> ByHand:
@@ -173,8 +180,8 @@ def _of_standby(known: DecisionInput, action: Action, plan: Plan) -> Advice:
     promotion = Advice.of(request.that("promotes the standby, and states the loss"))
     requested = known.rehearse(RecoveryKind.FORCED_FAILOVER, action.server, successor.key)
     if requested.successor is None:
-        acceptance = _acceptance_of_loss(known, action.server)
-        promotion = promotion.after(*acceptance) if acceptance else NO_ADVICE
+        acceptance = _acceptance_of_loss(known, action.server, *promotion.steps)
+        promotion = Advice.of(*acceptance) if acceptance else NO_ADVICE
     return outage.return_of_data(known, action.server) | promotion
 
 

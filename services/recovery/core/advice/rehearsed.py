@@ -30,6 +30,7 @@ from services.shared.advice.advice import (
     AdviceStep,
     Request,
     StartServer,
+    WaitUntil,
     by_hand,
 )
 from services.shared.registry.items import Scope
@@ -64,6 +65,15 @@ def policy_change(known: DecisionInput, **values: object) -> Request:
 
 def without_durability(known: DecisionInput) -> Request:
     return policy_change(known, durability=Durability.ASYNC).that(gives_up="the protection of new writes")
+
+
+def restoring(known: DecisionInput, *fields: str) -> tuple[AdviceStep, ...]:
+    """Return the last steps of an option that lowers these fields of the policy, which give them their values back."""
+    present = {field: getattr(known.cluster.policy, field) for field in fields}
+    if not (values := {field: value for field, value in present.items() if value not in (None, Durability.ASYNC)}):
+        return ()
+    request = policy_change(known, **values).that("restores the policy")
+    return WaitUntil("the cluster has a working primary with a replica"), request
 
 
 def allowed(known: DecisionInput, server: InstanceKey, advice: Advice) -> Advice:
@@ -123,7 +133,9 @@ def writes(known: DecisionInput, primary: InstanceKey) -> Advice:
             return promotion
         alone = known.cluster.with_readings([replace(server, channels=(), co_primary=False)])
         if server.co_primary and not why_refused(replace(known, cluster=alone), opening):
-            separation = Advice.of(advised.reset_replication(primary).that("ends the pair", gives_up=CHANNEL), request)
+            is_automatic = known.policy_of(primary).recover_read_only_primary
+            reset = advised.reset_replication(primary).that("ends the pair", gives_up=CHANNEL)
+            separation = Advice.of(reset, WaitUntil("primacy has made it writable") if is_automatic else request)
             return by_hand(f"switch read_only off on {primary} by SQL") | allowed(known, primary, separation)
         if server.sources and not why_refused(replace(known, cluster=alone), opening):
             return allowed(known, primary, by_hand(f"remove the channel of {primary} by SQL").then(request))

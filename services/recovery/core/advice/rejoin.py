@@ -38,6 +38,7 @@ from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import Flavor
 
+_WORKING_PRIMARY: Final = WaitUntil("the cluster has a working primary")
 _SILENT: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
 
 
@@ -145,6 +146,8 @@ def _preparations(
             return None
         if not (steps or is_explained):
             return None
+        if not primary.writable and not known.cluster.is_serving(primary):
+            steps.append(_WORKING_PRIMARY)
     return [*steps, *_account(known, server, plan.kind)]
 
 
@@ -159,7 +162,7 @@ def _instead(known: DecisionInput, server: Instance, primary: Instance, plan: Pl
     if is_in_use or plan.refusal is PlanRefusal.NOTHING_TO_DO:
         return NO_ADVICE
     if not known.cluster.is_serving(primary):
-        return Advice.of(WaitUntil("the cluster has a working primary"))
+        return Advice.of(_WORKING_PRIMARY)
     if plan.refusal is PlanRefusal.NOWHERE_TO_RELOCATE:
         return by_hand(f"give {key} the version and the settings that a replica of {primary.key} needs")
     if plan.kind is RecoveryKind.REJOIN:
