@@ -10,7 +10,7 @@ from typing import Final
 
 from services.discovery.core.replica_reports import Rows
 from services.shared.mysql.auth_plugins import HAS_ACTIVE_PLUGIN
-from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.dialect import Dialect, literal
 
 LIMITS: Final = ("max_connections", "max_allowed_packet")
 """Settings in which a higher value serves as well."""
@@ -79,7 +79,7 @@ def _select(kind: str, name: str, value: str = "''", detail: str = "''", *, rows
     """Return a part of the union. System tables have various collations, which a union cannot mix."""
     columns = {"name": name, "value": value, "detail": detail}
     converted = (f"CONVERT({sql} USING utf8mb4) COLLATE utf8mb4_bin AS {column}" for column, sql in columns.items())
-    return f"SELECT '{kind}' AS kind, {', '.join(converted)} FROM {rows}"  # noqa: S608
+    return f"SELECT {literal(kind)} AS kind, {', '.join(converted)} FROM {rows}"  # noqa: S608
 
 
 def _selects(dialect: Dialect) -> Iterator[str]:
@@ -103,7 +103,7 @@ def _selects(dialect: Dialect) -> Iterator[str]:
         "plugin", account, "plugin", rows=f"mysql.user WHERE LENGTH(plugin) > 0 AND NOT ({HAS_ACTIVE_PLUGIN})"
     )
     for level, scope, columns in (
-        ("USER", f"'{EVERYWHERE}'", "GRANTEE"),
+        ("USER", literal(EVERYWHERE), "GRANTEE"),
         ("SCHEMA", "CONCAT(TABLE_SCHEMA, '.*')", "GRANTEE, TABLE_SCHEMA"),
         ("TABLE", "CONCAT(TABLE_SCHEMA, '.', TABLE_NAME)", "GRANTEE, TABLE_SCHEMA, TABLE_NAME"),
     ):
@@ -115,7 +115,7 @@ def _selects(dialect: Dialect) -> Iterator[str]:
     yield _select("history", "USER", rows="performance_schema.users")
     yield _select("certificate", "VARIABLE_VALUE", rows=f"{status} WHERE VARIABLE_NAME = 'Ssl_server_not_after'")
     yield _select("position", f"@@GLOBAL.{position}")
-    yield from (_select("setting", f"'{name}'", value) for name, value in _SETTINGS.items())
+    yield from (_select("setting", literal(name), value) for name, value in _SETTINGS.items())
 
 
 def profile_of(rows: Rows, series: tuple[int, ...]) -> Profile:

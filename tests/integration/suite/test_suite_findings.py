@@ -132,7 +132,9 @@ async def a_broken_replica(node: SuiteNode, fleet: Fleet) -> None:
         return status.code == 5 and status.out.startswith(("WARNING", "CRITICAL"))
 
     await eventually(is_told, within=10, message="`primacy status` counts a finding that is not pending any more")
-    await r1.execute("SET sql_log_bin = 0", "DELETE FROM app.once", "SET sql_log_bin = 1", "START REPLICA")
+    await r1.execute("SET sql_log_bin = 0", "DELETE FROM app.once", "SET sql_log_bin = 1")
+    started = await primacy("server", "replication", "start", r1.endpoint, "--nodes", str(node.node))
+    assert started.code == 0, started  # A start by SQL would leave it with drift.
     rejoin = recovery_pb2.StartRejoinRequest(instance=endpoint(r2), owner="test")
     await node.recovery.StartRejoin(rejoin, timeout=10)
     await finds_nothing(node)
