@@ -7,7 +7,6 @@ from contextlib import ExitStack
 
 import pytest
 
-from services.recovery.core.decision.earlier_recoveries import MOST_STARTS
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.server import Flavor
 from tests.faults.plan import Action, Agents, Fault
@@ -81,16 +80,15 @@ def test_crash_at_each_step_of_a_rewind_needs_no_operator(victim: str, flavor: F
     run(script, THREE, policy, flavor, agents=Agents.ALL, has_drop_in=True, flaps=True, node_count=1)
 
 
-def test_replica_that_keeps_stopping_is_started_a_few_times() -> None:
+def test_replica_that_keeps_stopping_is_started_each_time() -> None:
     async def script(fleet: Fleet) -> None:
         replica = fleet.clusters[0].members[1]
         fleet.clusters[0].touched.add(replica)  # The checker owes no start during the back-off.
-        for count in range(MOST_STARTS + 1):
+        for _ in range(7):
             await inject(fleet, Action.APPLIER_TIMEOUT, replica)
             await wait(fleet, 0.1)
-            is_started = await fleet.world.until(lambda: replica.channel.replicates, 50)
-            assert is_started is (count < MOST_STARTS)
-        assert len(recoveries(fleet, RecoveryKind.STOPPED_REPLICA)) == MOST_STARTS
+            assert await fleet.world.until(lambda: replica.channel.replicates, 25)
+        assert len(recoveries(fleet, RecoveryKind.STOPPED_REPLICA)) == 7
 
     run(script, "p@dc1 -> r1@dc2", node_count=1)
 

@@ -159,8 +159,8 @@ async def undrain(
 ) -> None:
     """Return a drained server, host or site to service, when it has caught up.
 
-    It waits until the server responds, and starts its replication if that is stopped. The primary role does not move
-    back. Exit code 1 if the server cannot replicate, or is not back in time; it then stays drained.
+    It waits until the server responds, and starts its replication unless you have stopped that. The primary role does
+    not move back. Exit code 1 if the server cannot replicate, or is not back in time; it then stays drained.
     """
     request = pb.UndrainRequest(
         **_scope(instance, host, site), cluster=cluster, await_restart=await_restart, force=force, owner=requester()

@@ -10,7 +10,15 @@ from services.recovery.core.servers.positions import applied_all, channel_from, 
 from services.recovery.core.servers.replicate_from import changed_settings, configured_delay
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import ChangeSource, SetSemiSync, StartReplica, StopReplica
+from services.recovery.core.steps.operations import (
+    ChangeSource,
+    Operations,
+    SetSemiSync,
+    StartReplica,
+    StopReplica,
+    Threads,
+    started_threads,
+)
 from services.recovery.core.steps.repoint import BacklogResult, ErrantResult, RepointCommand
 from services.recovery.execute.applier import await_position, has_reached, is_exactly_at
 from services.recovery.execute.channels import receives, thread_errors, when_applied
@@ -78,6 +86,8 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
     )
     try:
         match planned:
+            case _ if started_threads(planned) != Threads.BOTH:
+                return _repoint_stopped(work, planned, state, successor)
             case (*_, start) if channel is not None:
                 work.send_all((start,))
             case (_, ChangeSource() as change, _) if before is not None and before.name != change.config.name:
@@ -100,6 +110,23 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
             _end_blockers(work)
         return work.later(failed)
     return await_connected(work, successor, channel or before)
+
+
+def _repoint_stopped(work: AnyWork, planned: Operations, replica: Instance, source: InstanceKey) -> StepResult:
+    """Re-point a replica with a thread that stays stopped."""
+    interpret(work, planned, replica)
+    receives_again = Threads.IO in started_threads(planned)
+
+    def is_in_place(channel: ReplicationChannel) -> bool:
+        return channel.io_state is ThreadState.ON or not receives_again
+
+    def start(work: AnyWork, _: Operations) -> None:
+        work.send_all(work.command.step.operations_of(StartReplica))
+
+    channel = await_replicating(work, source, work.limits.connect_wait, start, is_in_place)
+    if channel is None or not is_in_place(channel):
+        return connection_result(work, source, channel)
+    return work.done(f"has the source {source}, and stays stopped as an operator has left it")
 
 
 def _await_backlog(work: Work[RepointCommand], connected: StepResult) -> StepResult:

@@ -7,9 +7,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.model.step import RecoveryKind, StepState
+from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.servers.positions import channel_from, received, without
 from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.operations import Threads, started_threads
 from services.recovery.core.steps.verify import DifferenceResult, Transfer, VerifyCommand, VerifyResult
 from services.recovery.execute.channels import thread_errors
 from services.shared.mysql.extra_transactions import Has, compare, without_writer
@@ -108,6 +109,8 @@ def _what_differs(state: Instance, command: VerifyCommand) -> str:
             return "" if is_top else f"{state.key} still has a source"
         return "" if is_top and state.read_only is False else f"{state.key} is not writable as a primary"
     channel = channel_from(state, source) if source is not None else None
-    if channel is not None and channel.replicating:
+    repoint = command.recovery.last_step(StepKind.REPOINT, state.key)
+    stays_stopped = repoint is not None and started_threads(repoint.operations) != Threads.BOTH
+    if channel is not None and (channel.replicating or stays_stopped):
         return ""
     return f"{state.key} does not replicate: {thread_errors(channel)}"

@@ -192,6 +192,7 @@ def _channel(row: Row) -> ReplicationChannel:
         never_started=_has_never_started(row),
         used_up_attempts=io_state is ThreadState.OFF and _is_last_attempt(io_error, row),
         retry_period=_retry_period(io_error, row) if io_state is ThreadState.OFF else None,
+        runs_until=_runs_until(row),
         io_state=io_state,
         sql_state=_SQL_STATES.get(_text(_renamed(row, "Replica_SQL_Running")).lower(), ThreadState.UNKNOWN),
         io_errno=_number(row.get("Last_IO_Errno")),
@@ -233,6 +234,12 @@ def _has_never_started(row: Row) -> bool:
     if any(thread != "no" for thread in threads) or (server_id := _renamed(row, "Source_Server_Id")) is None:
         return False
     return not any(map(_number, (server_id, row.get("Last_IO_Errno"), row.get("Last_SQL_Errno"))))
+
+
+def _runs_until(row: Row) -> bool:
+    """MySQL sets `SQL_AFTER_MTS_GAPS` by itself, in the recovery of a relay log."""
+    has_condition = _text(row.get("Until_Condition")).upper() not in ("", "NONE", "SQL_AFTER_MTS_GAPS")
+    return has_condition and _text(_renamed(row, "Replica_SQL_Running")).lower() == "yes"
 
 
 def _is_last_attempt(io_error: str, row: Row) -> bool:

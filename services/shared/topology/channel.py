@@ -174,6 +174,7 @@ class ReplicationChannel(Value, frozen=True):
     never_started: bool = False
     used_up_attempts: bool = False
     retry_period: timedelta | None = None
+    runs_until: bool = False
 
     @property
     def endpoint(self) -> InstanceKey:

@@ -11,10 +11,10 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
-from lab.nodes.operator import Operator
+from lab.nodes.operator import Operator, named_shop, suite_of
 from lab.nodes.outcome import ended_of_kind
 from lab.nodes.suite import Suite
-from lab.replication import is_replicating
+from lab.replication import executed_gtids, has_applied, is_replicating
 from services.shared.registry.policy import WithoutObservers
 from tests.support.recovery.lab_world import insert
 
@@ -57,7 +57,7 @@ async def test_only_a_passing_stop_ends_by_itself(flavor: Flavor, tmp_path: Path
             operator, soon = Operator(suite, fleet), partial(eventually, within=30, message=suite.logs)
 
             await r2.execute("STOP REPLICA")
-            await soon(partial(has_cause, suite, r2, "lasting"))
+            await soon(partial(has_cause, suite, r2, "operator"))
             await asyncio.gather(*map(restart_without_replication, (r1, r2)))
             await soon(partial(is_replicating, r1))
 
@@ -125,3 +125,69 @@ async def test_reopening_reconnects_the_replica_that_acknowledges(flavor: Flavor
 
             assert reopening.state == pb.Recovery.STATE_SUCCEEDED, reopening
             assert await is_replicating(r1)
+
+
+async def threads_of(replica: LabInstance) -> tuple[str, str, str]:
+    """Return the source of a replica, and whether its IO thread and its applier run."""
+    (status,) = await replica.query("SHOW REPLICA STATUS")
+    row = {name.replace("Slave", "Replica").replace("Master", "Source"): value for name, value in status.items()}
+    return f"{row['Source_Host']}:{row['Source_Port']}", row["Replica_IO_Running"], row["Replica_SQL_Running"]
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_stops_of_an_operator_outlast_every_change_of_source(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
+    p, a, b, by_command, by_sql, until = fleet = await lab.deploy("p -> a b c s u", flavor=flavor)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        change = "REPLICATION SOURCE TO SOURCE" if flavor is Flavor.MYSQL else "MASTER TO MASTER"
+        for delayed in (by_command, until):
+            await delayed.execute("STOP REPLICA", f"CHANGE {change}_DELAY = 600", "START REPLICA")
+        await by_sql.execute("STOP REPLICA SQL_THREAD")
+        await insert(p, 1)
+        last_good = await executed_gtids(p)
+        await p.execute("DROP DATABASE shop")
+        condition = "SQL_AFTER_GTIDS" if flavor is Flavor.MYSQL else "master_gtid_pos"
+        await until.execute("STOP REPLICA", f"START REPLICA UNTIL {condition} = '{last_good}'")
+        await operator.run("server replication stop {c}")
+        assert await has_applied(a, await executed_gtids(p), within=30)
+
+        async def assert_stopped_below(source: LabInstance) -> None:
+            assert await threads_of(by_command) == (source.endpoint, "No", "No")
+            assert await threads_of(by_sql) == (source.endpoint, "Yes", "No")
+            assert (await threads_of(until))[::2] == (source.endpoint, "No")
+            for replica in (by_command, by_sql, until):
+                assert await replica.query("SHOW DATABASES LIKE 'shop'")
+
+        p.kill()
+        failover = await ended_of_kind(suite, pb.RECOVERY_KIND_DEAD_PRIMARY, p)
+        assert failover.state == pb.Recovery.STATE_SUCCEEDED, failover
+        first, second = (a, b) if failover.successor == a.endpoint else (b, a)
+        await assert_stopped_below(first)
+
+        await suite.caught_up()
+        await operator.run(f"switchover shop --to {second.endpoint}")
+        await assert_stopped_below(second)
+
+        await suite.caught_up()
+        await operator.run(f"server relocate {{c}} --below {first.endpoint}")
+        assert await threads_of(by_command) == (first.endpoint, "No", "No")
+
+        await operator.run("server replication start {s}")
+        assert await has_applied(by_sql, await executed_gtids(second), within=30)
+
+
+@pytest.mark.mysql
+@pytest.mark.timeout(300)
+async def test_starts_continue_for_as_long_as_a_link_is_down(lab: Lab, tmp_path: Path) -> None:
+    _, replica = fleet = await lab.deploy("p -> r")
+    change = "CHANGE REPLICATION SOURCE TO SOURCE_RETRY_COUNT = 2, SOURCE_BIND = '{}'"
+    async with suite_of(fleet, tmp_path) as suite:
+        await named_shop(suite, fleet)
+        await replica.execute("STOP REPLICA", change.format("192.0.2.1"), "START REPLICA")  # No interface has it.
+
+        async def has_started_often() -> bool:
+            recoveries = await suite.node(1).recoveries()
+            return sum(recovery.kind == pb.RECOVERY_KIND_STOPPED_REPLICA for recovery in recoveries) > 5
+
+        await eventually(has_started_often, within=150, message=suite.logs)

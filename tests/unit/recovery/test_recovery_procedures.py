@@ -197,7 +197,7 @@ def test_next_leader_reaches_the_same_state_after_any_crash(
             return
         except Crash:
             journal.left = 1000
-        steps = tuple(step_from_proto(step_to_proto(step)) for step in journal.recovery.steps)
+        steps = tuple(step_from_proto(step_to_proto(step, journal=True)) for step in journal.recovery.steps)
         machine = RecoveryMachine(
             recovery_from_proto(recovery_to_proto(journal.recovery), steps),
             cluster=cluster_of(policy=policy_of(recovery)),

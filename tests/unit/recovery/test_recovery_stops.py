@@ -15,6 +15,7 @@ from services.shared.topology.role import Role
 from tests.support.recovery.topologies import NOW, PROCESS, gtids, replica
 
 RESTART, PASSING, LASTING = StopCause.RESTART, StopCause.PASSING_ERROR, StopCause.LASTING
+OPERATOR, HOUR = StopCause.OPERATOR, timedelta(hours=1)
 NO_RECEIVER: dict[str, Any] = {"io_state": ThreadState.OFF}
 NO_APPLIER: dict[str, Any] = {"sql_state": ThreadState.OFF}
 UNSTARTED = {**NO_RECEIVER, **NO_APPLIER, "never_started": True}
@@ -32,7 +33,13 @@ def failed(*numbers: int) -> dict[str, Any]:
 
 CASES: dict[str, tuple[dict[str, Any], StopCause | None, StopCause | None]] = {
     "connecting": ({}, LASTING, None),
-    "stopped by hand": ({**NO_RECEIVER, **NO_APPLIER}, None, LASTING),
+    "stopped by hand": ({**NO_RECEIVER, **NO_APPLIER}, None, OPERATOR),
+    "only the IO thread": (NO_RECEIVER, None, LASTING),
+    "only the applier was started again": (NO_RECEIVER, OPERATOR, LASTING),
+    "IO thread of a delayed replica": ({**NO_RECEIVER, "sql_delay": HOUR}, None, OPERATOR),
+    "restart of a delayed replica": ({**RESTARTED, "sql_delay": HOUR}, None, OPERATOR),
+    "until": ({"runs_until": True}, None, OPERATOR),
+    "stopped and given another source": (UNSTARTED, None, OPERATOR),
     "channel removed": ({"channels": ()}, None, LASTING),
     "restart": (RESTARTED, None, RESTART),
     "restart with file positions": ({**RESTARTED, "gtid_positioning": False}, None, LASTING),
@@ -42,12 +49,12 @@ CASES: dict[str, tuple[dict[str, Any], StopCause | None, StopCause | None]] = {
         LASTING,
     ),
     "restart, already confirmed": (UNSTARTED, RESTART, RESTART),
-    "restart after a stop by hand": (RESTARTED, LASTING, LASTING),
-    "restart, then a stop by hand": ({**RESTARTED, "never_started": False}, None, LASTING),
+    "restart after a stop by hand": (RESTARTED, OPERATOR, OPERATOR),
+    "restart, then a stop by hand": ({**RESTARTED, "never_started": False}, None, OPERATOR),
     "another source was set": (UNSTARTED, PASSING, LASTING),
     "last attempt": (ended(used_up_attempts=True), None, PASSING),
     "stopped between attempts": (ended(), None, LASTING),
-    "last attempt, then a stop by hand": ({**ended(used_up_attempts=True), **NO_APPLIER}, PASSING, LASTING),
+    "last attempt, then a stop by hand": ({**ended(used_up_attempts=True), **NO_APPLIER}, PASSING, OPERATOR),
     "wrong password": (ended(1045, used_up_attempts=True), None, LASTING),
     "few attempts of MariaDB": (ended(retry_period=timedelta(seconds=3)), None, PASSING),
     "the default of MariaDB": (ended(retry_period=timedelta(minutes=100_000)), None, LASTING),

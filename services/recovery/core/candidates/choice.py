@@ -20,7 +20,7 @@ from services.recovery.core.candidates.eligibility import (
     why_broken,
     why_no_source,
 )
-from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
+from services.recovery.core.candidates.outcome import STOPPED, Outcome, ReplicaSet, outcome
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.model.plan import CandidateVerdict, PromotionCandidate, Refusal
 from services.recovery.core.servers.positions import (
@@ -109,6 +109,7 @@ def choose(
     )
     if is_requested and not candidates:
         overridden = {key for key, (refusal, _) in refusals.items() if refusal is Refusal.MULTI_SOURCE}
+        overridden -= replica_set.stopped.keys()
         candidates = [
             replica
             for replica in replica_set.replicas
@@ -133,7 +134,9 @@ def choose(
 def choose_source(source: Instance, replicas: Sequence[Instance], cluster: Cluster) -> Choice:
     """Return the choice of a replica that stays one, and becomes the source of its siblings with what it has."""
     keys = frozenset(replica.key for replica in replicas)
-    return choose(ReplicaSet(source, replicas, cluster, without_donor=keys, promotes=False))
+    channels = ((replica, channel) for replica in replicas for channel in replica.channels)
+    stopped = {replica.key: kept for replica, channel in channels if (kept := cluster.kept_stopped(replica, channel))}
+    return choose(ReplicaSet(source, replicas, cluster, without_donor=keys, promotes=False, stopped=stopped))
 
 
 def _refusal(
@@ -151,6 +154,8 @@ def _refusal(
         return Refusal.POSITION_UNKNOWN, "its position could not be read"
     if banned := why_banned(replica, replica_set.cluster):
         return banned
+    if replica.key in replica_set.stopped:
+        return Refusal.NOT_REPLICATING, STOPPED
     return (
         policy_refusal(replica, replica_set.failed, source, replica_set.policy)
         if replica_set.promotes

@@ -14,6 +14,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import cached_property
+from typing import Final
 
 from services.recovery.core.candidates.eligibility import (
     location_refusal,
@@ -50,6 +51,7 @@ from services.recovery.core.servers.replicate_from import (
     has_filters,
     why_not_replicate_from,
 )
+from services.recovery.core.steps.operations import Threads
 from services.shared.mysql.extra_transactions import Has, logged_alone
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import is_remote, may_acknowledge
@@ -59,6 +61,8 @@ from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from services.shared.topology.value import altered
+
+STOPPED: Final = "an operator has stopped its replication"
 
 
 @dataclass(frozen=True)
@@ -72,6 +76,7 @@ class ReplicaSet:
         without_donor: Replicas that do not fetch from another one, for example because that has failed before.
         is_switchover: The candidate first gets everything from the primary itself.
         promotes: False: the candidate stays a replica, and only becomes the source of the others.
+        stopped: The replicas with threads that stay stopped; see `Situation.kept_stopped`.
     """
 
     failed: Instance
@@ -82,6 +87,7 @@ class ReplicaSet:
     without_donor: frozenset[InstanceKey] = frozenset()
     is_switchover: bool = False
     promotes: bool = True
+    stopped: Mapping[InstanceKey, Threads] = field(default_factory=dict)
 
     @classmethod
     def of(cls, situation: Situation) -> ReplicaSet:
@@ -89,7 +95,16 @@ class ReplicaSet:
         direct = {situation.failed, *(replica.key for replica in replicas)}
         below = (server for replica in replicas for server in situation.snapshot.direct_replicas(replica.key))
         indirect = [server for server in below if server.key not in direct]
-        return cls(situation.primary, replicas, situation.cluster, indirect, situation.stuck, situation.passed_over)
+        stopped = {server.key: kept for server in (*replicas, *indirect) if (kept := situation.kept_stopped(server))}
+        return cls(
+            situation.primary,
+            replicas,
+            situation.cluster,
+            indirect,
+            situation.stuck,
+            situation.passed_over,
+            stopped=stopped,
+        )
 
     @property
     def policy(self) -> Policy:
@@ -157,6 +172,8 @@ class ReplicaSet:
             return "unreachable: " + (replica.reading.error or "its last probe failed")
         if replica.key in self.stuck:
             return "its relay log has changes that it has not applied"
+        if replica.key in self.stopped and not self.by_gtid:
+            return f"{STOPPED}, and without GTID it must have all changes first"
         return why_no_gtid(replica, self.failed.key, self.flavor) if self.by_gtid else ""
 
     @cached_property
@@ -242,7 +259,7 @@ def outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
             lost[replica.key] = why
         else:
             sources[replica.key] = candidate.key
-    if donor is not None and donor.key in sources:
+    if donor is not None and donor.key in sources and donor.key not in replica_set.stopped:
         for replica in replica_set.replicas:
             if replica.key in lost and not _why_lost(replica_set, replica, donor, has, stays_replica=True):
                 sources[replica.key] = donor.key
@@ -334,6 +351,8 @@ def _why_not_applied(replica_set: ReplicaSet, replica: Instance) -> str:
     """Return why a server that stays a replica does not apply its relay log now; empty if it does."""
     if configured_delay(replica):
         return "it is a delayed replica"
+    if replica.key in replica_set.stopped:
+        return STOPPED
     return replica_set.stuck.get(replica.key) or why_applier_failed(replica, replica_set.failed.key)
 
 
@@ -461,6 +480,7 @@ def _why_commits_wait(replica_set: ReplicaSet, candidate: Instance, sources: Map
         replica.key: cluster.hands_off.get(replica.key) or why_no_acknowledger(replica, candidate, followers, cluster)
         for replica in followers
     }
+    reasons |= {key: STOPPED for key, kept in replica_set.stopped.items() if key in reasons and Threads.IO in kept}
     if not all(reasons.values()):
         return ""
     details = "; ".join(f"{key}: {why}" for key, why in reasons.items())

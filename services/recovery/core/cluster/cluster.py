@@ -22,9 +22,11 @@ from services.recovery.core.cluster.classify import (
 from services.recovery.core.cluster.drift import drift_by_writes, drift_of
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import ClusterRecord, EffectKind, MemberRecord
+from services.recovery.core.cluster.stops import stopped_by_operator
 from services.recovery.core.servers.replicate_from import has_filters
+from services.recovery.core.steps.operations import NO_THREADS, Threads
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
-from services.shared.topology.channel import Upstream
+from services.shared.topology.channel import ReplicationChannel, Upstream
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.drift import Drifts, Handling, Use, drift_text, handling_of, merged
 from services.shared.topology.instance import Instance, PromotionRule
@@ -208,6 +210,11 @@ class Cluster:
     def may_lack_rows(self, server: Instance) -> bool | None:
         """Return whether a server may lack rows of its transactions; None = its filters were not read."""
         return self.handling_of(server).hides_loss or has_filters(server)
+
+    def kept_stopped(self, replica: Instance, channel: ReplicationChannel) -> Threads:
+        """Return the threads that an operator has stopped. Without a record, no cause of a stop is known."""
+        record = self._record_of(replica)
+        return NO_THREADS if record is None else stopped_by_operator(record, replica, channel)
 
     def recorded_position(self, key: InstanceKey) -> str:
         """Return the GTID set that the primary is known to have had, if it has this address; empty = none."""

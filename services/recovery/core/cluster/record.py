@@ -29,8 +29,10 @@ class StopCause(enum.Enum):
     """Its IO thread has used up its connection attempts, or its applier has given up a lock."""
     CONFLICT = "conflict"
     """Its applier has stopped at a transaction that does not fit its data, and has not run since."""
+    OPERATOR = "operator"
+    """An operator keeps it from applying further transactions: see `stops.is_held_back`."""
     LASTING = "lasting"
-    """An operator has stopped it, it has no channel or another error, or the cause is not known."""
+    """It has no channel or another error, an operator has stopped only its IO thread, or the cause is not known."""
 
 
 PASSING_CAUSES: Final = (StopCause.RESTART, StopCause.PASSING_ERROR)

@@ -17,10 +17,18 @@ from typing import Any, Final
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, numbered
-from services.recovery.core.servers.positions import executed, held, own_transactions, received, without
+from services.recovery.core.servers.positions import (
+    channel_from,
+    executed,
+    held,
+    own_transactions,
+    read_from,
+    received,
+    without,
+)
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.fence import FenceResult
-from services.recovery.core.steps.operations import apply_all
+from services.recovery.core.steps.operations import NO_THREADS, Threads, apply_all, started_threads
 from services.recovery.core.steps.rescue import RescueResult
 from services.shared.mysql.extra_transactions import Same
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
@@ -215,6 +223,23 @@ class Situation:
     def is_forced(self) -> bool:
         """Whether an operator has declared the primary failed."""
         return self.kind in _FORCED
+
+    def kept_stopped(self, replica: Instance) -> Threads:
+        """Return the threads of a replica that this recovery must not start, because an operator has stopped them.
+
+        There are two exceptions in a failover: the replica that an operator has named, and an IO thread alone of a
+        replica without a delay, whose stop is the first step of every failover by hand or by another tool.
+        """
+        channel, is_failover = channel_from(replica, read_from(replica, self.failed)), self.kind.begins_with_freeze
+        if channel is None or (is_failover and replica.key == self.target):
+            return NO_THREADS
+        if ThreadState.OFF not in (channel.io_state, channel.sql_state) and not channel.runs_until:
+            return NO_THREADS
+        kept = self.cluster.kept_stopped(replica, channel)
+        for step in (step for step in self.steps if step.instance == replica.key):  # Its own stops do not count.
+            kept = Threads.BOTH if step.kind is StepKind.REPOINT else kept
+            kept &= ~started_threads((*step.operations, *step.undo))
+        return NO_THREADS if is_failover and kept == Threads.IO and not channel.sql_delay else kept
 
     @property
     def is_fenced(self) -> bool:

@@ -6,6 +6,7 @@ from typing import Final
 
 from services.recovery.core.cluster.classify import new_setback
 from services.recovery.core.cluster.record import MemberRecord, StopCause
+from services.recovery.core.steps.operations import NO_THREADS, Threads
 from services.shared.topology.channel import (
     NETWORK_ERRORS,
     SHORTEST_RETRY_PERIOD,
@@ -15,6 +16,7 @@ from services.shared.topology.channel import (
 )
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import ProcessMatch, match_process
+from services.shared.topology.role import Role
 from services.shared.topology.sources import SLOWEST_RETRY
 
 _LOCK_ERRORS: Final = frozenset({1205, 1213})
@@ -51,10 +53,12 @@ def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
         return StopCause.CONFLICT
     if not replica.channels:
         return StopCause.LASTING
+    if any(is_held_back(record, replica, channel) for channel in replica.channels):
+        return StopCause.OPERATOR
     if not any(ThreadState.OFF in (channel.io_state, channel.sql_state) for channel in replica.channels):
         return None
     channel, *others = replica.channels
-    if others or record.stop_cause is StopCause.LASTING:
+    if others or record.stop_cause in (StopCause.LASTING, StopCause.OPERATOR):
         return StopCause.LASTING
     if channel.never_started:  # A change of its source looks the same.
         has_restarted = match_process(replica, record.process) is ProcessMatch.OTHER
@@ -65,6 +69,40 @@ def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
     receiver_may_run = channel.io_state is not ThreadState.OFF or _has_used_up_attempts(channel)
     applier_may_run = channel.sql_state is not ThreadState.OFF or _has_given_up_lock(channel)
     return StopCause.PASSING_ERROR if receiver_may_run and applier_may_run else StopCause.LASTING
+
+
+def is_held_back(record: MemberRecord, replica: Instance, channel: ReplicationChannel) -> bool:
+    """Return whether an operator keeps a replica from applying what follows, such as a `DROP TABLE`.
+
+    That is a stop of its applier, an `UNTIL`, or any stop of a delayed replica, also by `skip_replica_start`. A member
+    with another role than `replica` may have been stopped by a procedure, so its record decides.
+    """
+    if record.role in (Role.PRIMARY, Role.COPYING):
+        return False
+    if channel.runs_until:
+        return True
+    is_recorded, is_replica = record.stop_cause is StopCause.OPERATOR, record.role is Role.REPLICA
+    if channel.sql_state is not ThreadState.OFF:
+        return bool(channel.sql_delay) and _is_receiver_stopped(channel) and (is_replica or is_recorded)
+    if is_recorded or _errors(channel):
+        return is_recorded
+    if channel.sql_delay and channel.names_source:
+        return True
+    is_same_process = record.stop_cause is None and match_process(replica, record.process) is ProcessMatch.SAME
+    return is_replica and (is_same_process or not channel.never_started)
+
+
+def stopped_by_operator(record: MemberRecord, replica: Instance, channel: ReplicationChannel) -> Threads:
+    """Return the threads of a channel that no procedure starts."""
+    if not is_held_back(record, replica, channel):
+        is_alone = channel.sql_state is ThreadState.ON and _is_receiver_stopped(channel)
+        return Threads.IO if is_alone and record.role is Role.REPLICA else NO_THREADS
+    applier = Threads.SQL if channel.runs_until or channel.sql_state is ThreadState.OFF else NO_THREADS
+    return applier | (Threads.IO if channel.io_state is ThreadState.OFF else NO_THREADS)
+
+
+def _is_receiver_stopped(channel: ReplicationChannel) -> bool:
+    return channel.io_state is ThreadState.OFF and not channel.io_errno
 
 
 def pauses_past_return(replica: Instance, source: Instance) -> bool:

@@ -128,8 +128,10 @@ without effect, so that a finding that lasts for a day does not fill the journal
 
 
 FIRST_START_PAUSE: Final = timedelta(seconds=5)
-"""Pause after an automatic start of a stopped replica. It doubles with each one in `START_PERIOD`."""
-MOST_STARTS, START_PERIOD = 5, timedelta(hours=1)
+_FURTHER_START_PAUSE: Final = timedelta(seconds=2)
+"""The pause after an automatic start of a stopped replica grows by this much with each one in `START_PERIOD`. Starts
+never end, because a link or a lock may return at any time. They settle at one in 90 s, which spares the journal."""
+START_PERIOD: Final = timedelta(hours=1)
 
 
 def throttle(finding: Finding, context: GateContext) -> Closed | None:
@@ -149,8 +151,7 @@ def _after_starts(finding: Finding, context: GateContext) -> Closed | None:
     times = sorted(start.close_time for start in starts if start.close_time)
     if not (times := [time for time in times if context.now - time < START_PERIOD]):
         return None
-    is_used_up = len(times) >= MOST_STARTS
-    until = times[-MOST_STARTS] + START_PERIOD if is_used_up else times[-1] + FIRST_START_PAUSE * 2 ** (len(times) - 1)
+    until = times[-1] + FIRST_START_PAUSE + _FURTHER_START_PAUSE * (len(times) - 1)
     if context.now >= until:
         return None
     count = "once" if len(times) == 1 else f"{len(times)} times"

@@ -21,7 +21,7 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.servers.positions import executed, own_transactions
 from services.recovery.core.steps.catalogue import command_class
-from services.recovery.core.steps.operations import InjectEmpty, ResetReplica, SkipEventGroup
+from services.recovery.core.steps.operations import InjectEmpty, ResetReplica, SkipEventGroup, Threads
 from services.recovery.core.steps.restore import restore_steps
 from services.shared.mysql.extra_transactions import (
     Same,
@@ -49,7 +49,7 @@ _PAUSES: Final = {
 _PAUSE_OF_FINDINGS: Final = (timedelta(seconds=5), timedelta(minutes=1))
 _CAUSING_DRIFT: Final = (StepKind.CATCH_UP, StepKind.CHANGE, StepKind.REWIND)
 _STARTS: Final = (ChangeKind.START_REPLICATION, ChangeKind.RESTART_REPLICATION)
-_STOPS: Final = (ChangeKind.STOP_REPLICATION, ChangeKind.RESET_REPLICA)
+_STOPS: Final = {ChangeKind.STOP_REPLICATION: StopCause.OPERATOR, ChangeKind.RESET_REPLICA: StopCause.LASTING}
 _ONLY_REQUESTED: Final = (
     RecoveryKind.SWITCHOVER,
     RecoveryKind.FORCED_FAILOVER,
@@ -239,7 +239,7 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
         if is_moved and subject.role in (Role.LEFT, Role.FENCED):  # An operator has taken over its replication.
             subject = replace(subject, role=Role.REPLICA)
         if is_moved and recovery.change.kind in _STOPS and subject.stop_cause is not StopCause.CONFLICT:
-            subject = replace(subject, stop_cause=StopCause.LASTING)  # It may restart before its next probe.
+            subject = replace(subject, stop_cause=_STOPS[recovery.change.kind])  # It may restart before its next probe.
         if subject != _member(record, server) and record.member(subject.server_uuid) is not None:
             yield subject
     elif _has_fenced(run) and subject in record.members and not recovery.last_step(StepKind.COPY):
@@ -305,7 +305,17 @@ def _roles_after_promotion(record: ClusterRecord, run: Run) -> Iterator[MemberRe
         if server.key == recovery.failed:
             yield replace(member, role=Role.REPLICA, process=server.process)
         elif member.role not in REPLACED:
-            yield replace(member, role=Role.REPLICA)
+            yield replace(_with_stop(member, server, run), role=Role.REPLICA)
+    for server in run.servers(key for key in recovery.lost_replicas if key != recovery.failed):
+        member = _member(record, server)
+        if member.role in (Role.REPLICA, Role.LEFT) and (stopped := _with_stop(member, server, run)) != member:
+            yield replace(stopped, role=Role.LEFT)
+
+
+def _with_stop(member: MemberRecord, replica: Instance, run: Run) -> MemberRecord:
+    """Return a replica with a stop by SQL that only this recovery has seen."""
+    is_kept = member.stop_cause is not StopCause.CONFLICT and Threads.SQL in run.situation().kept_stopped(replica)
+    return replace(member, stop_cause=StopCause.OPERATOR) if is_kept else member
 
 
 def with_back_off(member: MemberRecord, recovery: Recovery, now: datetime) -> MemberRecord:

@@ -180,11 +180,16 @@ def _plan_ignoring_loss(run: Run, failures: Failures) -> Plan:
     return plan_promotion(replace(_situation(run, failures).with_policy(policy), automatic=False))
 
 
+def _first_to_apply(run: Run, plan: Plan) -> Instance | None:
+    """Return the replica that fetches the last transactions of the primary: the donor, unless that stays stopped."""
+    replicas = run.servers(filter(None, (plan.first_to_apply, plan.successor)))
+    return next((replica for replica in replicas if not run.situation().kept_stopped(replica)), None)
+
+
 def _rescue(run: Run, failures: Failures) -> Procedure[None]:
     """Let the most advanced candidate fetch what only the files of the ended primary have. A failure blocks nothing."""
     failed = run.recovery.failed
-    while run.policy.rescue_timeout and (plan := _plan_ignoring_loss(run, failures)).first_to_apply:
-        replica = run.server(plan.first_to_apply)
+    while run.policy.rescue_timeout and (replica := _first_to_apply(run, plan := _plan_ignoring_loss(run, failures))):
         source = read_from(replica, failed)
         has = received(replica, source)
         if replica.key in failures.rescued or has is None or why_cannot_fetch(replica, source):
@@ -226,9 +231,8 @@ def _end_rescues(run: Run, failures: Failures) -> Procedure[None]:
 def _fetch_from_old_primary(run: Run, failures: Failures) -> Procedure[None]:
     """Let the most advanced candidate receive what only the fenced primary has."""
     situation, plan = _situation(run, failures), _plan_ignoring_loss(run, failures)
-    if plan.first_to_apply is None:
+    if (replica := _first_to_apply(run, plan)) is None:
         return
-    replica = run.server(plan.first_to_apply)
     wanted, has = situation.fenced, received(replica, situation.failed)
     if wanted is None or has is None or type(has) is not type(wanted) or not missing(wanted, has):
         return
@@ -261,11 +265,13 @@ def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
     promote, unfrozen = promotion_step(run, run.old_primary), _unfrozen(run)
 
     if successor.sources and not run.was_promoted(successor):
-        # The donor applies its relay log, and the candidate fetches the rest from it. From a donor that is lost, it
-        # fetches what that has executed. The fetch deletes its own relay log, which the donor may be unable to replace.
+        # The donor applies its relay log, and the candidate fetches the rest from it. From a donor that is lost or
+        # stopped, it fetches what that has executed. The fetch deletes its own relay log, which the donor may be unable
+        # to replace.
         source = run.recovery.source_before(successor.key)
-        lost_donor = run.server(interim) if interim and interim in run.recovery.lost_replicas else None
-        first = run.server(interim) if interim and not lost_donor else successor
+        donor = run.server(interim) if interim else None
+        is_idle = donor is not None and (donor.key in run.recovery.lost_replicas or run.situation().kept_stopped(donor))
+        first = donor if donor and not is_idle else successor
         if first is not successor and (only_in_relay_log(successor, source, first) or run.cluster.drift_of(first)):
             longest = _time_left(run, run.recovery.candidates)
             applied = yield from execute(ApplyCommand(apply_step(successor), longest=longest))
@@ -287,7 +293,7 @@ def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
         if isinstance(applied, ApplierResult) and applied.promotion_position is not None:
             # Once the server is writable, this position cannot be determined.
             run.update(promotion_position=applied.promotion_position)
-        target = lost_donor.executed_gtid_set if lost_donor else ""
+        target = donor.executed_gtid_set if donor and is_idle else ""
         if fetch is not None and not (yield from execute(CatchUpCommand(fetch, target=target))).done:
             failures.passed_over.add(successor.key)
             return None

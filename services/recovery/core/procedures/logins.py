@@ -98,7 +98,7 @@ def _login_steps(run: Run) -> Iterator[Step]:
 def _can_leave(replica: Instance, primary: Instance) -> bool:
     """Return whether a replica can change its source at any moment; on MariaDB, that deletes the relay log."""
     channel = channel_from(replica, primary.key)
-    if channel is None or not (channel.gtid_positioning and channel.replicating):
+    if channel is None or channel.runs_until or not (channel.gtid_positioning and channel.replicating):
         return False
     return not (dialect_of(replica).mariadb and configured_delay(replica))
 

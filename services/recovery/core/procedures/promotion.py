@@ -7,7 +7,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.candidates.outcome import only_in_relay_log
+from services.recovery.core.candidates.outcome import STOPPED, only_in_relay_log
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
@@ -33,7 +33,9 @@ from services.recovery.core.steps.operations import (
     ResetReplica,
     SetReadOnly,
     SetSemiSync,
+    Threads,
     dialect_of,
+    started_threads,
     undo_of,
 )
 from services.recovery.core.steps.promote import PromoteResult, enable_events, promote_step
@@ -384,6 +386,9 @@ def _repoint(
     waiting = [key for key in replicas if not run.is_done(StepKind.REPOINT, key) and _needs_relay_log(run, key)]
     commands = (_repoint_command(run, key, promoted or run.successor) for key in replicas if key not in waiting)
     yield from _settle(run, [*commands, *beside])
+    for key in [key for key in waiting if run.situation().kept_stopped(run.server(key))]:
+        _record_lost(run, key, f"the new source has purged what is still in its relay log, and {STOPPED}")
+        waiting.remove(key)
     if not waiting:
         return
     longest = run.policy.reasonable_maintenance_lag
@@ -405,7 +410,8 @@ def _repoint_step(run: Run, key: InstanceKey) -> Step:
     if key == recovery.failed:
         return as_replica(run, follow_step(server, successor, by_position=recovery.promotion_position is not None))
     source = recovery.source_after(key) or successor.key
-    return as_replica(run, repoint_step(server, recovery.source_before(key), source, successor.key))
+    kept = run.situation().kept_stopped(server)
+    return as_replica(run, repoint_step(server, recovery.source_before(key), source, successor.key, kept))
 
 
 def _repoint_command(run: Run, key: InstanceKey, promoted: Instance) -> RepointCommand:
@@ -508,7 +514,9 @@ def awaited_count(run: Run) -> int:
 
 def will_acknowledge(run: Run, follower: InstanceKey) -> bool:
     """Return whether a server acknowledges the commits of the new primary once it is re-pointed."""
-    return bool(_repoint_step(run, follower).apply(run.server(follower)).semi_sync.replica_enabled)
+    step = _repoint_step(run, follower)
+    is_enabled = step.apply(run.server(follower)).semi_sync.replica_enabled
+    return bool(is_enabled) and Threads.IO in started_threads(step.operations)
 
 
 def _acknowledging_count(run: Run) -> int:

@@ -215,7 +215,7 @@ def _timers_step(replica: Instance) -> Step:
     short = {name: value for name, value in current.items() if value and value <= getattr(_TIMERS, name)}
     is_done = all(value is None or name in short for name, value in current.items())
     has_backlog = mariadb and (channel.sql_delay or (channel.lag or timedelta()) > _TIMERS.heartbeat_period)
-    if is_done or has_backlog or len(replica.channels) > 1 or not channel.replicating:
+    if is_done or has_backlog or len(replica.channels) > 1 or not channel.replicating or channel.runs_until:
         return _step(replica, purpose)
     start = StartReplica(Threads.BOTH if mariadb else Threads.IO)
     stops = (StopReplica(Threads.IO), *([StopReplica()] if mariadb else []))

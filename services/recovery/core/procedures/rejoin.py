@@ -106,6 +106,8 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
         return PlanRefusal.VETO, stays
     if server.upstreams and situation.automatic:
         return PlanRefusal.VETO, f"{server.key} still has an upstream, which is removed first"
+    if situation.automatic and situation.kept_stopped(server):
+        return PlanRefusal.VETO, f"an operator has stopped the replication of {server.key}, and this would start it"
     if len(server.channels) > 1:
         return (
             PlanRefusal.NOT_SUPPORTED,

@@ -155,7 +155,8 @@ def plan_moves(
         why = moves.why_not.get(replica.key, f"it {silence(replica)}")
         listed[replica.key] = PromotionCandidate(replica.key, CandidateVerdict.REFUSED, reason=f"lost: {why}")
     steps = [
-        repoint_step(by_key[key], situation.failed, source, successor) for key, source in sorted(moves.sources.items())
+        repoint_step(by_key[key], situation.failed, source, successor, situation.kept_stopped(by_key[key]))
+        for key, source in sorted(moves.sources.items())
     ]
     return situation.plan(
         successor,

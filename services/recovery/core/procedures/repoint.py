@@ -41,14 +41,17 @@ from services.recovery.core.servers.replicate_from import unread_settings, why_n
 from services.recovery.core.steps import sequences
 from services.recovery.core.steps.change import change_step, start_step, stop_step
 from services.recovery.core.steps.operations import (
+    NO_THREADS,
     ChangeSource,
     ExpectSource,
     PositionOf,
     StartReplicaUntil,
     StopReplica,
+    Threads,
     WaitForPosition,
     WaitForReplication,
     WaitForTransactions,
+    leaving_stopped,
 )
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.registry.policy import Policy
@@ -59,13 +62,15 @@ from services.shared.topology.server import Flavor, GroupMemberRole
 from services.shared.topology.snapshot import TopologySnapshot
 
 
-def steps_by_gtid(replica: Instance, channel: ReplicationChannel, target: Instance) -> tuple[Step, ...]:
+def steps_by_gtid(
+    replica: Instance, channel: ReplicationChannel, target: Instance, kept_stopped: Threads
+) -> tuple[Step, ...]:
     """Return the steps of a requested re-point by GTID.
 
     A MariaDB replica is refused by a source that lacks transactions of the replica: so replication is stopped first,
     until the source has caught up with it.
     """
-    repoint = _repointed(replica, channel, target.key)
+    repoint = _repointed(replica, channel, target.key, kept_stopped=kept_stopped)
     if replica.flavor is not Flavor.MARIADB:
         return (repoint,)
     wait = change_step(target, f"catch up with {replica.key}", WaitForTransactions(replica.key))
@@ -101,7 +106,7 @@ def _check_between(replica: Instance, channel: ReplicationChannel, between: Inst
         )
     if len(between.channels) != 1 or len(replica.channels) != 1:
         raise Refused(ChangeRefusal.CHANNEL_NOT_NAMED, f"{between.key} or {replica.key} has several channels")
-    if not (between.channels[0].replicating and channel.replicating):
+    if any(one.runs_until or not one.replicating for one in (between.channels[0], channel)):
         raise Refused(ChangeRefusal.NOT_A_REPLICA, f"{between.key} or {replica.key} does not replicate at the moment")
     check_settings(replica, channel)
 
@@ -134,19 +139,31 @@ def _below(replica: Instance, channel: ReplicationChannel, sibling: Instance, ti
 
 
 def _repointed(
-    replica: Instance, channel: ReplicationChannel, target: InstanceKey, position: PositionOf | None = None
+    replica: Instance,
+    channel: ReplicationChannel,
+    target: InstanceKey,
+    position: PositionOf | None = None,
+    kept_stopped: Threads = NO_THREADS,
 ) -> Step:
     change = ChangeSource.of(channel, target, position)
-    return source_step(replica, channel, change, f"replicate from {target} instead of {channel.source}")
+    return source_step(replica, channel, change, f"replicate from {target} instead of {channel.source}", kept_stopped)
 
 
 def source_step(
-    replica: Instance, channel: ReplicationChannel, change: ChangeSource, purpose: str, *, starts: bool = True
+    replica: Instance,
+    channel: ReplicationChannel,
+    change: ChangeSource,
+    purpose: str,
+    kept_stopped: Threads = NO_THREADS,
 ) -> Step:
-    """Return the step that changes the source of a channel or its positioning; `starts`: even if it was stopped."""
+    """Return the step that changes the source of a channel or its positioning, and then starts the other threads."""
     stop, start = sequences.stop_and_start(replica, channel)
     source = channel.source if change.config.source == channel.endpoint else change.config.source
-    then = (start, WaitForReplication(source, channel=channel.name)) if starts else ()
+    then = (
+        leaving_stopped(kept_stopped, start)
+        if kept_stopped
+        else (start, WaitForReplication(source, channel=channel.name))
+    )
     step = change_step(replica, purpose, ExpectSource(channel.name, channel.source), stop, change, *then)
     return replace(step, source=source)
 

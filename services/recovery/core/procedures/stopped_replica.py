@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.recovery.core.cluster.record import MemberRecord, StopCause
+from services.recovery.core.cluster.record import PASSING_CAUSES, MemberRecord
 from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.cluster.stops import pauses_past_return, stop_cause
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
@@ -38,7 +38,7 @@ def plan_stopped_replica(situation: Situation) -> Plan:
     cause = stop_cause(record, replica)
     if cause is None or not replica.channels:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"no replication thread of {replica.key} is stopped")
-    if cause in (StopCause.CONFLICT, StopCause.LASTING):
+    if cause not in PASSING_CAUSES:
         reason = f"the replication of {replica.key} was stopped by an operator, or by an error that does not pass"
         return refused(situation, (), PlanRefusal.VETO, reason)
     (channel,) = replica.channels

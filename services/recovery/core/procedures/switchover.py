@@ -234,7 +234,7 @@ def _record_write_block(run: Run, since: datetime | None, until: datetime) -> No
 
 def plan_switchover(situation: Situation) -> Plan:
     """Plan a switchover to the named replica, to the only one, or to the best."""
-    choice = choose(ReplicaSet(situation.primary, situation.replicas, situation.cluster, is_switchover=True))
+    choice = choose(replace(ReplicaSet.of(situation), indirect=(), is_switchover=True))
     partner = next((replica for replica in situation.replicas if situation.primary.sources == (replica.key,)), None)
     refusal = why_no_primary(situation, partner.key if partner else None) or _why_not_healthy(situation)
     if partner is not None:
@@ -325,7 +325,7 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Refus
     no_source = why_no_source(target)
     if no_source is not None and (positions or len(situation.replicas) > 1):
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {no_source[1]}"
-    if not target.replicating:
+    if not target.replicating or target.key in choice.replica_set.stopped:
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: it does not replicate"
     mismatch = _why_other_source(situation, target)
     if mismatch:

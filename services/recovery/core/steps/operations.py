@@ -331,6 +331,9 @@ class Threads(enum.Flag):
     BOTH = IO | SQL
 
 
+NO_THREADS: Final = Threads(0)
+
+
 class StopReplica(Operation, frozen=True):
     """Stops threads of one channel, or of all (None)."""
 
@@ -372,6 +375,19 @@ class StartReplica(Operation, frozen=True):
         )
 
 
+def started_threads(operations: Operations) -> Threads:
+    threads = NO_THREADS
+    for operation in operations:
+        if isinstance(operation, StartReplica):
+            threads |= operation.threads
+    return threads
+
+
+def leaving_stopped(kept: Threads, start: StartReplica) -> Operations:
+    """Return a start without some threads; empty if none is left."""
+    return (altered(start, threads=threads),) if (threads := start.threads & ~kept) else ()
+
+
 def _with_threads(instance: Instance, name: str | None, threads: Threads, state: ThreadState) -> Instance:
     fields = {Threads.IO: "io_state", Threads.SQL: "sql_state"}
     return _with_channel(instance, name, **{fields[thread]: state for thread in threads})
@@ -387,11 +403,14 @@ def _with_channel(instance: Instance, name: str | None, **fields: object) -> Ins
 def _switch_back(
     opposite: Callable[[Threads, str | None], Operation], switch: StopReplica | StartReplica, before: Instance
 ) -> Operations:
-    """Return the opposite operation for exactly those threads that a start or a stop changes."""
+    """Return the opposite operation for exactly those threads that a start or a stop changes.
+
+    An applier that ran with `UNTIL` is not started again, because it would pass that point.
+    """
     return tuple(
         opposite(changed, old.name if len(before.channels) > 1 else switch.channel)
         for old, new in zip(before.channels, switch.apply(before).channels, strict=True)
-        if (changed := _running(old) ^ _running(new))
+        if (changed := (_running(old) ^ _running(new)) & (Threads.IO if old.runs_until else Threads.BOTH))
     )
 
 

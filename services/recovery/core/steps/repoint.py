@@ -10,13 +10,16 @@ from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.steps.applier import ApplierCommand
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import (
+    NO_THREADS,
     ChangeSource,
     KillSessions,
     Operations,
     SetReadLock,
     SetSemiSync,
     StartReplica,
+    Threads,
     dialect_of,
+    leaving_stopped,
 )
 from services.recovery.core.steps.sequences import repoint
 from services.shared.mysql.change_source import LATER
@@ -53,9 +56,16 @@ class ErrantResult(StepResult):
     errant: str
 
 
-def repoint_step(replica: Instance, failed: InstanceKey, source: InstanceKey, successor: InstanceKey) -> Step:
+def repoint_step(
+    replica: Instance,
+    failed: InstanceKey,
+    source: InstanceKey,
+    successor: InstanceKey,
+    kept_stopped: Threads = NO_THREADS,
+) -> Step:
     """Return the re-point of a recovery; the step has a `source` only if that is not the successor."""
-    operations = repoint(replica, failed, source)
+    stop, change, start = repoint(replica, failed, source)
+    operations = (stop, change, *leaving_stopped(kept_stopped, start))
     return step_on(replica, StepKind.REPOINT, operations, source=None if source == successor else source)
 
 

@@ -394,7 +394,8 @@ def test_instance_that_is_not_known_is_not_changed() -> None:
     [
         (Role.REPLICA, StopCause.RESTART, ["STOP REPLICA"]),
         (Role.LEFT, StopCause.LASTING, ["STOP REPLICA"]),
-        (Role.REPLICA, StopCause.LASTING, []),
+        (Role.REPLICA, StopCause.LASTING, ["STOP REPLICA"]),
+        (Role.REPLICA, StopCause.OPERATOR, []),
     ],
 )
 def test_stopped_replica_is_stopped_again_if_primacy_would_start_it(

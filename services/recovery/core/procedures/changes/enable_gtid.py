@@ -223,7 +223,8 @@ def _positioning(context: ChangeContext, replica: Instance, channel: Replication
     has_gtids = WaitForTransactions(channel.source, channel=channel.name, timeout=timeout)
     yield change_step(replica, f"catch up with {channel.source}", _until_end_of_log(channel, timeout), has_gtids)
     change = ChangeSource.of(channel, channel.source)
-    yield replace(source_step(replica, channel, change, "switch to GTID auto-positioning"), undo=())
+    kept = context.cluster.kept_stopped(replica, channel)
+    yield replace(source_step(replica, channel, change, "switch to GTID auto-positioning", kept), undo=())
 
 
 def _until_end_of_log(channel: ReplicationChannel, timeout: timedelta) -> WaitForPosition:

@@ -34,6 +34,7 @@ from services.recovery.core.steps.operations import (
     ChangeSource,
     StartReplica,
     StopReplica,
+    Threads,
     WaitForReplication,
     WaitForTransactions,
     dialect_of,
@@ -75,7 +76,8 @@ def plan_repoint(context: ChangeContext) -> ChangePlan:
     check_relay_log(context.snapshot, replica, channel)
     again = ChangeSource.of(channel, channel.source)
     why = f"fetch the unapplied transactions again from {channel.source}"
-    return context.plan((replace(source_step(replica, channel, again, why), undo=()),))
+    step = source_step(replica, channel, again, why, context.cluster.kept_stopped(replica, channel))
+    return context.plan((replace(step, undo=()),))
 
 
 def plan_relocate_replicas(context: ChangeContext) -> ChangePlan:
@@ -120,7 +122,7 @@ def plan_take_source(context: ChangeContext) -> ChangePlan:
     down = _move_steps(halfway, source, sibling)
     _check_acknowledgements(halfway, above.key, down)
     steps = (*up, *_rollback_barrier(sibling, source), *down)
-    return replace(context.plan(steps, notes=_notes((replica, source))), target=above.key)
+    return replace(context.plan(steps, notes=_notes(context, (replica, source))), target=above.key)
 
 
 def _rollback_barrier(replica: Instance, former_source: Instance) -> tuple[Step, ...]:
@@ -213,14 +215,14 @@ def _move_steps(
     check_relay_log(context.snapshot, replica, channel)
     if by_position:
         return steps_by_position(context.snapshot, replica, channel, target, context.request.timeout)
-    return steps_by_gtid(replica, channel, target)
+    return steps_by_gtid(replica, channel, target, context.cluster.kept_stopped(replica, channel))
 
 
 def _moved(context: ChangeContext, target: InstanceKey) -> ChangePlan:
     replica = context.instance
     steps = _move_steps(context, replica, context.answering(target), alone=True)
     _check_acknowledgements(context, context.channel_of(replica).source, steps)
-    plan = context.plan(steps, notes=_notes((replica,)))
+    plan = context.plan(steps, notes=_notes(context, (replica,)))
     return replace(plan, target=target)
 
 
@@ -251,7 +253,7 @@ def _all_moved(
         first = left_out[0]
         return context.refused(first.refusal, f"none of them can be moved: {first.reason}", left_out)
     _check_acknowledgements(context, source, steps)
-    return replace(context.plan(steps, left_out, _notes(moved)), target=target)
+    return replace(context.plan(steps, left_out, _notes(context, moved)), target=target)
 
 
 def _by_channel(context: ChangeContext, replica: Instance, source: InstanceKey) -> ChangeContext:
@@ -259,11 +261,14 @@ def _by_channel(context: ChangeContext, replica: Instance, source: InstanceKey) 
     return replace(context, request=replace(context.request, channel=name))
 
 
-def _notes(replicas: Sequence[Instance]) -> list[str]:
-    stopped = [
-        str(replica.key) for replica in replicas if not any(was_running(channel) for channel in replica.channels)
-    ]
-    return [f"replication of {', '.join(stopped)} is stopped, and will be started"] if stopped else []
+def _notes(context: ChangeContext, replicas: Sequence[Instance]) -> list[str]:
+    notes = []
+    for replica in replicas:
+        if any(context.cluster.kept_stopped(replica, channel) for channel in replica.channels):
+            notes.append(f"replication of {replica.key} stays stopped, as an operator has left it")
+        elif not any(map(was_running, replica.channels)):
+            notes.append(f"replication of {replica.key} is stopped, and will be started")
+    return notes
 
 
 def plan_co_primary(context: ChangeContext) -> ChangePlan:
@@ -314,7 +319,7 @@ def plan_detach(context: ChangeContext) -> ChangePlan:
     away = InstanceKey(DETACHED + channel.endpoint.host, channel.endpoint.port)
     change = _named(replica, channel, away)
     why = f"set a source address that does not exist: {away}"
-    return context.plan((source_step(replica, channel, change, why, starts=False),))
+    return context.plan((source_step(replica, channel, change, why, Threads.BOTH),))
 
 
 def plan_reattach(context: ChangeContext) -> ChangePlan:

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.cluster.record import PASSING_CAUSES
-from services.recovery.core.cluster.stops import stop_cause
+from services.recovery.core.cluster.record import StopCause
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.changes.context import ChangeContext
@@ -93,7 +92,8 @@ def _would_be_started(context: ChangeContext, replica: Instance, channel: Replic
     member = context.cluster.record_at(replica.key)
     if member is None or member.role is Role.PRIMARY or channel not in replica.channels:
         return False
-    return member.role in (Role.LEFT, Role.FENCED) or stop_cause(member, replica) in PASSING_CAUSES
+    is_recorded = member.stop_cause in (StopCause.OPERATOR, StopCause.CONFLICT)
+    return member.role in (Role.LEFT, Role.FENCED) or not is_recorded
 
 
 def plan_reset(context: ChangeContext) -> ChangePlan:
@@ -182,7 +182,11 @@ def plan_delay(context: ChangeContext) -> ChangePlan:
         )
     stop = StopReplica(Threads.BOTH if mariadb else Threads.SQL, channel_name(replica, channel))
     change = SetDelay(channel.name, delay, receiving=not mariadb, heartbeat_period=channel.heartbeat_period)
-    wait = (WaitForReplication(channel.source, channel=channel.name),) if channel.replicating else ()
+    wait = (
+        (WaitForReplication(channel.source, channel=channel.name),)
+        if channel.replicating and not channel.runs_until
+        else ()
+    )
     why = f"change the delay from {channel.sql_delay.total_seconds():g} s to {delay.total_seconds():g} s"
     return context.plan((change_step(replica, why, stop, change, *stop.undo(replica), *wait),))
 
@@ -197,8 +201,8 @@ def plan_enable_gtid(context: ChangeContext) -> ChangePlan:
     positioned = replace(channel, gtid_positioning=True)
     check_gtid(context.snapshot, replica, context.answering(channel.source), positioned)
     change = ChangeSource.of(channel, channel.source)
-    why, ran = "switch to GTID auto-positioning", was_running(channel)
-    return context.plan((source_step(replica, channel, change, why, starts=ran),))
+    why, kept = "switch to GTID auto-positioning", _kept_stopped(context, channel)
+    return context.plan((source_step(replica, channel, change, why, kept),))
 
 
 def plan_disable_gtid(context: ChangeContext) -> ChangePlan:
@@ -211,8 +215,12 @@ def plan_disable_gtid(context: ChangeContext) -> ChangePlan:
         raise Refused(ChangeRefusal.NO_GTID, f"the channel of {replica.key} stores no file positions (GTID_ONLY = 1)")
     check_settings(replica, channel)
     change = ChangeSource.of(channel, channel.source, LATER)
-    why, ran = "switch to file and offset", was_running(channel)
-    return context.plan((source_step(replica, channel, change, why, starts=ran),))
+    why, kept = "switch to file and offset", _kept_stopped(context, channel)
+    return context.plan((source_step(replica, channel, change, why, kept),))
+
+
+def _kept_stopped(context: ChangeContext, channel: ReplicationChannel) -> Threads:
+    return context.cluster.kept_stopped(context.instance, channel) if was_running(channel) else Threads.BOTH
 
 
 def plan_semi_sync_switch(context: ChangeContext) -> ChangePlan:

@@ -319,6 +319,10 @@ def _replicate(place: Workplace, server: Instance, owner: str) -> Move | None:
     if not server.sources:
         raise WorkRefused(f"{key} stays drained, because it has no source", Advice.of(advised.rejoin(key)))
     for channel in server.channels:
+        if place.cluster.kept_stopped(server, channel):
+            raise WorkRefused(
+                f"{key} stays drained, because an operator has stopped its replication: start that, or add --force"
+            )
         if channel.io_state is ThreadState.OFF and channel.sql_state is ThreadState.OFF and not channel.io_errno:
             request = ChangeRequest(ChangeKind.START_REPLICATION, key, channel=channel.name, owner=owner)
             return Change(request, f"replication was started on {key}")
