@@ -178,8 +178,11 @@ class AdminLogin:
     password: str = field(repr=False)
 
 
+CheckVersion = Callable[[str], Coroutine[Any, Any, None]]
+"""Raises `WorkRefused` if a blank server of a version could not be added. It is called before any change."""
 Provision = Callable[
-    [InstanceKey, AdminLogin, Instance, Sequence[Instance], LeaseGuard], Coroutine[Any, Any, Sequence[str]]
+    [InstanceKey, AdminLogin, Instance, Sequence[Instance], LeaseGuard, CheckVersion],
+    Coroutine[Any, Any, Sequence[str]],
 ]
 """Prepares a blank server for a cluster, given its primary and its members. Returns what was done, one sentence each,
 or raises `WorkRefused` or `DependencyUnavailable`."""

@@ -213,7 +213,12 @@ class PlannedWorkRequests:
                 if guard is None:
                     raise DependencyUnavailable("recovery", "the lease has just ended")
                 progress.effects += await self._provision(
-                    endpoint, login, place.primary, place.situation.servers, guard
+                    endpoint,
+                    login,
+                    place.primary,
+                    place.situation.servers,
+                    guard,
+                    partial(self._require_copy, place, endpoint),
                 )
             if problem := await self._monitoring.discover(endpoint):
                 remedy = "" if login else "; --admin-user creates primacy's accounts on a blank server"
@@ -221,6 +226,14 @@ class PlannedWorkRequests:
         if site and place.server(endpoint).data_center != site:
             await self._set_site(endpoint, site, owner)
         return await self._advance([job], wait, progress)
+
+    async def _require_copy(self, place: Workplace, endpoint: InstanceKey, version: str) -> None:
+        """Refuse a blank server whose copy would be refused, before it gets accounts and settings."""
+        plan = await self._app.requests.plan_rebuild_as_member(
+            drains.as_prepared(place, endpoint, version), place.record
+        )
+        if plan.refusal is not None:
+            raise WorkRefused(f"{endpoint} was not added, and nothing was changed there: {plan.refusal_reason}")
 
     async def _set_site(self, endpoint: InstanceKey, site: str, owner: str) -> None:
         try:

@@ -17,6 +17,7 @@ from lab.eventually import eventually
 from lab.nodes.operator import is_read_only, named_shop, suite_of
 from lab.replication import is_replicating
 from lab.supervised import supervised
+from lab.writer import Writer
 from services.shared.runtime.nodes import Service
 from services.shared.topology.server import Flavor
 
@@ -62,20 +63,43 @@ async def test_blank_server_is_added_with_the_login_of_its_administrator(lab: La
         assert "is not blank" in await operator.run(add, code=1)
 
         await blank.execute("DROP DATABASE app", "DROP DATABASE lab")
-        assert "with --site; the cluster has dc1" in " ".join((await operator.run(add, code=1)).split())
-
-        add += " --site dc2"
         await fleet["p"].execute("CREATE TABLE shop.old (id INT) ENGINE=MyISAM", "INSERT shop.old VALUES (1), (2), (3)")
         await fleet.caught_up()
         assert "shop.old" in await operator.run(add, code=1)
+        assert not await blank.query(f"SELECT 1 FROM mysql.user WHERE user = '{accounts.management.user}'")
 
         await fleet["p"].execute("ALTER TABLE shop.old ENGINE=InnoDB")
         await fleet.caught_up()
+        assert "with --site; the cluster has dc1" in " ".join((await operator.run(add, code=1)).split())
+
         async with supervised(blank):
-            assert "is in service" in await operator.run(add)
+            with Writer([fleet["p"]], pause_s=0.01):
+                assert "is in service" in await operator.run(f"{add} --site dc2", within_s=120)
         assert len(await blank.query("SELECT id FROM shop.old")) == 3
         assert (await suite.node(1).instances())[blank.endpoint].data_center == "dc2"
         assert "secret-of-boss" not in f"{await suite.node(1).audit_records()}{suite.logs()}"
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+async def test_planned_commands_work_under_load(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    """A delayed replica always has transactions in its relay log that an older reading of its source lacks."""
+    fleet = await lab.deploy("p -> a(c) b", flavor=flavor)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        with Writer(tuple(fleet), pause_s=0.01) as writer:
+            for line in (
+                "server replication delay {c} 2s",
+                "drain {a}",
+                "undrain {a}",
+                "server relocate {c} --below {b}",
+                "server replication restart {c}",
+                "server relocate {c} --up",
+                "switchover shop --to {a}",
+                "roll shop --to {b} -- true",
+                "retire {c}",
+            ):
+                await operator.run(line, within_s=120)
+        assert not await writer.lost_ids(fleet["b"])
 
 
 async def test_primary_is_replaced_while_an_idle_client_delays_its_shutdown(lab: Lab, tmp_path: Path) -> None:

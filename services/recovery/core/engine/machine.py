@@ -292,7 +292,11 @@ class RecoveryMachine:
             may_discard = step.discards_relay_log(StopReplica().apply(server))
             return [server] if may_discard and (read_time is None or run.now - read_time > _FRESH) else []
         due_servers = []
-        for member in run.situation().servers:
+        members = {member.key: member for member in run.situation().servers}
+        # A server that is being added has a cluster of its own, and its copy already receives from the primary.
+        sources = (source for source in run.server(step.instance).sources if source in run.snapshot.instances)
+        members |= {server.key: server for server in run.servers(sources if everything else ())}
+        for member in members.values():
             read_time, discovered = run.read_times.get(member.key), instance_of(run.snapshot, member.key).reading
             if not member.reading.has_failed:
                 is_due = everything or read_time is None or run.now - read_time > _FRESH

@@ -15,7 +15,7 @@ from typing import Final
 from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.errors import LeaseLost, WorkRefused
 from services.recovery.execute.mysql.queries import ANY_TABLE
-from services.recovery.ports import AdminLogin
+from services.recovery.ports import AdminLogin, CheckVersion
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import MASK, Dialect, literal
 from services.shared.mysql.errors import MysqlError
@@ -31,7 +31,7 @@ from services.shared.topology.server import Flavor
 _TIMEOUT: Final = timedelta(seconds=5)
 _VARIABLES: Final = (
     "SHOW GLOBAL VARIABLES WHERE Variable_name IN"
-    " ('server_id', 'log_bin', 'log_slave_updates', 'log_replica_updates', 'gtid_mode', 'super_read_only')"
+    " ('server_id', 'log_bin', 'log_slave_updates', 'log_replica_updates', 'gtid_mode', 'super_read_only', 'version')"
 )
 
 
@@ -43,6 +43,7 @@ async def provision(
     primary: Instance,
     members: Sequence[Instance],
     guard: LeaseGuard,
+    check: CheckVersion,
 ) -> list[str]:
     """Implement `ports.Provision`, with the accounts of recovery and of discovery."""
     try:
@@ -50,8 +51,12 @@ async def provision(
     except OSError as error:
         raise WorkRefused(f"recovery cannot read the password of discovery's account: {error}") from None
     threads = TaskThreads.started(0, "provision", 1)
+    recovery = replace(recovery, connect_timeout=_TIMEOUT, read_timeout=_TIMEOUT)
+    admin = replace(recovery, user=login.user, password=login.password, read_password=None, accepted_passwords=[])
     try:
-        work = threads.submit(_provision, recovery, reader, endpoint, login, primary, members, guard)
+        version = await asyncio.wrap_future(threads.submit(_version, endpoint, admin, primary, members))
+        await check(version)
+        work = threads.submit(_provision, recovery, reader, endpoint, admin, primary, members, guard)
         return await asyncio.wrap_future(work)
     except LeaseLost as error:
         raise DependencyUnavailable("recovery", str(error)) from None
@@ -64,25 +69,36 @@ async def provision(
         threads.shutdown(wait=False)
 
 
+def _version(endpoint: InstanceKey, admin: ConnectionSettings, primary: Instance, members: Sequence[Instance]) -> str:
+    """Return the version of a server that can be prepared."""
+    with closing(MysqlConnection.connect(endpoint, admin)) as server:
+        return _inspect(server, endpoint, primary, members)[0]["version"]
+
+
+def _inspect(
+    server: MysqlConnection, endpoint: InstanceKey, primary: Instance, members: Sequence[Instance]
+) -> tuple[dict[str, str], list[str]]:
+    """Return the variables of a blank server, and the settings that it needs; or raise `WorkRefused`."""
+    for table in server.query(ANY_TABLE):
+        raise WorkRefused(f"{endpoint} is not blank: it has the table {table['name']}; nothing was changed")
+    variables = _by_name(server.query(_VARIABLES))
+    others = [member for member in members if member.key != endpoint]
+    return variables, _settings(endpoint, Dialect.of_session(server.server_version), variables, primary, others)
+
+
 def _provision(
     recovery: ConnectionSettings,
     reader: ConnectionSettings,
     endpoint: InstanceKey,
-    login: AdminLogin,
+    admin: ConnectionSettings,
     primary: Instance,
     members: Sequence[Instance],
     guard: LeaseGuard,
 ) -> list[str]:
-    recovery = replace(recovery, connect_timeout=_TIMEOUT, read_timeout=_TIMEOUT)
     with closing(MysqlConnection.connect(primary.key, recovery)) as source:
         accounts = list(_accounts(source, recovery, reader))
-    admin = replace(recovery, user=login.user, password=login.password, read_password=None, accepted_passwords=[])
     with closing(MysqlConnection.connect(endpoint, admin)) as server:
-        for table in server.query(ANY_TABLE):
-            raise WorkRefused(f"{endpoint} is not blank: it has the table {table['name']}; nothing was changed")
-        variables = _by_name(server.query(_VARIABLES))
-        others = [member for member in members if member.key != endpoint]
-        settings = _settings(endpoint, Dialect.of_session(server.server_version), variables, primary, others)
+        variables, settings = _inspect(server, endpoint, primary, members)
         unlock = ["SET GLOBAL super_read_only = OFF"] if variables.get("super_read_only") == "ON" else []
         for statement in ("SET sql_log_bin = 0", *unlock, *accounts, *(f"SET PERSIST {line}" for line in settings)):
             guard.check(nanoseconds(timedelta()))

@@ -381,6 +381,22 @@ def require_source(primary: Instance) -> None:
         )
 
 
+def as_prepared(place: Workplace, endpoint: InstanceKey, version: str) -> Instance:
+    """Return a blank server as it will be once it has the accounts and the settings of a replica."""
+    primary = place.primary
+    return Instance(
+        endpoint,
+        reading=primary.reading,
+        flavor=primary.flavor,
+        version=version,
+        server_id=max(member.server_id for member in place.situation.servers) + 1,
+        gtid_mode=primary.gtid_mode,
+        binlog_format=primary.binlog_format,
+        log_bin=True,
+        log_replica_updates=True,
+    )
+
+
 def single_server(members: Sequence[Instance]) -> Instance:
     """Return the server of a cluster without a record, to become its primary; refuse unless it is the only one."""
     first, *others = members
