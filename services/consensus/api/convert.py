@@ -191,7 +191,8 @@ def _notes_from_request(notes: Sequence[cluster_pb2.ClusterMember]) -> tuple[Clu
             raise InvalidField("notes.role", "is required")
         if len({drift.cause for drift in note.drift}) < len(note.drift):
             raise InvalidField("notes.drift", "has a cause twice")
-        for name, gtid_set in (("position", note.position), *(("drift", drift.gtid_set) for drift in note.drift)):
+        drifts = (("drift", drift.gtid_set) for drift in note.drift)
+        for name, gtid_set in (("position", note.position), ("discarded", note.discarded), *drifts):
             if len(gtid_set) > MAX_POSITION:
                 raise InvalidField(f"notes.{name}", f"is longer than {MAX_POSITION} characters")
     return tuple(map(_member_from_proto, notes))

@@ -122,6 +122,7 @@ def recovery_lines(recovery: pb.Recovery, trace_url: str = "") -> list[Line]:
         *_unfenced(recovery),
         *([loss_line(recovery.loss)] if recovery.HasField("loss") else []),
         *lost_replicas_lines(recovery.lost_replicas),
+        *section("clients of its binary log", [line(reader) for reader in recovery.log_readers]),
         *phases_line(recovery),
         *_write_block_line(recovery),
         _trace(recovery, trace_url),

@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from services.discovery.core.membership import mariadb_server_uuid
-from services.discovery.core.replica_reports import Row, Rows, reported_replicas
+from services.discovery.core.replica_reports import Row, Rows, log_readers, reported_replicas
 from services.shared.mysql.binlog import MARIADB_GTID, first_listed_gtid, listed_earlier_gtids
 from services.shared.mysql.process import process_of
 from services.shared.mysql.read_only import read_only_of, tx_read_only_of
@@ -259,7 +259,7 @@ class ProbeRows(Value, frozen=True):
         static: Row of `select_static`.
         process: Rows of `select_process`.
         replicas: Rows of the replicas statement.
-        dump_threads: Rows of the dump threads, if a replica reports no host.
+        dump_threads: Rows of the dump threads, in a full probe or if a replica reports no host.
         dump_uuids: Rows of `SELECT_DUMP_UUIDS`, if the replicas have changed.
         binary_log: Rows of the binary log status.
         oldest_events: Rows of `SELECT_OLDEST_EVENTS`.
@@ -335,6 +335,8 @@ def observe(
         facts["process"] = process_of(rows.process)
     if rows.binary_log is not None:
         facts |= {"binlog_position": _binlog_position(rows.binary_log), "binlog_position_time": now}
+    if rows.dump_threads is not None:
+        facts["log_readers"] = log_readers(rows.dump_threads)
     if rows.replicas is not None:
         reports = reported_replicas(previous.key, rows.replicas, rows.dump_threads or (), rows.dump_uuids or ())
         facts |= {"replica_reports": reports, "reported_replicas": tuple(sorted({one.key for one in reports}))}

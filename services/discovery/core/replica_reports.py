@@ -19,6 +19,14 @@ MOST_REPLICAS: Final = 200
 replica, and a hostile server can report any number."""
 MOST_IDLE: Final = 8
 """Maximum number of registered replicas that are reported although they do not read the binary log."""
+_MOST_READERS: Final = 50
+_LONGEST_READER: Final = 100
+
+
+def log_readers(dump_threads: Rows) -> tuple[str, ...]:
+    """Return `user@host` for each client of the binary log. Most clients that are not replicas do not register."""
+    readers = (f"{row.get('user') or ''}@{str(row['client']).rsplit(':', 1)[0]}" for row in dump_threads)
+    return tuple(sorted(reader[:_LONGEST_READER] for reader in readers)[:_MOST_READERS])
 
 
 def reported_replicas(

@@ -205,6 +205,7 @@ def _statements(
         "replicas": dialect.show_replicas if routine else "",
         "binary_log": dialect.show_binary_log_status if routine else "",
         "oldest_events": SELECT_OLDEST_EVENTS if full and dialect.mariadb else "",
+        "dump_threads": dialect.select_dump_threads if full else "",
         "status": SELECT_STATUS if full or semi_sync else "",
         "dump_uuids": SELECT_DUMP_UUIDS if full and not dialect.mariadb else "",  # After the list of replicas.
     }

@@ -6,6 +6,7 @@ from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.servers.positions import applied_all
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import (
+    InjectEmpty,
     InstallSemiSync,
     Operation,
     ReleaseCommits,
@@ -32,6 +33,8 @@ def configure(work: AnyWork) -> StepResult:
         try:
             if isinstance(operation, ReleaseCommits) and not work.session.dialect.mariadb:
                 _commit_empty_transaction(work)
+            elif isinstance(operation, InjectEmpty):
+                _commit_with_gtid(work, operation)
             else:
                 work.send_all((operation,), step.operations[index + 1 :])
         except StepFailed as failed:
@@ -39,7 +42,7 @@ def configure(work: AnyWork) -> StepResult:
                 failed.error += f"; {PLUGINS_REMEDY}"
             raise
         except ServerTimeout as silent:
-            if isinstance(operation, ReleaseCommits):  # A repetition would only add a waiting commit.
+            if isinstance(operation, ReleaseCommits | InjectEmpty):  # A repetition would only add a waiting commit.
                 raise StepFailed(f"commits still wait: {describe(silent)}") from None
             raise
     if step.operations_of(StartReplica):
@@ -55,8 +58,12 @@ def _commit_empty_transaction(work: AnyWork) -> None:
     gtid = work.session.next_gtid()
     if gtid is None:  # A replica that connects with a file position acknowledges everything before it.
         return
+    _commit_with_gtid(work, ReleaseCommits(gtid))
+
+
+def _commit_with_gtid(work: AnyWork, commit: Operation) -> None:
     try:
-        work.send_all((ReleaseCommits(gtid),))
+        work.send_all((commit,))
     except BaseException:
         work.session.close()  # It may still own the GTID.
         raise

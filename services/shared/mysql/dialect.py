@@ -244,7 +244,7 @@ class Dialect:
     @property
     def select_dump_threads(self) -> str:
         """Shows the clients (`host:port` in column `client`) that are reading the binary log."""
-        return f"SELECT HOST AS client FROM {self.processlist} WHERE COMMAND LIKE 'Binlog Dump%'"  # noqa: S608  its names are ours
+        return f"SELECT USER AS user, HOST AS client FROM {self.processlist} WHERE COMMAND LIKE 'Binlog Dump%'"  # noqa: S608  its names are ours
 
     @property
     def log_replica_updates_variable(self) -> str:

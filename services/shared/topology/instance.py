@@ -141,6 +141,7 @@ class Instance(Value, frozen=True):
     channels: tuple[ReplicationChannel, ...] = ()
     semi_sync: SemiSync = field(default_factory=SemiSync)
     reported_replicas: tuple[InstanceKey, ...] = ()
+    log_readers: tuple[str, ...] = ()
     data_center: str = ""
     region: str = ""
     environment: str = ""

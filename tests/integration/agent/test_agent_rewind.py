@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import getpass
 import json
+import struct
 from collections.abc import AsyncIterator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -17,6 +18,7 @@ import pymysql
 import pytest
 from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
+from pymysql.constants import COMMAND
 
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
@@ -24,9 +26,11 @@ from lab.nodes.agent import Agent, agent_of, reports
 from lab.nodes.command_line import primacy
 from lab.nodes.outcome import source_of
 from lab.nodes.suite import Suite
+from lab.replication import executed_gtids
 from services.recovery.export.errors import ExportFailed
 from services.recovery.export.rolled_back import first_committed
 from services.shared.mysql.connect import ConnectionSettings
+from services.shared.mysql.gtid import difference
 from services.shared.registry.policy import Durability
 from services.shared.runtime.nodes import Service
 from services.shared.topology.key import InstanceKey
@@ -134,6 +138,22 @@ def _clients(server: LabInstance) -> Iterator[ThreadPoolExecutor]:
             raise
 
 
+@contextlib.asynccontextmanager
+async def _log_reader(world: World, server: LabInstance) -> AsyncIterator[None]:
+    """Read the binary log without registering as a replica, as a client for change data capture does."""
+    with server.connect() as client:
+        client.query("SET @master_binlog_checksum = 'CRC32', @source_binlog_checksum = 'CRC32'")
+        client.query("SET @mariadb_slave_capability = 4")
+        client._execute_command(COMMAND.COM_BINLOG_DUMP, struct.pack("<IHI", 4, 0, 666))  # type: ignore[attr-defined]
+
+        async def is_seen() -> bool:
+            await world.command("discover", server.endpoint)
+            return len((await world.suite.node(1).instances())[server.endpoint].log_readers) > 2
+
+        await eventually(is_seen, within=90)
+        yield
+
+
 def _commit(server: LabInstance, statement: str) -> None:
     with contextlib.suppress(pymysql.MySQLError), server.connect(timeout_s=200) as connection:
         connection.cursor().execute(statement)
@@ -177,7 +197,7 @@ async def test_a_crashed_primary_rejoins_without_its_waiting_commits(lab: Lab, t
     async with world_of(lab, tmp_path, flavor, compression, "--loose-log-bin-compress-min-len=10") as world:
         old = await world.healthy()
         changes = _CHANGES if flavor is Flavor.MARIADB else (*_CHANGES[:1], "CREATE TABLE app.u (id INT PRIMARY KEY)")
-        async with world.waiting(old, changes):
+        async with _log_reader(world, old), world.waiting(old, changes):
             assert "no rewind: it has the role `primary`" in await world.before_start(old)
             await world.crash(old)
 
@@ -193,6 +213,8 @@ async def test_a_crashed_primary_rejoins_without_its_waiting_commits(lab: Lab, t
         assert await eventually(lambda: source_of(old), within=30) == new.endpoint
         assert await rows(old) == await rows(new) == [(1, 1), (2, 2)]
         assert not await old.query("SHOW TABLES FROM app LIKE 'u'")
+        assert not difference(flavor, rewind.rewound, await executed_gtids(new)), "they would be assigned again"
+        assert len(rewind.log_readers) == 1, rewind
 
         name = f"rewound-{rewind.recovery_id}"
         assert f"--saved {name}" in step_of(rewind, pb.STEP_KIND_REWIND).outcome

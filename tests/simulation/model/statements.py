@@ -10,7 +10,7 @@ from services.shared.mysql.errors import StatementFailed
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.server import WaitCause
-from tests.simulation.model.data import ChannelInfo
+from tests.simulation.model.data import ChannelInfo, Transaction
 from tests.simulation.model.rescue import Rescue
 from tests.simulation.model.server import Server
 from tests.simulation.model.session import UNPRIVILEGED, Session
@@ -69,6 +69,11 @@ async def apply(session: Session, operation: op.Operation) -> None:
             server.data.persisted |= options
         case op.ReleaseCommits():
             await server.write(session, None)
+        case op.InjectEmpty(gtid=gtid):
+            server_uuid, _, number = gtid.partition(":")
+            empty = Transaction(server_uuid, server.server_id, int(number), None, server.world.now_s)
+            if empty not in server.data.executed:
+                await server.commit(lambda: empty, session)
         case op.InstallPlugin() | op.InstallSemiSync() | op.AllowDonor():
             pass  # Every plugin is loaded, and every donor allowed.
         case op.StartRescue(host=host):

@@ -226,6 +226,7 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     last_process: int = 0
     rewind_id: str = ""
     has_privileged_clients: bool = False
+    discarded: str = ""
 
 
 class Pause(Struct, frozen=True, array_like=True):

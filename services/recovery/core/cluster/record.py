@@ -60,6 +60,7 @@ class MemberRecord:
         last_process: While `process` is 0, the last value that it had. What it has lost up to that process is settled.
         rewind_id: The recovery that has ordered its rewind; empty = none. Consensus removes it like `errant`.
         has_privileged_clients: Clients have written to it despite `read_only`, and it has not been rebuilt since.
+        discarded: The GTID set that its last rewind or rebuild has removed; see `procedures/discarded_gtids.py`.
     """
 
     server_uuid: str
@@ -79,6 +80,7 @@ class MemberRecord:
     last_process: int = 0
     rewind_id: str = ""
     has_privileged_clients: bool = False
+    discarded: str = ""
 
     def __post_init__(self) -> None:
         causes = [drift.cause for drift in self.drift if drift.cause is not Cause.UNKNOWN]

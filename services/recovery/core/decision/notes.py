@@ -18,6 +18,7 @@ from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, S
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.procedures.discarded_gtids import discarded_by_copy
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.servers.positions import executed, own_transactions
 from services.recovery.core.steps.catalogue import command_class
@@ -91,7 +92,9 @@ def _with_changed_data(subject: MemberRecord, recovery: Recovery) -> MemberRecor
             subject = subject.with_data_of_primary()
         elif step.kind is StepKind.REWIND:
             subject = subject.with_drift(Drift(Cause.REWOUND, recovery.rewound))
-            subject = replace(subject, rewind_id=recovery.recovery_id)
+            subject = replace(subject, rewind_id=recovery.recovery_id, discarded=recovery.rewound)
+        elif step.kind is StepKind.COPY:
+            subject = replace(subject, discarded=discarded_by_copy(recovery) or subject.discarded)
         elif change is ChangeKind.SKIP_TRANSACTION and (gtid_set or step.operations_of(SkipEventGroup)):
             subject = subject.without_conflict().with_drift(Drift(Cause.SKIPPED, gtid_set))
         elif change is ChangeKind.INJECT_EMPTY and step.source is not None:

@@ -183,6 +183,7 @@ class Recovery:
     parent_span_id: str = ""
     failure_time: datetime | None = None
     rewound: str = ""
+    log_readers: tuple[str, ...] = ()
 
     @property
     def counts_as_promotion(self) -> bool:

@@ -23,6 +23,7 @@ from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, fetch
 from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below, instance_of, is_absent
 from services.recovery.core.model.plan import CandidateVerdict, Loss, Plan, PlanRefusal, PromotionCandidate, Refusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.procedures.discarded_gtids import record_log_readers
 from services.recovery.core.procedures.outage import record_outage
 from services.recovery.core.procedures.promotion import (
     complete_promotion,
@@ -91,6 +92,7 @@ class Failures:
 
 def failover(run: Run) -> Procedure[None]:
     """Promote the best replica and make the others replicate from it, or roll back."""
+    record_log_readers(run)
     promoted = yield from with_rollback(run, _promote_best_replica(run))
     fenced = run.is_done(StepKind.FENCE, run.recovery.failed) and not run.situation().is_fenced_from_outside
     if not fenced and run.recovery.last_step(StepKind.LOCK_OUT) is None:

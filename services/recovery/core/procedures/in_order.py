@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from services.recovery.core.model.step import RecoveryState, Step, StepKind
+from services.recovery.core.procedures.discarded_gtids import use_up_discarded_gtids
 from services.recovery.core.procedures.promotion import as_replica
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.steps.command import GuardResult
@@ -35,4 +36,6 @@ def in_order(run: Run, steps: Sequence[Step]) -> Procedure[None]:
             run.record(replace(failed, remaining_statements=(*failed.remaining_statements, *rest)))
             refusal = result.refusal if isinstance(result, GuardResult) else None
             raise Abort(f"{step.kind.value} at {step.instance}: {result.error or result.outcome}", refusal)
+    if followers:
+        yield from use_up_discarded_gtids(run)
     run.end(RecoveryState.SUCCEEDED)

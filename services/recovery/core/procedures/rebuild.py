@@ -13,6 +13,7 @@ from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import Step, StepKind, step_on
+from services.recovery.core.procedures.discarded_gtids import record_log_readers
 from services.recovery.core.procedures.fence import fence, fence_and_compare, require
 from services.recovery.core.procedures.reconcile import outranks_copy
 from services.recovery.core.procedures.refusals import RefusedPlan, refused
@@ -57,6 +58,7 @@ _CLONES_WITHIN_SERIES: Final = (8, 0, 37)
 
 def rebuild(run: Run) -> Procedure[None]:
     """Replace the data of a server with a copy, and attach it. Nothing is deleted before the export has succeeded."""
+    record_log_readers(run)
     server = run.recovery.failed
     try:
         inventory = None if run.is_done(StepKind.COPY) else (yield from _export_and_copy(run))

@@ -10,6 +10,7 @@ from dataclasses import replace
 from services.recovery.core.cluster.drift import needs_row_check, rewound
 from services.recovery.core.model.plan import ExtraTransactions, LossState
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind
+from services.recovery.core.procedures.discarded_gtids import record_log_readers
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.safety.rewind import tail_search, why_no_rewind
 from services.recovery.core.steps.rewind import CheckRowsCommand, KillCommand, RowsResult
@@ -19,6 +20,7 @@ from services.shared.topology.role import Role
 def rewind(run: Run) -> Procedure[None]:
     if not run.recovery.rewound:
         raise Abort(f"{run.recovery.failed} is rewound only at its start, when its agent asks for that")
+    record_log_readers(run)
     if not run.is_done(StepKind.REWIND):
         result = yield from execute(Step(0, StepKind.REWIND, run.recovery.failed))
         if not result.done:

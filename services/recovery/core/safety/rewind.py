@@ -17,6 +17,7 @@ from services.shared.mysql.extra_transactions import Same, compare, newest_by_se
 from services.shared.mysql.gtid import MariadbGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
@@ -91,7 +92,7 @@ def tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
 def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
     """Return why the transactions that the agent has found by `tail_search` must not be cut; empty = they may.
 
-    No other member may have them: the server will assign their GTIDs again when it is the primary.
+    No other member may have them: their GTIDs are then used up by empty transactions.
     """
     if isinstance(search := tail_search(member, cluster), str):
         return search
@@ -104,14 +105,17 @@ def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
         return f"it was seen to have committed some of {gtid_set}"
     if rewound(member.record) not in ("", gtid_set):
         return f"another rewind has been ordered, of {rewound(member.record)}"
-    for other in (other for other in cluster.others if other.record.server_uuid != member.record.server_uuid):
-        last = other.instance
-        has_followed = last is not None and other.role is Role.REPLICA and cluster.primary.key in last.sources
-        if last is None or not (other.reading is not None or has_followed):
-            return f"{other.key} does not respond, and may have received {gtid_set}"
-        if _may_have(last, gtid_set):
-            return f"{other.key} has received some of {gtid_set}"
-    return ""
+    others = (other for other in cluster.others if other.record.server_uuid != member.record.server_uuid)
+    return next(filter(None, (why_may_have(other, cluster.primary.key, gtid_set) for other in others)), "")
+
+
+def why_may_have(member: Member, primary: InstanceKey, gtid_set: str) -> str:
+    """Return why a member may have some transactions that the primary lacks; empty if it has none of them."""
+    last = member.instance
+    has_followed = last is not None and member.role is Role.REPLICA and primary in last.sources
+    if last is None or not (member.reading is not None or has_followed):
+        return f"{member.key} does not respond, and may have received {gtid_set}"
+    return f"{member.key} has received some of {gtid_set}" if _may_have(last, gtid_set) else ""
 
 
 def _may_have(server: Instance, gtid_set: str) -> bool:
