@@ -280,8 +280,9 @@ class Nemesis:
         server.disk.sync()  # MariaDB does not start if a power cut leaves it a checkpoint that names a purged file.
 
     async def stop_replication(self, replica: Server) -> None:
+        """Stop only the IO thread: a failover starts that again, and these rounds have no operator who would."""
         self._checker.busy_until.setdefault(replica, 0)
-        await replica.sql("STOP REPLICA", timeout_s=3)
+        await replica.sql("STOP REPLICA IO_THREAD", timeout_s=3)
         await self._command(f"discover {replica}")  # Saves the wait for the next probe.
 
     def _mark_down(self, *members: Node | Server) -> None:

@@ -50,7 +50,7 @@ async def test_adoption_states_the_loss_and_fences_the_primary(lab: Lab, tmp_pat
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await promote_by_hand(fleet["a"])
-        await fleet["b"].execute("STOP REPLICA")
+        await fleet["b"].execute("STOP REPLICA IO_THREAD")
         await fleet["p"].execute("CREATE DATABASE only_on_p")
 
         planned = await operator.run("adopt {a} --plan")

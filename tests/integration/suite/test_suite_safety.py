@@ -112,6 +112,8 @@ async def test_primary_that_restarts_without_transactions_of_a_replica_is_replac
 
         refused = await command(suite, "server", "read-only", p.endpoint, "off")
         assert f"which {p.endpoint} lacks" in " ".join((refused.out + refused.err).split()), refused
+        await r.execute("START REPLICA SQL_THREAD")
+        await suite.caught_up()
         await switch_recoveries(suite, "on")
         assert (await failover_of(suite)).loss.state == pb.Loss.STATE_UNKNOWN
         assert (await writable((p, r)), await rows(r)) == ([r], [1, 2])

@@ -12,10 +12,10 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, named_shop, suite_of
-from lab.nodes.outcome import ended_of_kind
+from lab.nodes.outcome import ended_of_kind, is_strict_in_force, writable
 from lab.nodes.suite import Suite
 from lab.replication import executed_gtids, has_applied, is_replicating
-from services.shared.registry.policy import WithoutObservers
+from services.shared.registry.policy import Durability, WithoutObservers
 from tests.support.recovery.lab_world import insert
 
 FLAVORS = [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value), id=flavor.value) for flavor in Flavor]
@@ -191,3 +191,29 @@ async def test_starts_continue_for_as_long_as_a_link_is_down(lab: Lab, tmp_path:
             return sum(recovery.kind == pb.RECOVERY_KIND_STOPPED_REPLICA for recovery in recoveries) > 5
 
         await eventually(has_started_often, within=150, message=suite.logs)
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_stopped_replica_with_the_last_write_is_promoted_only_by_name(
+    lab: Lab, flavor: Flavor, tmp_path: Path
+) -> None:
+    p, a, stopped = fleet = await lab.deploy("p -> a s", flavor=flavor, semi_sync=True)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await suite.set_policy(durability=Durability.STRICT)
+        await eventually(partial(is_strict_in_force, suite.node(1)), within=60)
+        await stopped.execute("STOP REPLICA SQL_THREAD")
+        await a.execute("STOP REPLICA IO_THREAD")
+        await insert(p, 1)
+        await suite.caught_up()
+        p.kill()
+
+        async def is_advised() -> bool:
+            return f"--to {stopped.endpoint}" in await operator.run("status shop --full", code=None)
+
+        await eventually(is_advised, within=40, message=suite.logs)
+        assert not await writable((a, stopped))
+        assert not await stopped.query("SELECT id FROM app.writes")
+
+        await operator.run("failover shop --to {s}")
+        assert await stopped.query("SELECT id FROM app.writes")

@@ -31,6 +31,11 @@ def failover(primary: InstanceKey, standby: str = "") -> Request:
     return Request.of(_RECOVERY + "StartFailover", fields, "failover", primary, *target)
 
 
+def failover_to(primary: InstanceKey, successor: InstanceKey) -> Request:
+    fields = {"cluster": primary, "successor": successor}
+    return Request.of(_RECOVERY + "StartFailover", fields, "failover", primary, "--to", successor)
+
+
 def switchover(primary: InstanceKey) -> Request:
     fields = {"cluster": primary, "choose_successor": True, "start_replication": True}
     return Request.of(_RECOVERY + "StartSwitchover", fields, "switchover", primary, "--choose")

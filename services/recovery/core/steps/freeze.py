@@ -8,7 +8,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.servers.positions import read_from
+from services.recovery.core.servers.positions import applied_all, read_from
 from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
 from services.recovery.core.steps.operations import StartReplica, StopReplica
 from services.recovery.core.steps.sequences import stop_receiving
@@ -47,6 +47,11 @@ class FreezeCommand(Command):
         return replace(step, undo=tuple(starts))
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
+        assert self.instance is not None
+        # MariaDB would delete the relay log of a stopped applier, so the IO thread of a named replica stops later.
+        is_named = self.recovery.requested_successor == server.key and self.recovery.successor is None
+        if is_named and StartReplica().discards_relay_log(server) and not applied_all(server, self.source):
+            dry_run.update(server := self.instance)
         return self.done(reading=server)
 
 
