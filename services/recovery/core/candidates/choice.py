@@ -20,8 +20,9 @@ from services.recovery.core.candidates.eligibility import (
     why_broken,
     why_no_source,
 )
-from services.recovery.core.candidates.outcome import STOPPED, Outcome, ReplicaSet, outcome
+from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
 from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.stops import STOPPED
 from services.recovery.core.model.plan import CandidateVerdict, PromotionCandidate, Refusal
 from services.recovery.core.servers.positions import (
     backlog,

@@ -14,7 +14,6 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import cached_property
-from typing import Final
 
 from services.recovery.core.candidates.eligibility import (
     location_refusal,
@@ -26,6 +25,7 @@ from services.recovery.core.candidates.eligibility import (
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.drift import passed_on
 from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.cluster.stops import STOPPED
 from services.recovery.core.servers.positions import (
     Held,
     applied_all,
@@ -61,8 +61,6 @@ from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from services.shared.topology.value import altered
-
-STOPPED: Final = "an operator has stopped its replication"
 
 
 @dataclass(frozen=True)

@@ -19,6 +19,7 @@ from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import Role
 from services.shared.topology.sources import SLOWEST_RETRY
 
+STOPPED: Final = "an operator has stopped its replication"
 _LOCK_ERRORS: Final = frozenset({1205, 1213})
 """A lock wait timeout and a deadlock. The transaction was rolled back, so it can be applied again."""
 _AFTER_OTHER_WORKER: Final = frozenset({1964, 3030})

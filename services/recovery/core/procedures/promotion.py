@@ -7,8 +7,9 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.candidates.outcome import STOPPED, only_in_relay_log
+from services.recovery.core.candidates.outcome import only_in_relay_log
 from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.cluster.stops import STOPPED
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
