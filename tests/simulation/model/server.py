@@ -340,7 +340,9 @@ class Server:
 
     # Commits.
 
-    async def write(self, session: Session, row: int | None, transfer_s: float = 0.0) -> Transaction:
+    async def write(
+        self, session: Session, row: int | None, transfer_s: float = 0.0, given: Transaction | None = None
+    ) -> Transaction:
         """Insert a row, or log a statement that changes nothing; raise `MysqlError` unless the client sees success."""
         world = self.world
         try:
@@ -356,7 +358,7 @@ class Server:
             if row in self.data.rows:
                 raise StatementFailed(str(self.key), _DUPLICATE_KEY, "Duplicate entry")
             if session.is_open:
-                transaction = await self.commit(lambda: self._own_transaction(row, transfer_s), session)
+                transaction = await self.commit(lambda: given or self._own_transaction(row, transfer_s), session)
             if not session.is_open:
                 raise session.lost()
             return transaction

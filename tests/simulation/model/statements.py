@@ -73,7 +73,7 @@ async def apply(session: Session, operation: op.Operation) -> None:
             server_uuid, _, number = gtid.partition(":")
             empty = Transaction(server_uuid, server.server_id, int(number), None, server.world.now_s)
             if empty not in server.data.executed:
-                await server.commit(lambda: empty, session)
+                await server.write(session, None, given=empty)
         case op.InstallPlugin() | op.InstallSemiSync() | op.AllowDonor():
             pass  # Every plugin is loaded, and every donor allowed.
         case op.StartRescue(host=host):
