@@ -109,7 +109,7 @@ def test_replica_applies_its_relay_log_before_it_follows_a_fresh_clone() -> None
     async def script(fleet: Fleet) -> None:
         cluster = fleet.clusters[0]
         p, r1, r2, r3 = cluster.members
-        await r2.channel.stop(receiver=False, applier=True)
+        r2.channel.busy_until_s = fleet.world.now_s + 10
         await asyncio.sleep(6)
         r1.data.purge()
         r3.data.purge()

@@ -116,7 +116,7 @@ def _remaining(
     """Return a setback with what the server has done since; None: it has ended without harm."""
     if setback.reused:
         return setback
-    if _has_written(new, setback.gtid_set):
+    if _has_written(new, setback.gtid_set) and not (setback.of_replica and _only_replicates(old, new)):
         return replace(setback, reused=True)
     lacks_some = bool(difference(new.flavor, setback.gtid_set, new.executed_gtid_set))
     if setback.of_replica:
@@ -131,6 +131,13 @@ def _remaining(
     if new.read_only and not primary and has_restarted(old, new) and old.read_only:
         return setback if lacks_some else None  # It was restored by hand.
     return replace(setback, reused=_has_skipped(new, setback.gtid_set))
+
+
+def _only_replicates(old: Instance, new: Instance) -> bool:
+    """Return whether a MySQL replica has even its own GTIDs from its source, as the empty ones after a rebuild."""
+    was_seen_writable = old.setback is not None and not old.read_only
+    has_started = any(not channel.never_started for channel in new.channels)
+    return new.flavor is Flavor.MYSQL and bool(new.super_read_only) and has_started and not was_seen_writable
 
 
 def _is_no_copy(old: Instance, new: Instance) -> bool:

@@ -24,8 +24,9 @@ from lab.nodes.operator import Operator
 from lab.nodes.outcome import is_strict_in_force
 from lab.nodes.suite import Suite
 from lab.rebuild_hook import DatabaseHost, rebuild_hook
-from lab.replication import has_received_all, is_replicating
+from lab.replication import executed_gtids, has_received_all, is_replicating
 from lab.supervised import supervised
+from services.shared.mysql.gtid import difference
 from services.shared.mysql.privileges import accounts_script
 from services.shared.registry.policy import Durability
 from services.shared.topology.convert import key_from_proto
@@ -145,6 +146,7 @@ async def test_cluster_heals_itself_after_two_failovers(flavor: Flavor, tmp_path
             async with supervised(p):
                 rebuild = await newest(suite, pb.RECOVERY_KIND_REBUILD)
             assert rebuild.extra.never_acknowledged, rebuild.extra
+            assert not difference(flavor, rebuild.extra.never_acknowledged, await executed_gtids(second)), rebuild
             assert {
                 key_from_proto(step.source).port for step in rebuild.steps if step.kind == pb.STEP_KIND_COPY
             } == by_port.keys() - {
