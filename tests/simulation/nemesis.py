@@ -612,6 +612,8 @@ class Nemesis:
     async def stop_replication(self, replica: Server) -> None:
         self._cluster.touched.add(replica)
         replica.must_stay_stopped = True
+        if replica.channel.replicates:
+            replica.channel.stopped_by_hand_s = self._world.now_s
         replica.spawn(replica.channel.stop(receiver=True, applier=True))
 
     async def restart_stopped(self, replica: Server) -> None:

@@ -280,6 +280,8 @@ class Checker:
         if recovery.kind is RecoveryKind.REBUILD and operation == op.SetReadOnly(True, administrators=False):
             self._copied.add(server)
         self._gates.before_operation(cluster, server, recovery)
+        if op.Threads.SQL in op.started_threads((operation,)):
+            self._gates.before_applier_starts(server, recovery)
         if operation.enables_writes and self.orders.is_surely_closed and cluster is self._clusters[0]:
             self.violate(Violation.POLICY_IGNORED, f"{server} is made writable, although writes are closed")
         if operation.enables_writes and server.variables.read_only:

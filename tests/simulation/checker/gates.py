@@ -110,6 +110,16 @@ class Gates:
             if problem := self._closed_gate(cluster, recovery):
                 truth.tally.violate(Violation.POLICY_IGNORED, f"a {name} of {recovery.failed.host} starts {problem}")
 
+    def before_applier_starts(self, server: Server, recovery: Recovery) -> None:
+        """No promotion ends a stop that is older than itself, unless a person has named that server."""
+        truth, stopped_s = self._truth, server.channel.stopped_by_hand_s
+        is_promotion = recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER
+        if stopped_s is None or not is_promotion or server.key in (recovery.failed, recovery.requested_successor):
+            return
+        if stopped_s < truth.world.now_s - truth.age_s(recovery):
+            evidence = f"a {recovery.kind.value} starts {server}, although a person has stopped it"
+            truth.tally.violate(Violation.POLICY_IGNORED, evidence)
+
     def _closed_gate(self, cluster: Cluster, recovery: Recovery) -> str:
         truth, age_s = self._truth, self._truth.age_s(recovery)
         if switch := truth.orders.why_hands_off(str(recovery.failed), truth.world.now_s - age_s):

@@ -49,6 +49,7 @@ class Channel:
         is_new: It has not connected since its source was set.
         contact_s: When the last transaction or heartbeat arrived; None = none has.
         busy_until_s: The applier executes one long statement until then.
+        stopped_by_hand_s: When a person has stopped its applier in this process; None: it has been started since.
         failure_count: The attempts to connect that have failed in a row.
     """
 
@@ -67,6 +68,7 @@ class Channel:
         self.executed_position: BinlogPosition | None = None
         self.contact_s: float | None = None
         self.busy_until_s = 0.0
+        self.stopped_by_hand_s: float | None = None
 
     @property
     def info(self) -> ChannelInfo:
@@ -125,6 +127,7 @@ class Channel:
         """Start threads. `at_relay_position`: the channel was changed to name that position, which keeps its log."""
         server = self._server
         server.must_stay_stopped = False
+        self.stopped_by_hand_s = None if applier else self.stopped_by_hand_s
         if self.is_stopped and not (server.release.keeps_relay_log or at_relay_position):
             self.discard_relay_log()
             is_current = self.info.using_gtid == "current_pos"
