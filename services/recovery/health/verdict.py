@@ -15,6 +15,8 @@ from primacy.recovery.v1 import health_pb2 as pb
 
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
+from services.shared.topology.findings import FindingKind
+from services.shared.topology.instance import heading_of
 from services.shared.topology.key import InstanceKey
 
 PENDING_FOR: Final = timedelta(seconds=5)
@@ -145,6 +147,22 @@ def analysed_conditions(
     return [by_type.get(kind) or dated(problem(kind, *why, unknown=True), earlier, now) for kind in OF_ANALYSIS]
 
 
+def despite_harmless_errant(condition: Condition, replicas: Collection[str]) -> Condition:
+    """Return a condition in which the errant transactions of these replicas are accepted: analysis cannot read them."""
+    if not replicas or condition.type != Condition.TYPE_CONSISTENT or condition.status != Condition.STATUS_FALSE:
+        return condition
+    causes = causes_of([deepcopy(condition)])
+    for cause in causes:
+        if cause.reason == FindingKind.ERRANT_TRANSACTIONS.code and cause.instance in replicas:
+            cause.accepted = "its errant transactions change no data"
+    result = condition_of(condition.type, causes, "")
+    if result.accepted and set(condition.affected_instances) - {cause.instance for cause in causes} - set(replicas):
+        return condition  # Another server lacks evidence, or its problem is not listed.
+    result.affected_instances[:] = condition.affected_instances
+    result.transition_time.CopyFrom(condition.transition_time)
+    return result
+
+
 def causes_of(conditions: Iterable[Condition]) -> list[Condition]:
     """Return the conditions that are not true, each followed by its further causes."""
     unmet = (condition for condition in conditions if condition.status != Condition.STATUS_TRUE)
@@ -160,7 +178,7 @@ def cluster_health(cluster_id: str, name: str, conditions: Sequence[Condition]) 
 
 def headline_of(cluster: pb.ClusterHealth) -> str:
     """Return a cluster in one line: its name, the present, and the first reason."""
-    return " ".join((f"{cluster.name}:", cluster.story.now, *cluster.story.why[:1]))
+    return " ".join((f"{heading_of(cluster.name, cluster.primary)}:", cluster.story.now, *cluster.story.why[:1]))
 
 
 def fleet_health(conditions: Sequence[Condition], clusters: Collection[pb.ClusterHealth]) -> pb.FleetHealth:

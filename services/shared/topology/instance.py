@@ -28,6 +28,7 @@ from services.shared.topology.server import (
     SemiSync,
     ServerSettings,
 )
+from services.shared.topology.shortfall import Shortfall
 from services.shared.topology.value import Value
 
 
@@ -140,6 +141,7 @@ class Instance(Value, frozen=True):
     channels: tuple[ReplicationChannel, ...] = ()
     semi_sync: SemiSync = field(default_factory=SemiSync)
     reported_replicas: tuple[InstanceKey, ...] = ()
+    log_readers: tuple[str, ...] = ()
     data_center: str = ""
     region: str = ""
     environment: str = ""
@@ -189,6 +191,8 @@ class Instance(Value, frozen=True):
     """Its role in the record of its cluster; None = there is no record, or it is not a member. Set by discovery."""
     drift: tuple[Drift, ...] = ()
     """Its data drift in that record. Set by discovery."""
+    shortfalls: tuple[Shortfall, ...] = ()
+    """What keeps it from serving as its primary does. Set by discovery; `readiness.py` judges them."""
 
     @property
     def address(self) -> InstanceKey | None:
@@ -314,6 +318,11 @@ def in_one_galera_cluster(instances: Collection[Instance]) -> bool:
         instance.group.name if instance.group is not None and instance.group.is_wsrep else "" for instance in instances
     }
     return len(names) == 1 and "" not in names
+
+
+def heading_of(alias: str, primary: str) -> str:
+    """Return how people see a cluster. A default alias names its first primary, so the present one replaces it."""
+    return primary if primary and is_endpoint(alias) else alias
 
 
 def is_endpoint(alias: str) -> bool:

@@ -70,6 +70,7 @@ from services.shared.topology.server import (
     WaitCause,
     WriteProbeState,
 )
+from services.shared.topology.shortfall import Lack, Shortfall
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 KEY = InstanceKey("db1", 3306)
@@ -270,11 +271,13 @@ FULL = Instance(
             never_started=True,
             used_up_attempts=True,
             retry_period=timedelta(seconds=3),
+            runs_until=True,
             configured_source=InstanceKey("db-vip", 3306),
         ),
     ),
     semi_sync=SemiSync(True, False, 1, 0, timedelta(seconds=10), False, True, 0, NOW, "AFTER_SYNC", 0, False, NOW),
     reported_replicas=(InstanceKey("db2", 3306),),
+    log_readers=("cdc@app1",),
     data_center="east",
     region="eu",
     environment="prod",
@@ -308,6 +311,7 @@ FULL = Instance(
     unread_endpoints=(UnreadEndpoint(InstanceKey("tool", 3306), "ignored", excluded=True),),
     resolves_elsewhere=True,
     drift=(Drift(Cause.SKIPPED, "0-2-3"),),
+    shortfalls=(Shortfall(Lack.ACCOUNT, "the account app@% is missing", "app@%"),),
     has_complete_log=True,
     state_before_writes="0-1-5",
     role=Role.REPLICA,

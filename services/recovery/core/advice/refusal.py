@@ -10,6 +10,7 @@ from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.decision.earlier_recoveries import last_attempt
+from services.recovery.core.decision.gates import request_for
 from services.recovery.core.decision.registry_gates import Closed
 from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
@@ -20,6 +21,7 @@ from services.shared.advice.advice import (
     Advice,
     AdviceStep,
     ByHand,
+    Request,
     WaitUntil,
     by_hand,
 )
@@ -33,6 +35,11 @@ def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
     if action.row is Row.FAILOVER_BY_SQL and action.target is not None:
         advice = split_brain.of_refused_adoption(known, action.target)
         return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted ({reason})", advice)
+    if promotion := _of_stopped_replica(known, action, plan):
+        others = _of_loss(known, action) if _why_loss_refused(plan) else NO_ADVICE
+        return Closed(
+            BlockerKind.NO_PROMOTION_CANDIDATE, reason, outage.revival(known, action.server) | promotion | others
+        )
     if _why_loss_refused(plan):
         reason = reason if action.is_reported else f"{action.finding.description}, but {reason}"
         return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(known, action))
@@ -51,7 +58,10 @@ def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, split_brain.of_other_writer(known, action))
     if reopens and (holders := evidence.ahead_of_primary(known)):
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_refused_reopening(known, holders))
-    return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_no_candidate(action.server))
+    advice = _of_no_candidate(action.server)
+    if any(candidate.refusal is Refusal.MULTI_SOURCE for candidate in plan.candidates):
+        advice |= rehearsed.failover(known, action.server).when("its replication from other sources may stop")
+    return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
 
 
 def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFinding) -> Advice:
@@ -63,7 +73,11 @@ def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFind
     if fence is not None and fence.state is not StepState.DONE and known.cluster.policy.fence_required:
         unfenced = Advice.of(_fence_by_hand(action.server), rehearsed.policy_change(known, fence_required=False))
         retry = WaitUntil("the next attempt", blocked.until_time)
-        return outage.revival(known, action.server) | unfenced.then(retry) | alternatives
+        return (
+            outage.revival(known, action.server)
+            | unfenced.then(retry, *rehearsed.restoring(known, "fence_required"))
+            | alternatives
+        )
     if not action.is_met_by(plan := known.plan(action)):
         return of_refusal(known, action, plan).advice
     if (
@@ -71,6 +85,18 @@ def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFind
     ):  # That attempt met a second writer.
         return Advice.of(WaitUntil(f"the next attempt has adopted {action.target}", blocked.until_time)) | alternatives
     return _of_replaced_primaries(known, action) | blocked.advice  # The dry run assumes that a rescue succeeds.
+
+
+def without_refused_bypass(known: DecisionInput, action: Action, advice: Advice) -> Advice:
+    """Return the advice of a closed gate, without the request that bypasses it if its dry run is refused."""
+    bypass = request_for(action.finding)
+    if bypass is None or action.kind is None or known.rehearse(action.kind, action.server, action.target).successor:
+        return advice
+
+    def is_bypass(step: AdviceStep) -> bool:
+        return isinstance(step, Request) and step.command == bypass.command
+
+    return Advice(tuple(option for option in advice.options if not any(map(is_bypass, option.steps))))
 
 
 def of_rehearsal(situation: Situation, plan: Plan) -> Advice:
@@ -127,8 +153,8 @@ def _of_loss(known: DecisionInput, action: Action) -> Advice:
     return start | replicas | forced
 
 
-def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey) -> list[AdviceStep]:
-    """Return the steps after which the policy allows any loss; none if it does already."""
+def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey, *promotion: AdviceStep) -> list[AdviceStep]:
+    """Return the steps that allow any loss for one promotion; none if the policy does already."""
     policy, values = known.cluster.policy, dict[str, object]()
     if policy.is_strict:
         values["durability"] = Durability.ASYNC
@@ -139,11 +165,24 @@ def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey) -> list[Advic
     if not values:
         return []
     check = [_fence_by_hand(failed)] if "fence_required" in values else []
-    return [*check, rehearsed.policy_change(known, **values).that(gives_up="what no replica has")]
+    lowering = rehearsed.policy_change(known, **values).that(gives_up="what no replica has")
+    if policy.is_strict and not check:  # It implies its loss rule, which would otherwise outlast it.
+        values.pop("loss_rule", None)
+    return [*check, lowering, *promotion, *rehearsed.restoring(known, *values, "max_lost_transactions")]
 
 
 def _fence_by_hand(server: InstanceKey) -> ByHand:
     return ByHand(f"make sure that {server} takes no writes")
+
+
+def _of_stopped_replica(known: DecisionInput, action: Action, plan: Plan) -> Advice:
+    """Return the promotion of a replica that an operator has stopped, if that makes a refused failover possible."""
+    stopped = (candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.NOT_REPLICATING)
+    for key in stopped if plan.kind.counts_as_promotion else ():
+        if known.rehearse(RecoveryKind.FORCED_FAILOVER, action.server, key).successor == key:
+            request = advised.failover_to(action.server, key)
+            return Advice.of(request.that("applies its relay log, and promotes it", gives_up=f"the stop of {key}"))
+    return NO_ADVICE
 
 
 def _of_standby(known: DecisionInput, action: Action, plan: Plan) -> Advice:
@@ -156,9 +195,8 @@ def _of_standby(known: DecisionInput, action: Action, plan: Plan) -> Advice:
     promotion = Advice.of(request.that("promotes the standby, and states the loss"))
     requested = known.rehearse(RecoveryKind.FORCED_FAILOVER, action.server, successor.key)
     if requested.successor is None:
-        promotion = promotion.after(
-            *_acceptance_of_loss(known, action.server) or [rehearsed.against(requested.refusal_reason)]
-        )
+        acceptance = _acceptance_of_loss(known, action.server, *promotion.steps)
+        promotion = Advice.of(*acceptance) if acceptance else NO_ADVICE
     return outage.return_of_data(known, action.server) | promotion
 
 

@@ -22,6 +22,7 @@ from services.recovery.core.candidates.eligibility import (
 )
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
 from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.stops import STOPPED
 from services.recovery.core.model.plan import CandidateVerdict, PromotionCandidate, Refusal
 from services.recovery.core.servers.positions import (
     backlog,
@@ -37,6 +38,7 @@ from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.drift import Use, drift_text, handling_of
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.readiness import Harm, text_of, verdict_on
 
 PREFERRED: Final = (PromotionRule.MUST, PromotionRule.PREFER)
 
@@ -53,6 +55,7 @@ class _Cost(NamedTuple):
         may_lack_rows: Its own drift, and that of its donor, would make the loss unknown.
         is_alone: No replica would remain. A promotion rule is not meant to dissolve the cluster.
         has_drift: Its promotion would give drift to all other members.
+        harm: What applications would notice, by its verdict.
     """
 
     is_partial: bool
@@ -62,6 +65,7 @@ class _Cost(NamedTuple):
     commits_wait: bool
     is_alone: bool
     has_drift: bool
+    harm: Harm
     rule: tuple[int, bool]
     is_indirect: bool
     lost_count: int
@@ -106,6 +110,7 @@ def choose(
     )
     if is_requested and not candidates:
         overridden = {key for key, (refusal, _) in refusals.items() if refusal is Refusal.MULTI_SOURCE}
+        overridden -= replica_set.stopped.keys()
         candidates = [
             replica
             for replica in replica_set.replicas
@@ -130,7 +135,9 @@ def choose(
 def choose_source(source: Instance, replicas: Sequence[Instance], cluster: Cluster) -> Choice:
     """Return the choice of a replica that stays one, and becomes the source of its siblings with what it has."""
     keys = frozenset(replica.key for replica in replicas)
-    return choose(ReplicaSet(source, replicas, cluster, without_donor=keys, promotes=False))
+    channels = ((replica, channel) for replica in replicas for channel in replica.channels)
+    stopped = {replica.key: kept for replica, channel in channels if (kept := cluster.kept_stopped(replica, channel))}
+    return choose(ReplicaSet(source, replicas, cluster, without_donor=keys, promotes=False, stopped=stopped))
 
 
 def _refusal(
@@ -148,6 +155,8 @@ def _refusal(
         return Refusal.POSITION_UNKNOWN, "its position could not be read"
     if banned := why_banned(replica, replica_set.cluster):
         return banned
+    if replica.key in replica_set.stopped:
+        return Refusal.NOT_REPLICATING, STOPPED
     return (
         policy_refusal(replica, replica_set.failed, source, replica_set.policy)
         if replica_set.promotes
@@ -178,7 +187,9 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
     failed, rule, delay = replica_set.failed, replica.promotion_rule, configured_delay(replica)
     holding, is_slow = replica_set.holdings.get(replica.key), replica_set.is_slow(replica)
     is_delayed = delay > (replica_set.policy.reasonable_maintenance_lag if rule in PREFERRED else timedelta())
+    harm = verdict_on(replica).harm
     if is_delayed or replica.key in replica_set.cluster.drained:
+        harm = max(harm, Harm.OTHER_BEHAVIOUR)  # A mere setting of another replica does not outweigh that.
         rule = PromotionRule.MUST_NOT  # Worse than every rule that a candidate can have.
     elif is_slow and rule in PREFERRED:
         rule = PromotionRule.NEUTRAL  # A preference is not worth a long outage.
@@ -192,6 +203,7 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
         commits_wait=False,
         is_alone=False,
         has_drift=handling.promoted is not Use.FREELY,
+        harm=harm,
         rule=(rule.value, rule in PREFERRED and not near(replica, failed)),
         is_indirect=holding is None,
         lost_count=0,
@@ -317,6 +329,8 @@ def _describe(replica_set: ReplicaSet, replica: Instance, lacking: _Lacking) -> 
         facts.append(drift)
     if no_source := why_no_source(replica):
         facts.append(no_source[1])
+    if harms := verdict_on(replica).harms:
+        facts.append(text_of(harms))
     return "; ".join(facts)
 
 

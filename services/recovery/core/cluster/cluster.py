@@ -22,14 +22,17 @@ from services.recovery.core.cluster.classify import (
 from services.recovery.core.cluster.drift import drift_by_writes, drift_of
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import ClusterRecord, EffectKind, MemberRecord
+from services.recovery.core.cluster.stops import STOPPED, is_held_back, stopped_by_operator
 from services.recovery.core.servers.replicate_from import has_filters
+from services.recovery.core.steps.operations import NO_THREADS, Threads
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
-from services.shared.topology.channel import Upstream
+from services.shared.topology.channel import ReplicationChannel, Upstream
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.drift import Drifts, Handling, Use, drift_text, handling_of, merged
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, match_process
+from services.shared.topology.readiness import Verdict, verdict_on
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.snapshot import TopologySnapshot
 
@@ -208,6 +211,11 @@ class Cluster:
         """Return whether a server may lack rows of its transactions; None = its filters were not read."""
         return self.handling_of(server).hides_loss or has_filters(server)
 
+    def kept_stopped(self, replica: Instance, channel: ReplicationChannel) -> Threads:
+        """Return the threads that an operator has stopped. Without a record, no cause of a stop is known."""
+        record = self._record_of(replica)
+        return NO_THREADS if record is None else stopped_by_operator(record, replica, channel)
+
     def recorded_position(self, key: InstanceKey) -> str:
         """Return the GTID set that the primary is known to have had, if it has this address; empty = none."""
         return self._primary_positions.get(key, "")
@@ -316,6 +324,14 @@ class Cluster:
             return "its promotion rule is must-not"
         item = self.policy.ignores(instance.key)
         return f"promotion_ignore_hosts excludes it by {item!r}" if item else ""
+
+    def verdict_on(self, replica: Instance, primary: Instance, *, by_gtid: bool) -> Verdict:
+        """Return the verdict on a replica, with what the record and the policy add to its reading."""
+        drifts, ban = self.drift_of(replica), self.banned(replica)
+        record = self._record_of(replica)
+        if record is not None and any(is_held_back(record, replica, channel) for channel in replica.channels):
+            ban = ban or STOPPED
+        return verdict_on(replica, by_gtid=by_gtid, flavor=primary.flavor, drifts=drifts, ban=ban)
 
     # Durability: what the registry remembers, and what recoveries have done since.
 

@@ -29,8 +29,10 @@ class StopCause(enum.Enum):
     """Its IO thread has used up its connection attempts, or its applier has given up a lock."""
     CONFLICT = "conflict"
     """Its applier has stopped at a transaction that does not fit its data, and has not run since."""
+    OPERATOR = "operator"
+    """An operator keeps it from applying further transactions: see `stops.is_held_back`."""
     LASTING = "lasting"
-    """An operator has stopped it, it has no channel or another error, or the cause is not known."""
+    """It has no channel or another error, an operator has stopped only its IO thread, or the cause is not known."""
 
 
 PASSING_CAUSES: Final = (StopCause.RESTART, StopCause.PASSING_ERROR)
@@ -58,6 +60,7 @@ class MemberRecord:
         last_process: While `process` is 0, the last value that it had. What it has lost up to that process is settled.
         rewind_id: The recovery that has ordered its rewind; empty = none. Consensus removes it like `errant`.
         has_privileged_clients: Clients have written to it despite `read_only`, and it has not been rebuilt since.
+        discarded: The GTID set that its last rewind or rebuild has removed; see `procedures/discarded_gtids.py`.
     """
 
     server_uuid: str
@@ -77,6 +80,7 @@ class MemberRecord:
     last_process: int = 0
     rewind_id: str = ""
     has_privileged_clients: bool = False
+    discarded: str = ""
 
     def __post_init__(self) -> None:
         causes = [drift.cause for drift in self.drift if drift.cause is not Cause.UNKNOWN]

@@ -31,6 +31,11 @@ def failover(primary: InstanceKey, standby: str = "") -> Request:
     return Request.of(_RECOVERY + "StartFailover", fields, "failover", primary, *target)
 
 
+def failover_to(primary: InstanceKey, successor: InstanceKey) -> Request:
+    fields = {"cluster": primary, "successor": successor}
+    return Request.of(_RECOVERY + "StartFailover", fields, "failover", primary, "--to", successor)
+
+
 def switchover(primary: InstanceKey) -> Request:
     fields = {"cluster": primary, "choose_successor": True, "start_replication": True}
     return Request.of(_RECOVERY + "StartSwitchover", fields, "switchover", primary, "--choose")
@@ -75,6 +80,10 @@ def export_errant(server: InstanceKey) -> Request:
 def read_only(server: InstanceKey, *, on: bool) -> Request:
     fields = {"instance": server, "read_only": on}
     return Request.of(_TOPOLOGY + "SetReadOnly", fields, "server", "read-only", server, value_text(on))
+
+
+def inject_errant(server: InstanceKey) -> Request:
+    return Request.of(_TOPOLOGY + "InjectEmpty", {"instance": server}, "server", "errant", "inject", server)
 
 
 def start_replication(server: InstanceKey, channel: str = "") -> Request:
@@ -213,8 +222,3 @@ def enable_recoveries() -> Request:
 
 def delete_server_key(server: InstanceKey) -> Request:
     return Request.of(_REGISTRY + "DeleteServerKey", {"instance": server}, "server", "key", "delete", server)
-
-
-def durability_command(scope: str, level: str) -> str:
-    """Return the command that sets the durability of a cluster, between backticks, for the text of a refusal."""
-    return f"`primacy policy set {scope} --durability {level} --reason WHY`"

@@ -21,9 +21,9 @@ from services.recovery.core.candidates.choice import Choice, choose, explain
 from services.recovery.core.candidates.eligibility import RefusedCandidate, loss_refusal, why_banned
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, fetched_drift, only_in_relay_log, outcome
 from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below, instance_of, is_absent
-from services.recovery.core.model.advised import durability_command
 from services.recovery.core.model.plan import CandidateVerdict, Loss, Plan, PlanRefusal, PromotionCandidate, Refusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.procedures.discarded_gtids import record_log_readers
 from services.recovery.core.procedures.outage import record_outage
 from services.recovery.core.procedures.promotion import (
     complete_promotion,
@@ -92,6 +92,7 @@ class Failures:
 
 def failover(run: Run) -> Procedure[None]:
     """Promote the best replica and make the others replicate from it, or roll back."""
+    record_log_readers(run)
     promoted = yield from with_rollback(run, _promote_best_replica(run))
     fenced = run.is_done(StepKind.FENCE, run.recovery.failed) and not run.situation().is_fenced_from_outside
     if not fenced and run.recovery.last_step(StepKind.LOCK_OUT) is None:
@@ -181,11 +182,16 @@ def _plan_ignoring_loss(run: Run, failures: Failures) -> Plan:
     return plan_promotion(replace(_situation(run, failures).with_policy(policy), automatic=False))
 
 
+def _first_to_apply(run: Run, plan: Plan) -> Instance | None:
+    """Return the replica that fetches the last transactions of the primary: the donor, unless that stays stopped."""
+    replicas = run.servers(filter(None, (plan.first_to_apply, plan.successor)))
+    return next((replica for replica in replicas if not run.situation().kept_stopped(replica)), None)
+
+
 def _rescue(run: Run, failures: Failures) -> Procedure[None]:
     """Let the most advanced candidate fetch what only the files of the ended primary have. A failure blocks nothing."""
     failed = run.recovery.failed
-    while run.policy.rescue_timeout and (plan := _plan_ignoring_loss(run, failures)).first_to_apply:
-        replica = run.server(plan.first_to_apply)
+    while run.policy.rescue_timeout and (replica := _first_to_apply(run, plan := _plan_ignoring_loss(run, failures))):
         source = read_from(replica, failed)
         has = received(replica, source)
         if replica.key in failures.rescued or has is None or why_cannot_fetch(replica, source):
@@ -227,9 +233,8 @@ def _end_rescues(run: Run, failures: Failures) -> Procedure[None]:
 def _fetch_from_old_primary(run: Run, failures: Failures) -> Procedure[None]:
     """Let the most advanced candidate receive what only the fenced primary has."""
     situation, plan = _situation(run, failures), _plan_ignoring_loss(run, failures)
-    if plan.first_to_apply is None:
+    if (replica := _first_to_apply(run, plan)) is None:
         return
-    replica = run.server(plan.first_to_apply)
     wanted, has = situation.fenced, received(replica, situation.failed)
     if wanted is None or has is None or type(has) is not type(wanted) or not missing(wanted, has):
         return
@@ -262,11 +267,13 @@ def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
     promote, unfrozen = promotion_step(run, run.old_primary), _unfrozen(run)
 
     if successor.sources and not run.was_promoted(successor):
-        # The donor applies its relay log, and the candidate fetches the rest from it. From a donor that is lost, it
-        # fetches what that has executed. The fetch deletes its own relay log, which the donor may be unable to replace.
+        # The donor applies its relay log, and the candidate fetches the rest from it. From a donor that is lost or
+        # stopped, it fetches what that has executed. The fetch deletes its own relay log, which the donor may be unable
+        # to replace.
         source = run.recovery.source_before(successor.key)
-        lost_donor = run.server(interim) if interim and interim in run.recovery.lost_replicas else None
-        first = run.server(interim) if interim and not lost_donor else successor
+        donor = run.server(interim) if interim else None
+        is_idle = donor is not None and (donor.key in run.recovery.lost_replicas or run.situation().kept_stopped(donor))
+        first = donor if donor and not is_idle else successor
         if first is not successor and (only_in_relay_log(successor, source, first) or run.cluster.drift_of(first)):
             longest = _time_left(run, run.recovery.candidates)
             applied = yield from execute(ApplyCommand(apply_step(successor), longest=longest))
@@ -288,7 +295,7 @@ def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
         if isinstance(applied, ApplierResult) and applied.promotion_position is not None:
             # Once the server is writable, this position cannot be determined.
             run.update(promotion_position=applied.promotion_position)
-        target = lost_donor.executed_gtid_set if lost_donor else ""
+        target = donor.executed_gtid_set if donor and is_idle else ""
         if fetch is not None and not (yield from execute(CatchUpCommand(fetch, target=target))).done:
             failures.passed_over.add(successor.key)
             return None
@@ -498,12 +505,7 @@ def _loss_refusal(situation: Situation, successor: Instance, loss: Loss) -> Refu
         return None
     if situation.is_forced and is_absent(situation.primary) and has_every_copy(situation, successor, loss):
         return None  # An operator has declared that its data will not return.
-    refusal = loss_refusal(loss, situation.policy)
-    if refusal and situation.policy.is_strict and not situation.automatic:  # A blocker has its own remedy.
-        scope = situation.snapshot.scope_argument(situation.primary.cluster_id)
-        remedy = f"{durability_command(scope, 'async')} accepts the loss; raise it again later"
-        return refusal[0], f"{refusal[1]}: {remedy}"
-    return refusal
+    return loss_refusal(loss, situation.policy)
 
 
 def _no_candidate(situation: Situation, choice: Choice) -> Plan:
@@ -533,7 +535,7 @@ def _hint_at_refused(situation: Situation, candidates: Sequence[PromotionCandida
     left = ", ".join(str(candidate.instance) for candidate in candidates if candidate.refusal is Refusal.MULTI_SOURCE)
     if not left or situation.is_forced:
         return ""
-    return f"; `primacy failover` promotes {left} anyway; its replication from other sources then stops"
+    return f"; a forced failover promotes {left} anyway; its replication from other sources then stops"
 
 
 def _hint_at_standby(situation: Situation, candidates: Sequence[PromotionCandidate]) -> str:
@@ -541,7 +543,7 @@ def _hint_at_standby(situation: Situation, candidates: Sequence[PromotionCandida
     banned = (candidate.instance for candidate in candidates if candidate.refusal is Refusal.STANDBY)
     if situation.target is not None or not (standby := situation.cluster.standby_of(next(banned, None))):
         return ""
-    return f"; a standby is promoted only by request: `primacy failover {situation.failed} --to {standby}`"
+    return f"; the standby {standby} is promoted only by request"
 
 
 def _hint_at_descendants(situation: Situation) -> str:
@@ -554,7 +556,7 @@ def _hint_at_descendants(situation: Situation) -> str:
         return ""
     return (
         f"; further below, {able} could be promoted; if {situation.failed} is dead, and not isolated together with its"
-        " replicas, `primacy failover` promotes one of them"
+        " replicas, a forced failover promotes one of them"
     )
 
 
