@@ -91,6 +91,8 @@ class Operator:
         self._fleet = fleet
         self._world, self._checker, self._primacy = fleet.world, fleet.checker, fleet.workstation
         self._tried: list[object] = []
+        self._deferred: list[Request] = []
+        """Changes of the policy that advice has put after a wait for the repair."""
 
     async def repair(self, first: Option | None = None) -> None:
         """Make the clusters whole. Advice may lower the protection for that, but must then restore it."""
@@ -99,6 +101,8 @@ class Operator:
         if first is not None:
             await self._follow(first)
         await self._follow_advice()
+        while self._deferred:
+            await self._send(self._deferred.pop(), is_prepared=is_whole(self._fleet))
         option = recommended(self._fleet)
         if orders.policies[-1].protection != chosen and any("policy set" in line for line in _commands(option)):
             await self._follow(option)
@@ -159,6 +163,8 @@ class Operator:
             if step in changes_of(option):
                 assert isinstance(step, Request)
                 is_prepared &= await self._send(step, is_prepared=is_prepared)
+            elif isinstance(step, Request) and step.method.endswith("/SetPolicy"):
+                self._deferred.append(step)
             else:  # A request may fail after work that this operator cannot do.
                 is_precaution = isinstance(step, ByHand) and step.text.startswith(_PRECAUTIONS)
                 is_prepared &= is_precaution or isinstance(step, Request | StopClients)

@@ -9,21 +9,17 @@ import sys
 
 import pytest
 
-from tests.faults.claims import Violation
 from tests.simulation.mutants import MUTANTS, SEEDS
 from tests.simulation.mutation import Mutant, Reach, Watch
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Day, Family, draw
-
-_KNOWN_FAULTS = {14: {Violation.FALSE_LOSS}}
-"""By the seed of a rare round. A transcript has each as an `xfail`."""
 
 
 @pytest.mark.parametrize("seed", range(len(Family)))
 def test_a_rare_round_is_safe_and_true(seed: int) -> None:
     outcome = play(draw(seed, day=Day.RARE))
 
-    assert outcome.violations.keys() == _KNOWN_FAULTS.get(seed, set()), outcome.report()
+    assert not outcome.violations, outcome.report()
 
 
 @pytest.mark.parametrize("seed", range(1, 5))

@@ -83,7 +83,7 @@ class LossPhrase(enum.Enum):
     POSSIBLE = "the last writes may be lost"
     ONE = "up to 1 transaction lost"
     BOUNDED = "up to {count} transactions lost"
-    SOME = "transactions were lost"
+    SOME = "some transactions are missing, and may have been acknowledged"
     LATER_WRITES = "but {former} has writes that the primary lacks"
 
 

@@ -14,7 +14,6 @@ from primacy.recovery.v1 import health_pb2
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.recovery.health.sentences import LossPhrase
 from services.shared.runtime.nodes import Service
 from tests.faults.claims import Violation
 from tests.simulation.checker.limits import Limit
@@ -294,10 +293,10 @@ class Statements:
         is_current = promotion is not None and health.last_promotion.recovery_id == promotion.recovery_id
         if promotion and is_current and health.story.nothing_lost and (lost := self._claimed(cluster, promotion)):
             truth.tally.violate(Violation.FALSE_NO_LOSS, f'{node} states "nothing lost", but {len(lost)} writes are')
-        is_stated = is_current and LossPhrase.SOME.value in health.story.earlier
+        is_stated = is_current and "were lost" in health.story.earlier
         is_untrue = is_stated and promotion and not (promotion.lost or cluster.missing_rows)
         if truth.watch.update(("lost", cluster, node), is_untrue) > NOTICE_S:
-            evidence = f'{node} states "{LossPhrase.SOME.value}", but the primary has every acknowledged write'
+            evidence = f'{node} states "{health.story.earlier}", but the primary has every acknowledged write'
             truth.tally.violate(Violation.FALSE_LOSS, evidence)
         for endpoint in health.story.rejoining if is_current else ():
             self._promised |= {member: cluster.epoch for member in cluster.members if str(member.key) == endpoint}

@@ -68,7 +68,7 @@ class Writers:
         """Return the owed rows for which the primary must be fenced.
 
         A fence serves the promotion of a member that has them. If each of those has received writes of the set-back
-        primary while primacy could not act, all are forked, and the primary stays: see the forks in `roles.md`.
+        primary while primacy could not act, all are forked, and the primary stays: see `drift.md`.
         """
         primary = cluster.rightful
         lacking = cluster.lacking_on(primary)

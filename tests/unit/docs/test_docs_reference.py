@@ -38,7 +38,7 @@ def test_every_file_grants_the_privileges_that_preflight_checks() -> None:
 def test_page_about_roles_has_the_tables_of_the_decision() -> None:
     page = ROLES_PAGE.read_text(encoding="utf-8")
     assert with_current_decision(page) == page, "run `make docs`"
-    assert "| `primary` | other server |  | fail over |" in page
+    assert page.index("| dead primary |") < page.index("| reinstalled primary |")
 
 
 def test_wrapping_keeps_lists_code_and_tables() -> None:

@@ -78,6 +78,7 @@ DETACHED = replica("a", channels=())
 BY_HAND = replace(DETACHED, read_only=False, super_read_only=False)
 AHEAD = f"{gtids(100)},{A.server_uuid}:1-5"
 BRANCHED = replace(DETACHED, executed_gtid_set=AHEAD)
+UNBOUND = replace(BRANCHED, super_read_only=False, **RESTARTED)
 NO_GTIDS: dict[str, Any] = {"gtid_mode": "OFF", "executed_gtid_set": ""}
 BLANK = primary(reading=READ, server_uuid=uuid(77), executed_gtid_set="", **RESTARTED)
 REUSED: dict[str, Any] = {"drift": (Drift(Cause.REUSED_GTIDS),)}
@@ -750,6 +751,10 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (replace(UP, settings=UNFLUSHED, **RESTARTED), replace(A, reading=UNREADABLE)), {},
         Row.MISSED_A_RESTART, {"p": Role.PRIMARY, "a": Role.REPLICA},
     ),
+    "restarts with only read_only after its fence": (
+        (UP, UNBOUND), {"record": recorded(Role.DIVERGED, a={"fenced_process": PROCESS})},
+        Row.RESTART_ENDS_A_FENCE, FENCE,
+    ),
     "durability differs": ((UP, A), {"durability_differs": True}, Row.RECONCILIATION, RecoveryKind.RECONCILE),
 }  # fmt: skip
 
@@ -925,6 +930,26 @@ def test_rival_with_privileged_clients_is_fenced_without_a_comparison() -> None:
     fence = decided(UP, replace(BRANCHED, read_only_write_time=NOW), B, record=SWITCHED).procedure
     assert fence is not None
     assert (fence.row, fence.server, fence.target) == (Row.READ_ONLY_IS_BYPASSED, A.key, None)
+
+
+@pytest.mark.parametrize(
+    ("server", "fenced_process"),
+    [
+        pytest.param(UNBOUND, UNBOUND.process, id="lifted by hand"),
+        pytest.param(UNBOUND, 0, id="never fenced"),
+        pytest.param(replace(UNBOUND, super_read_only=True), PROCESS, id="starts with super_read_only"),
+    ],
+)
+def test_fence_is_repeated_only_if_a_restart_has_ended_it(server: Instance, fenced_process: int) -> None:
+    assert not decided(UP, server, record=recorded(Role.DIVERGED, a={"fenced_process": fenced_process})).procedure
+
+
+@pytest.mark.parametrize(("rejoining", "fences"), [(A, []), (B, [A.key])], ids=["its own", "another"])
+def test_fence_is_repeated_beside_a_rejoin_of_another_server(rejoining: Instance, fences: list[InstanceKey]) -> None:
+    node = node_with(UP, UNBOUND, record=recorded(Role.FENCED, a={"fenced_process": PROCESS}))
+    running = Recovery("r", RecoveryKind.REJOIN, CLUSTER, rejoining.key, successor=P)
+    node.node_state.change_records([JournalRecord(running, True, 7, 1)], first=True)
+    assert node.app.decisions.decision_for(CLUSTER).fences == fences
 
 
 def test_detached_mariadb_member_that_has_written_past_the_primary_has_drift() -> None:

@@ -304,10 +304,10 @@ def _restored(member: ClusterMember) -> ClusterMember | None:
 
 def _without_outdated_fence(member: ClusterMember) -> ClusterMember:
     """What is known of a former primary's fence and transactions does not describe it in a later role."""
-    has_facts = member.acknowledged or member.errant or member.rewind_id
+    has_facts = member.acknowledged or member.errant or member.rewind_id or member.fenced_process
     if not has_facts or member.role not in (Role.PRIMARY, Role.REPLICA):
         return member
-    return replace(member, acknowledged=b"", errant=b"", rewind_id="")
+    return replace(member, acknowledged=b"", errant=b"", rewind_id="", fenced_process=0)
 
 
 def _without_back_off(member: ClusterMember) -> ClusterMember:

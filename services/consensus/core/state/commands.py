@@ -227,6 +227,7 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     rewind_id: str = ""
     has_privileged_clients: bool = False
     discarded: str = ""
+    fenced_process: int = 0
 
 
 class Pause(Struct, frozen=True, array_like=True):

@@ -61,6 +61,7 @@ class MemberRecord:
         rewind_id: The recovery that has ordered its rewind; empty = none. Consensus removes it like `errant`.
         has_privileged_clients: Clients have written to it despite `read_only`, and it has not been rebuilt since.
         discarded: The GTID set that its last rewind or rebuild has removed; see `procedures/discarded_gtids.py`.
+        fenced_process: The process in which it was last fenced; 0 = none. Consensus removes it like `errant`.
     """
 
     server_uuid: str
@@ -81,6 +82,7 @@ class MemberRecord:
     rewind_id: str = ""
     has_privileged_clients: bool = False
     discarded: str = ""
+    fenced_process: int = 0
 
     def __post_init__(self) -> None:
         causes = [drift.cause for drift in self.drift if drift.cause is not Cause.UNKNOWN]

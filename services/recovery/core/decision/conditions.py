@@ -38,6 +38,18 @@ def admits_writes(member: Member, _: DecisionInput) -> bool:
     return member.reading is not None and member.reading.admits_writes
 
 
+def has_lost_fence(member: Member, _: DecisionInput) -> bool:
+    """It has restarted since its last fence, and privileged accounts can write there."""
+    reading = member.reading
+    assert reading is not None
+    return reading.admits_writes and match_process(reading, member.record.fenced_process) is ProcessMatch.OTHER
+
+
+def has_no_procedure(member: Member, known: DecisionInput) -> bool:
+    """No procedure for it is open: a rejoin or a rebuild lifts the fence of its server on purpose."""
+    return known.open is None or known.open.failed != member.key
+
+
 def repairs_wait(_: Member, known: DecisionInput) -> bool:
     """No repair can fence it now: a procedure is open, the primary is not in place, or a member is `claimed`."""
     is_judged = known.primary.state is not State.UNREAD  # Its reading is due, and lets one fence also compare.

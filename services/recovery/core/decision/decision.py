@@ -50,6 +50,7 @@ class Row(enum.Enum):
     WRITABLE_CO_PRIMARY = enum.auto()
     FORMER_PRIMARY_IS_WRITABLE = enum.auto()
     FORMER_PRIMARY_IS_UNFENCED = enum.auto()
+    RESTART_ENDS_A_FENCE = enum.auto()
     REPLICA_STARTS_WRITABLE = enum.auto()
     FORMER_PRIMARY_STARTS_WRITABLE = enum.auto()
     READ_ONLY_IS_BYPASSED = enum.auto()

@@ -21,6 +21,7 @@ from services.shared.topology.role import Role
 _REASONS: Final = {
     Row.FORMER_PRIMARY_IS_WRITABLE: "it takes writes, but has the role `{role}`",
     Row.FORMER_PRIMARY_IS_UNFENCED: "privileged accounts can write there, but it has the role `{role}`",
+    Row.RESTART_ENDS_A_FENCE: "a restart has ended its fence, and it has the role `{role}`",
     Row.REPLICA_STARTS_WRITABLE: "it is a replica, and has started writable",
     Row.FORMER_PRIMARY_STARTS_WRITABLE: "it is a former primary, and has started writable",
     Row.READ_ONLY_IS_BYPASSED: "privileged clients still write to this former primary",

@@ -248,7 +248,8 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
     elif _has_fenced(run) and subject in record.members and not recovery.last_step(StepKind.COPY):
         role = _role_after_fence(subject.role, run)
         is_rolled_back = run.is_done(StepKind.CHECK_ROWS) or role is Role.FENCED
-        yield replace(subject.without_drift(Cause.REWOUND) if is_rolled_back else subject, role=role)
+        subject = subject.without_drift(Cause.REWOUND) if is_rolled_back else subject
+        yield replace(subject, role=role, fenced_process=server.process)
 
 
 def _has_fenced(run: Run) -> bool:
