@@ -9,6 +9,7 @@ from typing import Final
 
 import grpc
 
+from lab.sites import SemiSync
 from services.ctl.failure import Exit
 from services.shared.advice.advice import (
     Advice,
@@ -37,6 +38,8 @@ from tests.support.advice import changes_of
 
 SETTLE_S: Final = 25.0
 """How long primacy has for its repairs before an operator begins."""
+_DURABILITY_BY_HAND: Final = {SemiSync.DEFAULT_TIMEOUT: "semi-sync", SemiSync.NO_TIMEOUT: "strict"}
+"""The policy that gives the protection which an operator had configured on the servers."""
 _QUIET_S: Final = 3.0
 """A cluster has settled when it has been whole for this long; a primary is probed every second."""
 _ADVISED_S: Final = 7.0
@@ -97,16 +100,21 @@ class Operator:
     async def repair(self, first: Option | None = None) -> None:
         """Make the clusters whole. Advice may lower the protection for that, but must then restore it."""
         orders = self._checker.orders
-        chosen = orders.policies[-1].protection
+        policy = orders.policies[-1]
+        durability = policy.durability or _DURABILITY_BY_HAND.get(self._fleet.scenario.layout.semi_sync, "")
+        chosen = policy.protection
+        equivalents = (chosen, replace(policy, durability=durability).protection)
         if first is not None:
             await self._follow(first)
         await self._follow_advice()
         while self._deferred:
             await self._send(self._deferred.pop(), is_prepared=is_whole(self._fleet))
         option = recommended(self._fleet)
-        if orders.policies[-1].protection != chosen and any("policy set" in line for line in _commands(option)):
+        if orders.policies[-1].protection not in equivalents and any(
+            "policy set" in line for line in _commands(option)
+        ):
             await self._follow(option)
-        if (left := orders.policies[-1].protection) != chosen:
+        if (left := orders.policies[-1].protection) not in equivalents:
             self._checker.violate(Violation.POLICY_LOWERED, f"the operator chose {chosen}; the advice leaves {left}")
 
     async def _follow_advice(self) -> None:
@@ -163,7 +171,7 @@ class Operator:
             if step in changes_of(option):
                 assert isinstance(step, Request)
                 is_prepared &= await self._send(step, is_prepared=is_prepared)
-            elif isinstance(step, Request) and step.method.endswith("/SetPolicy"):
+            elif step is option.steps[-1] and isinstance(step, Request) and step.method.endswith("/SetPolicy"):
                 self._deferred.append(step)
             else:  # A request may fail after work that this operator cannot do.
                 is_precaution = isinstance(step, ByHand) and step.text.startswith(_PRECAUTIONS)

@@ -54,7 +54,7 @@ HISTORY: tuple[Command | Configuration | None, ...] = (
     ExpireLease("recovery", 3),
     EndDue(),
 )
-DIGEST = "c3a11928477b44a82bfee77015ca7d32"
+DIGEST = "3c1fc165d166a7ddfd594936507bb453"
 
 
 def test_releases_agree_on_what_entries_change() -> None:

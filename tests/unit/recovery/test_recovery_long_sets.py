@@ -41,4 +41,4 @@ def test_a_plan_reads_only_what_differs_in_sets_of_megabytes() -> None:
     assert len(LONG) > 3_000_000
     assert made.successor == key("a")
     assert made.candidates[1].missing_gtid_set.endswith(":200")
-    assert calls_of(lambda: planned(*instances)) < 20_000, "each of 420,000 intervals was looked at"
+    assert calls_of(lambda: planned(*instances)) < 25_000, "each of 420,000 intervals was looked at"

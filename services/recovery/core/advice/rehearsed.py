@@ -33,6 +33,7 @@ from services.shared.advice.advice import (
     WaitUntil,
     by_hand,
 )
+from services.shared.registry.durability import NO_FALLBACK
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Durability, Mode
 from services.shared.topology.findings import FindingKind
@@ -67,9 +68,22 @@ def without_durability(known: DecisionInput) -> Request:
     return policy_change(known, durability=Durability.ASYNC).that(gives_up="the protection of new writes")
 
 
+def present_durability(known: DecisionInput) -> Durability:
+    """Return the durability of the policy; without one, that which keeps the primary's own settings."""
+    if (durability := known.cluster.policy.durability) is not None:
+        return durability
+    primary = None if known.cluster.primary is None else known.cluster.primary.instance
+    if primary is None or not primary.semi_sync.source_enabled:
+        return Durability.ASYNC
+    timeout = primary.semi_sync.timeout
+    return Durability.STRICT if timeout is not None and timeout >= NO_FALLBACK else Durability.SEMI_SYNC
+
+
 def restoring(known: DecisionInput, *fields: str) -> tuple[AdviceStep, ...]:
     """Return the last steps of an option that lowers these fields of the policy, which give them their values back."""
     present = {field: getattr(known.cluster.policy, field) for field in fields}
+    if "durability" in present:
+        present["durability"] = present_durability(known)
     if not (values := {field: value for field, value in present.items() if value not in (None, Durability.ASYNC)}):
         return ()
     request = policy_change(known, **values).that("restores the policy")

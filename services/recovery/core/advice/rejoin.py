@@ -88,12 +88,8 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
     plan = known.rehearse(RecoveryKind.REBUILD, key, primary.key)
     is_delayed_by_commits = plan.successor is None and commits_prevent_copy(server, primary, known.situation(key))
     if is_delayed_by_commits:
-        durability = known.cluster.policy.durability
-        restore = (
-            [rehearsed.policy_change(known, durability=durability)]
-            if durability not in (None, Durability.ASYNC)
-            else []
-        )
+        durability = rehearsed.present_durability(known)
+        restore = [] if durability is Durability.ASYNC else [rehearsed.policy_change(known, durability=durability)]
         further_replica = advice.after(ByHand("start or add a replica that acknowledges"))
         advice = advice.after(rehearsed.without_durability(known)).then(*restore) | further_replica
     is_by_hook = plan.refusal is PlanRefusal.NO_DONOR and _only_hook_copies(known, server, primary)
