@@ -25,7 +25,8 @@ def test_core(flavor):
 
 @pytest.fixture
 def project(pytester: pytest.Pytester) -> pytest.Pytester:
-    pytester.makeini("[pytest]\naddopts = --disable-plugin-autoload -p tests.ci.shares\nmarkers = core")
+    options = "--disable-plugin-autoload --import-mode importlib -p tests.ci.shares"  # The outer run has these names.
+    pytester.makeini(f"[pytest]\naddopts = {options}\nmarkers = core")
     files = (ALWAYS[0], f"{CONSENSUS[0]}test_whole", f"{SPLIT[0]}test_split", "tests/new/test_new")
     pytester.makepyfile(**dict.fromkeys(files, _TESTS), test_core=_CORE % "done")
     return pytester
