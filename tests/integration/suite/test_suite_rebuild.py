@@ -273,7 +273,7 @@ async def test_blank_server_is_cloned_from_the_primary_unless_its_commits_wait(t
             await r.shutdown()
 
             async def is_refused() -> bool:
-                return "--durability" in (await run(suite, f"{rebuild} --plan")).out
+                return "lower the durability" in " ".join((await run(suite, f"{rebuild} --plan")).out.split())
 
             await eventually(is_refused, within=20)
             await suite.set_policy(durability=Durability.ASYNC)
@@ -466,33 +466,28 @@ async def test_copy_that_differs_from_its_donor_does_not_become_a_replica(tmp_pa
 
 
 @pytest.mark.mariadb
-async def test_complete_copy_of_an_interrupted_rebuild_is_compared_and_attached(tmp_path: Path) -> None:
+async def test_copy_of_an_interrupted_rebuild_is_not_attached_but_repeated(tmp_path: Path) -> None:
     async with Lab() as lab:
         (_, r) = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
         account = f"ALTER USER {fleet.credentials.management.user} ACCOUNT"
         damage = [f"{account} LOCK", "TRUNCATE app.writes"]
         async with managed(fleet, tmp_path, damage=damage) as suite:
             operator = Operator(suite, fleet)
+            await operator.run("server rebuild {r}", code=1)
+            failed = await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_FAILED)
+            assert "a further rebuild copies it again" in failed.error
+            await r.execute("SET SESSION TRANSACTION READ WRITE", "SET sql_log_bin = 0", f"{account} UNLOCK")
 
-            async def interrupt_rebuild() -> None:
-                await operator.run("server rebuild {r}", code=1)
-                error = (await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_FAILED)).error
-                assert "its copy is complete" in error
-                await r.execute("SET SESSION TRANSACTION READ WRITE", "SET sql_log_bin = 0", f"{account} UNLOCK")
+            async def is_refused() -> bool:
+                return "was not completed" in (await run(suite, f"server rejoin {r.endpoint}")).err
 
-            async def is_found_faulty() -> bool:
-                recoveries = await suite.node(1).recoveries()
-                return any("app.writes is empty" in recovery.error for recovery in recoveries)
-
-            await interrupt_rebuild()
-            await eventually(is_found_faulty, within=60, message=suite.logs)
-            assert "was not completed" in (await run(suite, f"server rejoin {r.endpoint}")).err
+            await eventually(is_refused, within=60, message=suite.logs)
             assert not await r.query("SHOW ALL SLAVES STATUS")
 
-            damage.pop()
-            await interrupt_rebuild()
+            damage.clear()
+            await operator.run("server rebuild {r}")
             await operator.await_roles("{p}", {"p": "primary", "r": "replica"})
-            steps = (await newest(suite, pb.RECOVERY_KIND_REJOIN)).steps
+            steps = (await newest(suite, pb.RECOVERY_KIND_REBUILD)).steps
             assert any(step.kind == pb.STEP_KIND_COMPARE for step in steps)
             assert await has_rows(r, 1)
 
