@@ -141,6 +141,10 @@ class Action(enum.StrEnum):
     MEND_APPLIER = enum.auto()
     SKIP_TRANSACTION = enum.auto()
     SKIP_BY_SQL = enum.auto()
+    DROP_ACCOUNT = enum.auto()
+    EXPIRE_CERTIFICATE = enum.auto()
+    FILL_RELAY_DISK = enum.auto()
+    FLUSH_PRIVILEGES = enum.auto()
 
     @property
     def hits_nodes(self) -> bool:

@@ -18,6 +18,7 @@ from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.waiting import RetryPolicy
 from services.recovery.export.files import Export
 from services.shared.mysql.connect import ConnectionSettings
+from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from tests.simulation.copies import Witness
@@ -91,7 +92,12 @@ class _ModelAdapter:
             world.changed()
 
     def changes_data(self, key: InstanceKey, gtid_set: str) -> bool | None:
-        return None
+        server, gtids = self._world.server_at(key), set(MysqlGtidSet.parse(gtid_set).each())
+        if server is None or not server.runs or not self._world.is_open(self._process.host, server.host):
+            return None
+        logged = server.data.history[server.data.files[0].start :]
+        rows = [transaction.row for transaction in logged if transaction.mysql_gtid in gtids]
+        return any(row is not None for row in rows) if len(rows) == len(gtids) else None
 
     def table_changes(
         self, key: InstanceKey, since: Instance, until: Instance, go_on: Callable[[], None]

@@ -19,6 +19,7 @@ from tests.simulation.checker import Checker
 from tests.simulation.clients import Application, Router
 from tests.simulation.cluster import Cluster
 from tests.simulation.copies import RebuildHook
+from tests.simulation.incidents import COMPARED
 from tests.simulation.model.data import ChannelInfo
 from tests.simulation.model.differences import RELEASES
 from tests.simulation.model.loop import START_S
@@ -62,6 +63,7 @@ class Fleet:
         self.installation = Installation(world, seeds, profile, self.checker, self.checker.on_applied)
         self.installation.sites = SITES[-scenario.node_count :]
         self.installation.labels_query = scenario.labels_query
+        self.installation.compares = any(event.fault in COMPARED for event in scenario.events)
         self.installation.hook_points += ("post_failover",) if scenario.has_failover_hook else ()
         self.nodes += [Node(self.installation, site) for site in self.installation.sites]
         self.workstation = Workstation(self.installation, self.nodes, self.checker)

@@ -53,3 +53,12 @@ WORK: Final = PLANNED_WORK | {
     _of_replica(Action.SKIP_TRANSACTION): 3,
     _of_replica(Action.SKIP_BY_SQL): 1,
 }
+COMPARED: Final = (_of_replica(Action.DROP_ACCOUNT), _of_replica(Action.EXPIRE_CERTIFICATE))
+"""What only a comparison with the primary shows."""
+HAZARDS: Final = {
+    **dict.fromkeys(COMPARED, 70),
+    _of_replica(Action.FILL_RELAY_DISK): 25,
+    _of_replica(Action.USE_UP_ATTEMPTS): 10,
+    Fault(Action.FLUSH_PRIVILEGES): 10,
+}
+"""What does no harm until the primary fails, with the seconds in which primacy must notice it."""

@@ -14,12 +14,15 @@ from services.recovery.core.steps import operations as op
 from services.shared.runtime.nodes import Service
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import WaitCause
+from services.shared.topology.shortfall import Lack
+from tests.faults.claims import Violation
 from tests.faults.plan import Action
 from tests.simulation.agent import Agent
 from tests.simulation.circumstances import Moment
 from tests.simulation.clients import SHORT_S
 from tests.simulation.cluster import Cluster
 from tests.simulation.fleet import Fleet
+from tests.simulation.incidents import HAZARDS
 from tests.simulation.model.channel import DUPLICATE_KEY, LOCK_WAIT_TIMEOUT
 from tests.simulation.model.data import Data
 from tests.simulation.model.server import Origin, Server
@@ -446,6 +449,54 @@ class Nemesis:
             if server in self._fleet.agents:
                 self._fleet.agents[server].kill()
                 self._fleet.agents[server].start()
+
+    # Hazards.
+
+    async def drop_account(self, replica: Server) -> None:
+        async with self._as_reason(replica, Lack.ACCOUNT):
+            replica.has_account = False
+            await self.held()
+            replica.has_account = True
+
+    async def expire_certificate(self, replica: Server) -> None:
+        async with self._as_reason(replica, Lack.CERTIFICATE_EXPIRED):
+            replica.has_valid_certificate = False
+            await self.held()
+            replica.has_valid_certificate = True
+
+    async def fill_relay_disk(self, replica: Server) -> None:
+        async with self._as_reason(replica, Lack.STANDSTILL):
+            replica.channel.lacks_space = True
+            await self.held()
+            replica.channel.lacks_space = False
+
+    @asynccontextmanager
+    async def _as_reason(self, replica: Server, lack: Lack) -> AsyncIterator[None]:
+        """Require that a hazard appears in the verdict on a replica, keeps it from a promotion, and then disappears."""
+        world, notice_s = self._world, HAZARDS[self._event.fault]
+
+        def is_named() -> bool:
+            verdicts = (verdict for verdict in health_of(self._fleet).replicas if verdict.endpoint == str(replica.key))
+            return any(reason.code == lack.value for verdict in verdicts for reason in verdict.reasons)
+
+        async def require_reason() -> None:
+            if not await world.until(is_named, notice_s):
+                self._checker.violate(Violation.FALSE_HEALTHY, f"the verdict on {replica} lacks `{lack.value}`")
+
+        world.spawn(require_reason())
+        yield
+        self._changed()
+        if replica is self._primary:
+            self._checker.violate(Violation.NO_COMMITS, f"{replica} was promoted despite `{lack.value}`")
+        if not await world.until(lambda: not is_named(), notice_s):
+            self._checker.violate(Violation.FALSE_ALARM, f"the verdict on {replica} keeps `{lack.value}`")
+
+    async def flush_privileges(self, _: Server) -> None:
+        """Run it on every server. It takes a GTID despite `super_read_only`."""
+        for server in (member for member in self._cluster.members if member.runs):
+            with Session(server, server.host, Account.PRIVILEGED, read_only=False) as session:
+                server.sessions.append(session)
+                await server.write(session, None)
 
     # Agents and nodes.
 

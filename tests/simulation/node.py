@@ -44,7 +44,7 @@ from tests.simulation.executor import ModelExecutor
 from tests.simulation.member import Member, new_store
 from tests.simulation.model.rows import REPLICATION_USER
 from tests.simulation.model.world import World
-from tests.simulation.prober import ModelProber
+from tests.simulation.prober import ModelProber, ModelProfiles
 from tests.simulation.processes import Process
 
 if TYPE_CHECKING:
@@ -66,6 +66,7 @@ class Installation:
 
     Attributes:
         profile: That of consensus, `lan` or `wan`.
+        compares: Discovery compares accounts and certificates. Rounds in which they cannot differ save that time.
         on_applied: Called with the state of a member whenever it has applied entries.
         sites: Those that have a node.
         routers: Those that the gateways know.
@@ -81,6 +82,7 @@ class Installation:
     routers: list[Router] = field(default_factory=list)
     sites: tuple[str, ...] = SITES
     labels_query: str = ""
+    compares: bool = False
     hook_points: tuple[str, ...] = ("rebuild",)
 
     def process_on(self, host: str, program: str = "") -> Process:
@@ -166,6 +168,7 @@ class Node:
             is_genuine=None,
             store=self._instances,
             history=unused,
+            profiles=ModelProfiles(self._world, self.host) if self._installation.compares else None,
             remembered=self._instances.remembered(),
         )
         async with discovery.assemble(settings, ports) as service:

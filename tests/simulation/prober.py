@@ -9,7 +9,7 @@ from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
 
-from services.discovery.core import log_order, setbacks
+from services.discovery.core import log_order, profile, setbacks
 from services.discovery.core.commit_progress import CommitProgress
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.observe import observe, server_uuid
@@ -103,6 +103,22 @@ class ModelProber:
     async def close(self) -> None:
         for key in list(self._sessions):
             self.forget(key)
+
+
+class ModelProfiles:
+    """Discovery's `ProfileReader`. Accounts change outside replication in the model, so a profile has no position."""
+
+    def __init__(self, world: World, host: str) -> None:
+        self._world = world
+        self._host = host
+
+    async def read(self, server: Instance) -> profile.Profile | None:
+        world, model = self._world, self._world.server_at(server.key)
+        if model is None or not model.runs or not world.is_open(self._host, model.host):
+            return None
+        accounts = {"app@%": profile.Account()} if model.has_account else {}
+        expire_time = None if model.has_valid_certificate else world.time_of(model.start_s)
+        return profile.Profile(server.version_numbers, "", accounts, frozenset({"app"}), True, {}, expire_time)
 
 
 class _Reader:

@@ -103,7 +103,7 @@ _RARE_FAULTS: Final = (
     *(Fault(action) for action in _OF_PRIMARY),
     *(Fault(action, secondary=True) for action in _OF_REPLICA),
 )
-FAULTS: Final = tuple(dict.fromkeys((*_RARE_FAULTS, *incidents.FAILURES, *incidents.WORK)))
+FAULTS: Final = tuple(dict.fromkeys((*_RARE_FAULTS, *incidents.FAILURES, *incidents.WORK, *incidents.HAZARDS)))
 _FAILURES: Final = {
     Action.KILL: 6,
     Action.VANISH: 3,
@@ -370,7 +370,18 @@ def _draw_month(seed: int) -> Scenario:
         day=Day.ORDINARY,
         copy_s=weighted(chance, {10.0: 3, 40.0: 1}),
     )
+    scenario = replace(scenario, events=(*events, *_hazard(random.Random(f"hazard {seed}"), scenario.layout.flavor)))
     return replace(scenario, node_count=3 if scenario.needs_three_nodes else 1)
+
+
+def _hazard(chance: random.Random, flavor: Flavor) -> tuple[Event, ...]:
+    """Return a last incident for half of the months: a hazard, during half of which the primary crashes."""
+    fault, notice_s = chance.choice(list(incidents.HAZARDS.items()))
+    # The transcript `month_flush_privileges_on_mariadb` has this known fault.
+    if chance.random() < 0.5 or (fault.action is Action.FLUSH_PRIVILEGES and flavor is Flavor.MARIADB):
+        return ()
+    hazard = Event(fault, 2 * AN_HOUR_S, notice_s + 6, chance.getrandbits(32))
+    return (hazard, _event(chance, Action.KILL, notice_s, 6)) if chance.random() < 0.5 else (hazard,)
 
 
 def _draw_rare(seed: int, family: Family | None) -> Scenario:

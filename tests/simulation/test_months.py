@@ -10,10 +10,12 @@ import pytest
 
 from services.shared.topology.server import Flavor
 from tests.faults.claims import Violation
+from tests.faults.plan import Action, Fault
 from tests.simulation.checker.limits import Obstacle
 from tests.simulation.fleet import Fleet
+from tests.simulation.incidents import HAZARDS
 from tests.simulation.rounds import play
-from tests.simulation.scenario import AN_HOUR_S, Day, Scenario, draw
+from tests.simulation.scenario import AN_HOUR_S, Day, Event, Scenario, draw
 
 
 def month(flavor: Flavor = Flavor.MYSQL) -> Scenario:
@@ -61,3 +63,13 @@ def test_an_outage_beside_an_obstacle_has_a_bound() -> None:
 
     assert outcome.counts[Obstacle.HELD_UP_APPLIER] == 1
     assert "held_up_applier" in outcome.violations[Violation.NO_COMMITS]
+
+
+@pytest.mark.parametrize("fault", HAZARDS, ids=str)
+def test_a_crash_during_a_hazard_needs_no_person(fault: Fault) -> None:
+    notice_s = HAZARDS[fault]
+    events = (Event(fault, AN_HOUR_S, notice_s + 6, 1), Event(Fault(Action.KILL), notice_s, 6, 1))
+
+    outcome = play(replace(month(), events=events))
+
+    assert not outcome.violations, outcome.report()

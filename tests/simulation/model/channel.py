@@ -46,6 +46,7 @@ class Channel:
         acknowledges: The setting with which the receiver was started.
         received: MariaDB's `Gtid_IO_Pos`.
         has_half: The relay log ends in an incomplete transaction.
+        lacks_space: The receiver waits for space for its relay log, and reports no problem.
         is_new: It has not connected since its source was set.
         contact_s: When the last transaction or heartbeat arrived; None = none has.
         busy_until_s: The applier executes one long statement until then.
@@ -62,7 +63,7 @@ class Channel:
         self.io_state = self.sql_state = ThreadState.OFF
         self.io_errno = self.sql_errno = self.heartbeat_count = self.source_server_id = self.failure_count = 0
         self.source_uuid = ""
-        self.acknowledges = self.has_half = self.is_new = False
+        self.acknowledges = self.has_half = self.is_new = self.lacks_space = False
         self.received: Position = {}
         self.read_position: BinlogPosition | None = None
         self.executed_position: BinlogPosition | None = None
@@ -288,8 +289,11 @@ class Channel:
             domain for domain in self.received if source.release.mariadb and _lacks_domain(source, domain)
         ]
 
+        def is_reading() -> bool:
+            return server.runs and not (server.stalled or self.lacks_space)
+
         def is_linked() -> bool:
-            return server.runs and not server.stalled and world.is_open(server.host, source.host)
+            return is_reading() and world.is_open(server.host, source.host)
 
         def is_flowing() -> bool:
             return is_linked() and source.runs and session.is_open
@@ -301,7 +305,7 @@ class Channel:
             if dump.sent == len(source.data.history) and is_flowing():
                 self._reach_end_of(source)
             timeout_s = heard_s + server.variables.net_timeout_s - world.now_s
-            if timeout_s <= 0 and server.runs and not server.stalled:
+            if timeout_s <= 0 and is_reading():
                 return
             if not await world.until(has_news, min(self.info.heartbeat_s, timeout_s) if timeout_s > 0 else 1):
                 if is_flowing():

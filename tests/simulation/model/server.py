@@ -98,6 +98,8 @@ class Server:
         has_remote_administrator: Applications on other hosts have an account that `read_only` does not bind.
         has_strict_gtids: MariaDB's `gtid_strict_mode`, as far as it stops the applier at a number that is out of order.
         domain: MariaDB's `gtid_domain_id`.
+        has_account: It has the account of the applications.
+        has_valid_certificate: Applications verify it; channels do not.
         has_lost_data: A fault has taken transactions from it.
         is_gone: A fault that never ends has hit it, and nothing starts it again.
         must_stay_stopped: A person or an error about data has stopped its replication, which has not started since.
@@ -134,6 +136,8 @@ class Server:
     has_remote_administrator: bool = False
     domain: int = 0
     has_strict_gtids: bool = False
+    has_account: bool = True
+    has_valid_certificate: bool = True
     running: bool = False
     hung: bool = False
     is_behind_forwarder: bool = False

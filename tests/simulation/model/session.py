@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_OFFLINE, _LOST = 3032, 2013
+_OFFLINE, _LOST, _DENIED = 3032, 2013, 1045
 _LEAVE_S: Final = 1.0
 _STATEMENT_S: Final = 0.0005
 
@@ -194,6 +194,8 @@ async def connect(world: World, client: str, endpoint: InstanceKey, account: Acc
         raise ServerUnreachable(str(endpoint), errno.ECONNREFUSED, "Connection refused")
     if server.variables.offline_mode and account in UNPRIVILEGED:
         raise StatementFailed(str(endpoint), _OFFLINE, "The server is currently in offline mode")
+    if account is Account.APPLICATION and not (server.has_account and server.has_valid_certificate):
+        raise StatementFailed(str(endpoint), _DENIED, "the login has failed")
     session = Session(server, client, account, server.variables.tx_read_only)
     server.sessions.append(session)
     try:
