@@ -20,7 +20,9 @@ from primacy.topology.v1 import topology_pb2
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
 from services.gateway.evidence import doubt_about, possible_successors
 from services.shared.runtime.clock import monotonic_s
-from services.shared.topology.readers import DownPrimary, down_primary, lag_of
+from services.shared.topology.convert import instance_from_proto
+from services.shared.topology.data_age import DownPrimary, down_primary
+from services.shared.topology.readiness import Verdict, verdict_on
 
 log = logging.getLogger(__name__)
 
@@ -55,6 +57,7 @@ class ClusterFollower:
 
     Attributes:
         members: By endpoint; None = not read yet.
+        verdicts: On the same members.
         down: The primary, if the last readings show that it is down.
         doubt: Why the last probes did not show that the primary is still followed; empty = they did, or none ran.
         evaluated: Set once the first attempt to read the cluster has ended.
@@ -66,6 +69,7 @@ class ClusterFollower:
         self._directory = directory
         self._discovery = discovery_pb2_grpc.DiscoveryServiceStub(discovery)
         self.members: dict[str, topology_pb2.Instance] | None = None
+        self.verdicts: dict[str, Verdict] = {}
         self.down: DownPrimary | None = None
         self._down_at = float("-inf")
         self.doubt = ""
@@ -97,7 +101,7 @@ class ClusterFollower:
 
     def is_fresh(self, endpoint: str, max_lag: timedelta) -> bool:
         """Return whether the data of a member is young enough. That of a stopped replica ages with the clock."""
-        lag = lag_of(self.members[endpoint], self.down) if self.members else None
+        lag = self.verdicts[endpoint].data_age(self.down) if self.verdicts else None
         if lag is not None and lag <= max_lag:
             return True
         # After an outage of the primary, replicas need a moment to connect. Until then, their lag includes the outage.
@@ -140,12 +144,14 @@ class ClusterFollower:
             self._directory.notify_change()
         self.members = {plain(member.endpoint): member for member in response.snapshot.instances}
         snapshot_time, now = response.snapshot.snapshot_time.ToDatetime(UTC), monotonic_s()
-        primary = self.members.get(self._primary.endpoint)
-        self.down = None if primary is None else down_primary(primary, self.members.values())
+        servers = {endpoint: instance_from_proto(member) for endpoint, member in self.members.items()}
+        self.verdicts = {endpoint: verdict_on(server) for endpoint, server in servers.items()}
+        primary = servers.get(self._primary.endpoint)
+        self.down = None if primary is None else down_primary(primary, servers.values())
         if self.down is not None:
             self._down_at = now
         for endpoint, member in self.members.items():
-            lag = timedelta() if endpoint == self._primary.endpoint else lag_of(member, self.down)
+            lag = timedelta() if endpoint == self._primary.endpoint else self.verdicts[endpoint].data_age(self.down)
             if lag is not None:
                 age = snapshot_time - member.reading.last_seen_time.ToDatetime(UTC) + lag
                 self._current_at[endpoint] = now - age.total_seconds()

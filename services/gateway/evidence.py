@@ -12,7 +12,6 @@ from primacy.topology.v1 import topology_pb2
 
 from services.gateway.directory import PublishedPrimary, plain
 from services.shared.topology.convert import role_from_proto
-from services.shared.topology.readers import is_replica
 from services.shared.topology.role import REPLACED
 
 
@@ -30,7 +29,7 @@ def possible_successors(
 def _can_succeed(member: topology_pb2.Instance) -> bool:
     if _is_promoted(member):
         return True
-    awaits_rejoin = role_from_proto(member.role) in REPLACED and not is_replica(member)
+    awaits_rejoin = role_from_proto(member.role) in REPLACED and not _is_replica(member)
     lacks_binary_log = member.HasField("log_bin") and not member.log_bin
     return not (awaits_rejoin or lacks_binary_log or member.promotion_rule == topology_pb2.PROMOTION_RULE_MUST_NOT)
 
@@ -67,4 +66,8 @@ def _names(member: topology_pb2.Instance) -> set[str]:
 
 
 def _is_promoted(member: topology_pb2.Instance) -> bool:
-    return member.reading.last_check_valid and not member.read_only and not is_replica(member)
+    return member.reading.last_check_valid and not member.read_only and not _is_replica(member)
+
+
+def _is_replica(member: topology_pb2.Instance) -> bool:
+    return bool(member.channels) and not member.channels_left_over

@@ -19,7 +19,7 @@ from services.gateway.http import Receive, Request, Response, Send, read_body, w
 from services.gateway.routers import Router, Routers
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.values import parse_duration
-from services.shared.topology.readers import DEFAULT_MAX_LAG, problem_of
+from services.shared.topology.data_age import DEFAULT_MAX_LAG
 
 ROUTES: Final = "/routes/"
 _MAX_LAG: Final = f"{DEFAULT_MAX_LAG.total_seconds():g}s"
@@ -93,8 +93,8 @@ class Routing:
             return _verdict(False, f"the discovery service of this node has not reported {name} yet")
         if instance not in cluster.members:
             return _verdict(False, f"{instance} is not a replica of {name}")
-        problem = problem_of(cluster.members[instance], max_lag, cluster.down)
-        return _verdict(not problem, f"{instance} {problem or 'replicates'}")
+        problem = cluster.verdicts[instance].why_no_reads(max_lag, cluster.down)
+        return _verdict(not problem, f"{instance}: {problem}" if problem else f"{instance} replicates")
 
     async def stream(
         self, request: Request, client: str, is_allowed: Callable[[], bool], receive: Receive, send: Send
@@ -184,13 +184,13 @@ class Routing:
     ) -> dict[str, str]:
         """Return the servers whose data may be read; `!` marks those that keep their connections, but get no more."""
         replicas = {name: member for name, member in (cluster.members or {}).items() if name != primary.endpoint}
-        fit = [name for name, replica in replicas.items() if not problem_of(replica, max_lag, cluster.down)]
+        fit = [name for name in replicas if not cluster.verdicts[name].why_no_reads(max_lag, cluster.down)]
         chosen = [name for name in fit if site and replicas[name].data_center == site]
         chosen = chosen or [name for name in fit if name not in distant]
         fresh = [name for name in replicas if cluster.is_fresh(name, max_lag)]
         if cluster.standing(primary) in _READABLE:
             fresh.append(primary.endpoint)
-            is_down = cluster.down is not None and plain(cluster.down.endpoint) == primary.endpoint
+            is_down = cluster.down is not None and plain(str(cluster.down.key)) == primary.endpoint
             if not chosen and not is_down and self._directory.policy_of(primary).read_from_primary:
                 chosen = [primary.endpoint]
         return {name: "" if name in chosen else "!" for name in fresh}

@@ -8,9 +8,11 @@ from __future__ import annotations
 import enum
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Final, NamedTuple
 
 from services.shared.topology.channel import REASONABLE_LAG, ReplicationChannel, ThreadState
+from services.shared.topology.data_age import DownPrimary, age_by
 from services.shared.topology.drift import Drifts, Use, drift_text, handling_of
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import Flavor
@@ -62,11 +64,13 @@ class Effect(NamedTuple):
 
     Attributes:
         work: What a person does about it; empty: a finding of its own reports it, with its advice.
+        hides_age: The lag that the replica has reported does not show how old its data is.
     """
 
     grade: Grade
     harm: Harm = Harm.NONE
     work: str = ""
+    hides_age: bool = False
 
 
 _COPY: Final = (
@@ -74,11 +78,11 @@ _COPY: Final = (
 )
 _RENEW: Final = "renew the TLS certificate of {server}, and reload it (ALTER INSTANCE RELOAD TLS; MariaDB: FLUSH SSL)"
 EFFECTS: Final[Mapping[Flaw | Lack, Effect]] = {
-    Flaw.UNREACHABLE: Effect(Grade.UNFIT),
+    Flaw.UNREACHABLE: Effect(Grade.UNFIT, hides_age=True),
     Flaw.NO_GTID: Effect(Grade.UNFIT),
     Flaw.APPLIER_FAILED: Effect(Grade.UNFIT),
     Flaw.MULTI_SOURCE: Effect(Grade.UNFIT),
-    Flaw.NO_SOURCE: Effect(Grade.UNFIT),
+    Flaw.NO_SOURCE: Effect(Grade.UNFIT, hides_age=True),
     Flaw.BANNED: Effect(Grade.UNFIT),
     Flaw.NO_LOG: Effect(
         Grade.LAST_RESORT, work="restart {server} with log_bin and log_slave_updates in its option file"
@@ -88,7 +92,7 @@ EFFECTS: Final[Mapping[Flaw | Lack, Effect]] = {
     Flaw.STOPPED: Effect(Grade.LAST_RESORT),
     Flaw.LAGS: Effect(Grade.LAST_RESORT),
     Flaw.DELAYED: Effect(Grade.LAST_RESORT, work="add a replica without a delay"),
-    Lack.STANDSTILL: Effect(Grade.LAST_RESORT, Harm.OLD_DATA),
+    Lack.STANDSTILL: Effect(Grade.LAST_RESORT, Harm.OLD_DATA, hides_age=True),
     Lack.ACCOUNT: Effect(Grade.LAST_RESORT, Harm.ACCESS_DENIED, _COPY),
     Lack.PASSWORD: Effect(Grade.LAST_RESORT, Harm.ACCESS_DENIED, _COPY),
     Lack.GRANTS: Effect(Grade.LAST_RESORT, Harm.ACCESS_DENIED, _COPY),
@@ -120,6 +124,7 @@ class Reason(NamedTuple):
 class Verdict:
     """The reasons about a replica, the worst first. Those of a ready one are only remarks."""
 
+    replica: Instance
     reasons: tuple[Reason, ...]
 
     @property
@@ -142,6 +147,21 @@ class Verdict:
 
     def has(self, kind: Flaw | Lack) -> bool:
         return any(reason.kind is kind for reason in self.reasons)
+
+    def data_age(self, down: DownPrimary | None = None) -> timedelta | None:
+        """Return how old its data was when it was read; None = not known."""
+        if any(reason.effect.hides_age for reason in self.reasons):
+            return None
+        ages = [age_by(channel, self.replica, down) for channel in self.replica.channels]
+        return None if None in ages else max(filter(None, ages), default=timedelta())
+
+    def why_no_reads(self, max_lag: timedelta, down: DownPrimary | None = None) -> str:
+        """Return why a router sends it no readers; empty = it does. An age that is not known is too high."""
+        if self.replica.downtime is not None:
+            return "it is in downtime"
+        if (age := self.data_age(down)) is None:
+            return next((reason.text for reason in self.reasons if reason.effect.hides_age), "it does not replicate")
+        return f"it lags by {age.total_seconds():.0f} s" if age > max_lag else ""
 
 
 def verdict_on(
@@ -179,7 +199,7 @@ def verdict_on(
         Flaw.DELAYED: any(channel.sql_delay > REASONABLE_LAG for channel in channels) and "it is a delayed replica",
     }
     reasons = [*(Reason(flaw, text) for flaw, text in texts.items() if text), *reasons_of(replica.shortfalls)]
-    return Verdict(tuple(sorted(reasons, key=lambda reason: (-reason.effect.grade, -reason.effect.harm))))
+    return Verdict(replica, tuple(sorted(reasons, key=lambda reason: (-reason.effect.grade, -reason.effect.harm))))
 
 
 def reasons_of(shortfalls: Iterable[Shortfall]) -> Iterator[Reason]:

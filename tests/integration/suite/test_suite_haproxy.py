@@ -23,7 +23,7 @@ from lab.nodes.suite import Suite
 from services.shared.registry.policy import Policy
 from services.shared.runtime.nodes import Service
 from services.shared.topology.convert import instance_from_proto
-from services.shared.topology.readers import DEFAULT_MAX_LAG
+from services.shared.topology.data_age import DEFAULT_MAX_LAG
 from tests.support.http import fetch
 from tests.support.proxysql_stand_in import proxysql_stand_in
 

@@ -24,7 +24,9 @@ from services.gateway.__main__ import serving
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.grpc_server import GrpcServer
 from services.shared.runtime.settings import ServiceSettings
-from services.shared.topology.readers import down_primary, problem_of
+from services.shared.topology.convert import instance_from_proto
+from services.shared.topology.data_age import DownPrimary, down_primary
+from services.shared.topology.readiness import verdict_on
 from tests.support.http import fetch
 
 
@@ -184,7 +186,7 @@ async def _health(port: int) -> int:
 
 def replica(**channel: Any) -> topology_pb2.Instance:
     on = topology_pb2.THREAD_STATE_ON
-    facts = {"io_state": on, "sql_state": on, **channel}
+    facts = {"source": "db1:3306", "io_state": on, "sql_state": on, **channel}
     return topology_pb2.Instance(
         reading=topology_pb2.Reading(last_check_valid=True), channels=[topology_pb2.ReplicationChannel(**facts)]
     )
@@ -195,6 +197,7 @@ def replica(**channel: Any) -> topology_pb2.Instance:
     [
         pytest.param(replica(lag=timedelta(seconds=5)), True, id="small-lag"),
         pytest.param(replica(lag=timedelta(seconds=11)), False, id="lag"),
+        pytest.param(replica(lag=timedelta(), query_lag=timedelta(seconds=11)), False, id="lag-query"),
         pytest.param(replica(), False, id="unknown-lag"),
         pytest.param(replica(lag=timedelta(), sql_state=topology_pb2.THREAD_STATE_OFF), False, id="stopped"),
         pytest.param(
@@ -205,16 +208,19 @@ def replica(**channel: Any) -> topology_pb2.Instance:
     ],
 )
 def test_replicas_that_applications_may_read_from(found: topology_pb2.Instance, fit: bool) -> None:
-    assert (problem_of(found, timedelta(seconds=10)) == "") is fit
+    assert (verdict_on(instance_from_proto(found)).why_no_reads(timedelta(seconds=10)) == "") is fit
 
 
 CRASH_TIME = datetime(2026, 1, 1, tzinfo=UTC)
 
 
+def down(primary: topology_pb2.Instance, members: list[topology_pb2.Instance]) -> DownPrimary | None:
+    return down_primary(instance_from_proto(primary), map(instance_from_proto, members))
+
+
 def orphan(**channel: Any) -> topology_pb2.Instance:
     """Return a replica an hour after the crash of its primary."""
     facts = {
-        "source": "db1:3306",
         "io_state": topology_pb2.THREAD_STATE_CONNECTING,
         "last_heartbeat_time": CRASH_TIME,
         "heartbeat_age": timedelta(hours=1),
@@ -252,9 +258,10 @@ def failing_primary(
     ],
 )
 def test_replicas_that_serve_reads_while_the_primary_is_down(member: topology_pb2.Instance, fit: bool) -> None:
-    assert (problem_of(member, timedelta(seconds=10), down_primary(failing_primary(), [member])) == "") is fit
+    verdict = verdict_on(instance_from_proto(member))
+    assert (verdict.why_no_reads(timedelta(seconds=10), down(failing_primary(), [member])) == "") is fit
 
 
 def test_primary_that_returns_an_error_or_has_a_connected_replica_is_not_down() -> None:
-    assert down_primary(failing_primary(topology_pb2.FAILURE_KIND_SATURATED), [orphan()]) is None
-    assert down_primary(failing_primary(), [orphan(), orphan(io_state=topology_pb2.THREAD_STATE_ON)]) is None
+    assert down(failing_primary(topology_pb2.FAILURE_KIND_SATURATED), [orphan()]) is None
+    assert down(failing_primary(), [orphan(), orphan(io_state=topology_pb2.THREAD_STATE_ON)]) is None

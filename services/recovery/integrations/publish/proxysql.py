@@ -40,9 +40,9 @@ from services.recovery.integrations.publish.proxysql_statements import (
 )
 from services.shared.registry.policy import Policy, effective_policy
 from services.shared.runtime.clock import utc_now
-from services.shared.topology.convert import instance_to_proto
+from services.shared.topology.data_age import DEFAULT_MAX_LAG
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.readers import DEFAULT_MAX_LAG, problem_of
+from services.shared.topology.readiness import verdict_on
 
 log = logging.getLogger(__name__)
 
@@ -86,7 +86,7 @@ def wanted_hostgroups(node_state: NodeState, clusters: Sequence[ClusterHostgroup
         )
         writers.append(writer if primary.closure is None else closed_writer(hostgroups.writer, primary.endpoint))
         if hostgroups.reader is not None and (members := node_state.snapshot.members(primary.cluster_id)):
-            readable = {member.key for member in members if not problem_of(instance_to_proto(member), DEFAULT_MAX_LAG)}
+            readable = {member.key for member in members if not verdict_on(member).why_no_reads(DEFAULT_MAX_LAG)}
             in_standby = (member for member in primary.members if member.subcluster in primary.standbys)
             readable -= {node_state.snapshot.known_as(member.endpoint) for member in in_standby}
             policy = effective_policy(node_state.registry.policies, Policy(), primary.cluster_id)
