@@ -53,6 +53,7 @@ nav:
           - how-to/gtid.md
           - how-to/standby.md
           - how-to/rebuild.md
+          - how-to/verify.md
           - how-to/changes.md
           - how-to/export.md
       - Route applications:

@@ -147,3 +147,11 @@ async def check_privileges(primary: LabInstance, *replicas: LabInstance) -> None
     for replica in replicas:
         assert await has_applied(replica, await executed_gtids(primary), within=20)
         await replica.execute("STOP REPLICA", change, "START REPLICA")
+
+
+async def change_unlogged(replica: LabInstance, *statements: str) -> None:
+    """Change a replica so that no GTID shows it."""
+    locks = [f"SET GLOBAL super_read_only = {value}" for value in ("OFF", "ON") if replica.flavor is Flavor.MYSQL]
+    await replica.execute(
+        *locks[:1], "SET sql_log_bin = 0", *statements, "SET sql_log_bin = 1", *locks[1:], timeout_s=60
+    )

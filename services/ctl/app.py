@@ -109,6 +109,7 @@ _SECTIONS: Final[Mapping[str, Mapping[str, tuple[str, str | _Noun]]]] = {
         "history": ("recoveries and calls", "history:history"),
         "explain": ("the cause of a finding", "findings:explain"),
         "preflight": ("would a failover work?", "plan:preflight"),
+        "verify": ("are the rows equal?", "verify:verify"),
         "console": ("open the web console", "console:console"),
     },
     "Act": {

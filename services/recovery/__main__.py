@@ -42,6 +42,7 @@ from services.recovery.integrations.publish.stores import (
 )
 from services.recovery.ports import Executor
 from services.recovery.settings import RecoverySettings
+from services.recovery.verify.comparer import MysqlComparer
 from services.shared.mysql.connect import ConnectionSettings, KeyPins
 from services.shared.runtime.audit_trail import to_consensus
 from services.shared.runtime.configuration import read_settings
@@ -170,6 +171,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         logins=lambda node, keys: LoginChecks(node, reach(node.state, keys)),
         gateway=GatewayClient(settings),
         provision=lambda keys: partial(provision, replace(inputs.reach.connection, pins=keys), reader_connection),
+        open_comparer=lambda keys: MysqlComparer(replace(reader_connection(), pins=keys)),
         telemetry=telemetry,
         hooks=inputs.hooks,
         targets=inputs.targets,

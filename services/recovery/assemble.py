@@ -59,6 +59,7 @@ from services.recovery.controller.planned_work import PlannedWorkRequests
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.rewinds import Rewinds
 from services.recovery.controller.state import NodeState
+from services.recovery.controller.verifications import Verifier
 from services.recovery.core.model.hooks import Hooks
 from services.recovery.core.model.step import StepKind
 from services.recovery.health.monitor import HealthMonitor
@@ -91,7 +92,7 @@ from services.recovery.integrations.publish.stores import (
     wanted_of,
 )
 from services.recovery.integrations.reporter import Reporter, SideEffectMetrics, make_gauges
-from services.recovery.ports import Executor, Provision, SideEffectHandler, SideEffectHandlers
+from services.recovery.ports import Executor, Provision, SideEffectHandler, SideEffectHandlers, TableComparer
 from services.recovery.settings import RecoverySettings
 from services.shared.mysql.connect import KeyPins
 from services.shared.registry.policy import Policy
@@ -124,6 +125,7 @@ class RecoveryPorts:
             keys of servers.
         logins: Returns the checks of this node's accounts on the servers.
         provision: Returns the function that prepares a blank server.
+        open_comparer: Returns what compares the tables of one cluster, with the reading account.
         hooks: Returns the hooks that are configured now.
         targets: Returns the targets of notifications that are configured now.
     """
@@ -136,6 +138,7 @@ class RecoveryPorts:
     logins: Callable[[RecoveryNode, KeyPins], Logins]
     gateway: Gateway
     provision: Callable[[KeyPins], Provision]
+    open_comparer: Callable[[KeyPins], TableComparer]
     telemetry: Telemetry
     hooks: Callable[[], Hooks]
     targets: Callable[[], tuple[Target, ...]]
@@ -278,11 +281,14 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         planned_work: PlannedWorkRequests = PlannedWorkRequests(
             app, consensus, monitoring, declarations, ports.provision(keys), health.clusters
         )
+        verifier = Verifier(node, consensus, partial(ports.open_comparer, keys))
 
         def add_servicers(server: grpc.aio.Server) -> None:
             topology_pb2_grpc.add_TopologyServiceServicer_to_server(topology_servicer(app.requests), server)
             recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(RecoveryServicer(app), server)
-            planned_work_pb2_grpc.add_PlannedWorkServiceServicer_to_server(PlannedWorkServicer(planned_work), server)
+            planned_work_pb2_grpc.add_PlannedWorkServiceServicer_to_server(
+                PlannedWorkServicer(planned_work, verifier), server
+            )
             cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(declarations), server)
             agent_pb2_grpc.add_AgentServiceServicer_to_server(agents, server)
             health_pb2_grpc.add_HealthServiceServicer_to_server(
@@ -310,6 +316,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
                     apart(partial(lift_blocks, node)),
                     apart(ErrantTransactions(app).run),
                     apart(Drills(app, planned_work, health.clusters).run),
+                    apart(verifier.run),
                     report_health(ports.set_serving, feeds, changed),
                     feeds.run(),
                 ):

@@ -17,6 +17,7 @@ from services.recovery.core.model.hooks import HookCall, HookOutcome, Hooks
 from services.recovery.core.model.recovery import JournalRecord, Recovery, RecoverySelection
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import Step, StepKind
+from services.recovery.core.model.verification import Chunk, TableCursor
 from services.recovery.core.procedures.changes.context import ServerDetails
 from services.recovery.core.servers.agents import LogOffer
 from services.recovery.core.servers.inventory import Table
@@ -325,3 +326,32 @@ class Agents(Protocol):
 
     async def read_tail(self, server: InstanceKey, recovery_id: str) -> bytes:
         """Return the file that a rewind has saved; needs no lease."""
+
+
+class ComparisonWaits(Exception):
+    """A chunk cannot be compared now: a server lags, is busy or does not respond. The text is the reason."""
+
+
+class ComparisonFailed(Exception):
+    """A server does not let the reading account read its tables."""
+
+    def __init__(self, server: InstanceKey, problem: str) -> None:
+        super().__init__(problem)
+        self.server = server
+
+
+class TableComparer(Protocol):
+    """Reads the tables of a cluster's servers. Raises `ComparisonWaits` or `ComparisonFailed`.
+
+    `go_on` is called between statements, and ends the call by raising `ComparisonWaits`.
+    """
+
+    async def tables(self, instance: Instance, go_on: Callable[[], None]) -> Mapping[Table, int]:
+        """Return the tables and views of applications, each with an estimate of its rows."""
+
+    async def compare(
+        self, primary: Instance, replicas: Sequence[Instance], cursor: TableCursor, go_on: Callable[[], None]
+    ) -> Mapping[InstanceKey, Chunk]:
+        """Compare the next rows of a table on each replica, and at its start its definition."""
+
+    def close(self) -> None: ...

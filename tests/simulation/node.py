@@ -39,6 +39,7 @@ from services.shared.runtime.telemetry import Telemetry
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import ReadingGap
+from tests.simulation.comparer import ModelComparer
 from tests.simulation.copies import Witness
 from tests.simulation.executor import ModelExecutor
 from tests.simulation.member import Member, new_store
@@ -198,6 +199,7 @@ class Node:
             logins=lambda node, _: _Logins(node),
             gateway=_Gateway(self, self._installation),
             provision=lambda _: _provision,
+            open_comparer=lambda _: ModelComparer(process.world, process.host),
             telemetry=Telemetry(settings, "recovery"),
             hooks=lambda: settings.hooks,
             targets=tuple,

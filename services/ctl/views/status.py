@@ -38,6 +38,7 @@ from services.ctl.text import (
 from services.ctl.views.advice import to_do_lines
 from services.ctl.views.cluster import last_promotion_lines, planned_work_lines, standby_line, unsettled_lines
 from services.ctl.views.consensus import BLOCKER_SENTENCES
+from services.ctl.views.verification import last_verification_lines
 from services.shared.advice.convert import advice_from_proto
 from services.shared.topology.instance import heading_of
 
@@ -102,6 +103,7 @@ def health_lines(
         if full or len(clusters) == 1:
             lines += wrapped(indent([*map(standby_line, cluster.standbys), *planned_work_lines(cluster, now)]))
         if full:
+            lines += wrapped(indent(last_verification_lines(cluster, now)))
             lines += indent([*_conditions_lines(cluster.conditions, now), *unsettled_lines(cluster)])
     return lines + (_group_lines(response.fleet, now) if full else wrapped(group))
 

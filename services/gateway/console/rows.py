@@ -187,6 +187,7 @@ def health_row(cluster: health_pb2.ClusterHealth) -> Row:
         replicas={replica.endpoint: _verdict(replica) for replica in cluster.replicas} or None,
         lastPromotion=MessageToDict(cluster.last_promotion) or None,
         drill=MessageToDict(cluster.planned_work.drill) or None,
+        verifications=list(map(MessageToDict, cluster.planned_work.verifications)) or None,
     )
 
 

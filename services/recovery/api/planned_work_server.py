@@ -9,10 +9,11 @@ from primacy.recovery.v1 import planned_work_pb2 as pb
 from primacy.recovery.v1 import planned_work_pb2_grpc
 
 from services.recovery.controller.planned_work import PlannedWorkRequests, Progress, Scope
+from services.recovery.controller.verifications import Verifier
 from services.recovery.core.model.planned_work import Drill
 from services.recovery.core.procedures.planned_work.drains import DEFAULT_DOWNTIME, DrainTerms
 from services.recovery.core.procedures.planned_work.roll import RollTerms
-from services.recovery.messages.convert import roll_to_proto
+from services.recovery.messages.convert import roll_to_proto, verification_to_proto
 from services.recovery.messages.convert_requests import fields_from_request
 from services.recovery.ports import AdminLogin
 from services.shared.runtime.clock import utc_now
@@ -24,13 +25,15 @@ _DEFAULT_WAIT: Final = timedelta(seconds=2)
 _LONGEST_WAIT: Final = timedelta(seconds=60)
 _YEAR: Final = timedelta(days=366)
 _LONGEST_NAME: Final = 255
+_MOST_PATTERNS: Final = 50
 
 
 class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
     """`primacy.recovery.v1.PlannedWorkService`."""
 
-    def __init__(self, work: PlannedWorkRequests) -> None:
+    def __init__(self, work: PlannedWorkRequests, verifier: Verifier) -> None:
         self._work = work
+        self._verifier = verifier
 
     async def Drain(self, request: pb.DrainRequest, context: Any) -> pb.DrainResponse:
         terms = _terms(request, "drain", _span(request, "duration", DEFAULT_DOWNTIME, _YEAR))
@@ -91,6 +94,20 @@ class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
                 raise InvalidField("successor", "would be the primary after the first week: leave it out")
             drill = Drill(_owner(given), given["begin_time"], request.weekly, given.get("successor"))
         return pb.SetDrillResponse(progress=_to_proto(await self._work.set_drill(request.cluster, drill)))
+
+    async def Verify(self, request: pb.VerifyRequest, context: Any) -> pb.VerifyResponse:
+        given = fields_from_request(request)
+        if len(request.tables) > _MOST_PATTERNS or not all(request.tables):
+            raise InvalidField("tables", f"has an empty name, or more than {_MOST_PATTERNS}")
+        tables = tuple(sorted({words_from_request(name, "tables", _LONGEST_NAME) for name in request.tables}))
+        if request.cancel:
+            progress = await self._verifier.cancel(request.cluster, _owner(given))
+        elif "begin_time" in given:
+            progress = await self._verifier.follow(request.cluster, given["begin_time"], _wait(request).total_seconds())
+        else:
+            progress = await self._verifier.begin(request.cluster, tables, _owner(given))
+        verifications = map(verification_to_proto, progress.verifications)
+        return pb.VerifyResponse(verifications=verifications, waits_for=progress.waits_for)
 
 
 def _scope(request: pb.DrainRequest | pb.UndrainRequest) -> Scope:

@@ -1,12 +1,13 @@
-"""The verdict on health as metrics. A healthy cluster has at most five series, whatever its size."""
+"""The verdict on health as metrics. A healthy cluster has at most five series, and one for each verified replica."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from datetime import datetime
+from datetime import UTC, datetime
 
 from opentelemetry.metrics import Meter, Observation
 from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.consensus.v1.cluster_pb2 import Verification
 from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1.recovery_pb2 import Loss
 
@@ -62,6 +63,8 @@ def add_health_gauges(
     per_cluster("expected_outage_seconds", "Measured time without writes in the last failover.", _outage_s)
     per_cluster("lossless", "Whether a failover is proven to lose no transaction.", _lossless)
     gauge("last_failover_age_seconds", "Time since the primary of a cluster was replaced.", lambda: _ages(state))
+    description = "Time since the rows of a replica were compared with the primary's, by the result."
+    gauge("verification_age_seconds", description, lambda: _verification_ages(clusters()))
 
 
 def _level(verdict: pb.Verdict.ValueType) -> int:
@@ -95,3 +98,14 @@ def _ages(state: NodeState) -> Iterator[Observation]:
     for cluster_id, end_time in last.items():
         name = state.primaries[cluster_id].alias if cluster_id in state.primaries else ""
         yield Observation((utc_now() - end_time).total_seconds(), {"cluster": name or cluster_id})
+
+
+def _verification_ages(clusters: Iterable[pb.ClusterHealth]) -> Iterator[Observation]:
+    for cluster in clusters:
+        for verification in cluster.planned_work.verifications:
+            result = Verification.State.Name(verification.state).removeprefix("STATE_").lower()
+            is_narrowed = verification.tables and verification.state == Verification.STATE_EQUAL
+            time = verification.end_time if verification.HasField("end_time") else verification.begin_time
+            labels = {"cluster": cluster.name, "replica": verification.replica}
+            age_s = (utc_now() - time.ToDatetime(UTC)).total_seconds()
+            yield Observation(age_s, labels | {"result": "incomplete" if is_narrowed else result})

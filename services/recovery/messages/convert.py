@@ -57,6 +57,7 @@ from services.recovery.core.model.recovery import (
     StoredInterruption,
 )
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
+from services.recovery.core.model.verification import Verification
 from services.recovery.core.procedures.changes.procedure import has_no_effect, last_attempt
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.operations import Operation, Operations, Wait, sql_of
@@ -335,6 +336,7 @@ _STOP_CAUSES: Final = {"": None, **{cause.value: cause for cause in StopCause}}
 pause_to_proto, _pause_from_proto = mapping(Pause, cluster_pb2.Pause)
 closure_to_proto, _closure_from_proto = mapping(Closure, cluster_pb2.Closure)
 roll_to_proto = mapping(Roll, cluster_pb2.Roll)[0]
+verification_to_proto = mapping(Verification, cluster_pb2.Verification)[0]
 planned_work_to_proto, _planned_work_from_proto = mapping(PlannedWork, cluster_pb2.PlannedWork)
 
 

@@ -115,6 +115,9 @@ class Policy:
     rebuild_automatically: bool = _field(False, "Export and replace the data of those that cannot be attached.")
     rebuild_unacknowledged: bool = _field(False, "Do so only if no client saw their errant transactions committed.")
     rebuild_by_hook: bool = _field(False, "Copy with the rebuild hook instead of MySQL's clone plugin.")
+    verify_drift: bool = _field(True, "Compare the rows of a replica that has data drift with the primary.")
+    verify_interval: timedelta | None = _field(None, "Compare the rows of each replica this often; 0 = never.")
+    verify_ignore_tables: tuple[str, ...] = _field((), "Do not compare these tables: DB.TABLE, in which `*` matches.")
 
     sources: Mapping[str, pb.Policy] = field(default_factory=dict, compare=False, repr=False)
 
@@ -149,7 +152,7 @@ _COMPANIONS: Final = {"loss_rule": "max_lost_transactions", "min_observers": "wi
 """A policy that sets the first field also decides the second: `lossless` must not inherit the limit of `bounded`."""
 _SHORTEST_TIMEOUTS: Final = dict.fromkeys(("failure_timeout", "stall_timeout"), timedelta(seconds=2))
 """Anything shorter would let a single slow probe decide."""
-_MAY_BE_ZERO: Final = ("replica_wait", "rescue_timeout", "client_drain_timeout")
+_MAY_BE_ZERO: Final = ("replica_wait", "rescue_timeout", "client_drain_timeout", "verify_interval")
 _LONGEST_CLIENT_DRAIN: Final = timedelta(seconds=5)
 """Applications wait for this long, and the hold of the step that blocks writes must cover it."""
 _MAX_OBSERVERS: Final = 7

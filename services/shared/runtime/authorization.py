@@ -183,7 +183,7 @@ _NAMING_TARGETS: Final = frozenset(
         *("BeginDowntime", "EndDowntime", "SetPromotionRule", "DeletePromotionRule", "SetTag", "DeleteTag"),
         *("SetSite", "DeleteSite", "PauseCluster", "ResumeCluster", "AdoptPrimary", "SetPartner"),
         *("ConfirmData", "AcceptUpstream", "RemoveUpstream"),
-        *("Drain", "Undrain", "Roll", "CancelRoll", "RetireServer", "SetDrill"),
+        *("Drain", "Undrain", "Roll", "CancelRoll", "RetireServer", "SetDrill", "Verify"),
     }
 )
 """Methods whose requests name all that they change; so do those of `TopologyService`."""

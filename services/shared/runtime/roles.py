@@ -75,7 +75,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _V: "GetStandbys",
     },
     "primacy.recovery.v1.PlannedWorkService": {
-        _O: "Drain Undrain Roll CancelRoll RetireServer SetDrill",
+        _O: "Drain Undrain Roll CancelRoll RetireServer SetDrill Verify",
         _A: "AddServer",
     },
     "primacy.recovery.v1.HealthService": {_V: "GetHealth WatchHealth Advise", _O: "ForgetRouter"},

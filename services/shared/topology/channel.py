@@ -6,8 +6,11 @@ Unknown values are `None` or empty, never zero: a value that was not read must n
 from __future__ import annotations
 
 import enum
+import glob
+import re
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from fnmatch import fnmatchcase
 from typing import Final
 
 from services.shared.topology.key import InstanceKey
@@ -112,6 +115,29 @@ class ReplicationFilters:
         tables = (*self.do_tables, *self.ignore_tables, *self.wild_do_tables, *self.wild_ignore_tables)
         rewrites = (rule for rule in self.rewrite_databases if rule.count("->") != 1)
         return [*(rule for rule in tables if "." not in rule), *rewrites]
+
+    def exclude(self, database: str, table: str) -> bool:
+        """Return whether the changes of a table do not arrive under its name.
+
+        The order is that of "How Servers Evaluate Replication Filtering Rules" in the MySQL manual.
+        """
+        name = f"{database}.{table}"
+        if any(database in rule.split("->") for rule in self.rewrite_databases):
+            return True
+        if database not in self.do_databases if self.do_databases else database in self.ignore_databases:
+            return True
+        if name in self.do_tables or name in self.ignore_tables:
+            return name not in self.do_tables
+        if _is_like(name, self.wild_do_tables):
+            return False
+        return _is_like(name, self.wild_ignore_tables) or bool(self.do_tables or self.wild_do_tables)
+
+
+def _is_like(name: str, patterns: tuple[str, ...]) -> bool:
+    def translated(token: re.Match[str]) -> str:
+        return {"%": "*", "_": "?"}.get(token[0]) or glob.escape(token[0][-1])
+
+    return any(fnmatchcase(name.lower(), re.sub(r"\\?.", translated, pattern.lower())) for pattern in patterns)
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,7 @@ class Cause(enum.Enum):
     MISSED_RESTART = "it did not respond at a restart of a primary that does not flush each commit"
     REWOUND = "it may have the rows of transactions that a rewind has cut"
     REUSED_GTIDS = "a server has lost transactions, and may have used their GTIDs again"
+    DIFFERENT_ROWS = "a verification has found tables that differ"
     UNKNOWN = "a later version of primacy has recorded that"
 
 
@@ -68,6 +69,7 @@ HANDLING: Final[Mapping[Cause, Handling]] = {
     Cause.MISSED_RESTART:   Handling(True,  Use.LAST,  Use.LAST),
     Cause.REWOUND:          Handling(False, Use.NEVER, Use.NEVER, needs_backup=False),
     Cause.REUSED_GTIDS:     Handling(False, Use.NEVER, Use.NEVER, is_comparable=False),
+    Cause.DIFFERENT_ROWS:   Handling(True,  Use.LAST,  Use.LAST),
     Cause.UNKNOWN:          Handling(True,  Use.LAST,  Use.NEVER),
 }  # fmt: skip
 _WITHOUT_DRIFT: Final = Handling(True, Use.FREELY, Use.FREELY, hides_loss=False, needs_backup=False, is_alarm=False)

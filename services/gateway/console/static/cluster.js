@@ -49,7 +49,7 @@ export function clusterView(name, selected) {
     h(
       'div',
       { class: selected ? 'with-panel' : '' },
-      h('div', { class: 'main' }, tree(id, servers, cluster, selected), timeline(id, cluster.primary, recoveries), h('div', { class: 'beside' }, rehearsal(cluster), verdicts(cluster.health), agents(cluster.health), past(recoveries), h('section', null, conditions(cluster.health), findings(id, servers)))),
+      h('div', { class: 'main' }, tree(id, servers, cluster, selected), timeline(id, cluster.primary, recoveries), h('div', { class: 'beside' }, rehearsal(cluster), verdicts(cluster.health), verifications(cluster.health), agents(cluster.health), past(recoveries), h('section', null, conditions(cluster.health), findings(id, servers)))),
       selected && servers.has(selected) && panel(id, cluster, selected, servers),
     ),
   ];
@@ -261,13 +261,26 @@ function rehearsal({ health, primary, running, loss: outlook }) {
   );
 }
 
-/** Return the last real promotion with its outage, unless the story has it, and the drill. */
+/** Return the replicas whose verdict has a reason. */
 function verdicts(health) {
   const remarked = Object.entries(health?.replicas ?? {}).filter(([, verdict]) => verdict.reasons);
   const entry = ([name, { grade, reasons }]) => h('p', { key: name }, h('b', null, shorten(name)), `: ${grade} (${reasons})`);
   return remarked.length > 0 && h('section', { key: 'verdicts' }, h('h2', null, 'Readiness of replicas'), remarked.map(entry));
 }
 
+const VERIFIED = { STATE_EQUAL: 'equal', STATE_DIFFERENT: 'different', STATE_INCOMPLETE: 'not fully compared' };
+
+/** Return the last comparison of each replica's rows with the primary. */
+function verifications(health) {
+  const entry = ({ replica, state, tables, endTime, problem, results = [] }) => {
+    const result = endTime ? `${VERIFIED[state]}${tables ? ` in ${tables.join(', ')}` : ''}, ${ago(Date.parse(endTime))}` : 'being compared';
+    const details = [problem, ...results.map(({ table, reason }) => `${table}: ${reason}`)].filter(Boolean).join('; ');
+    return h('p', { key: replica }, h('b', null, shorten(replica)), `: ${result}${details && ` (${details})`}`);
+  };
+  return health?.verifications && h('section', { key: 'verifications' }, h('h2', null, 'Verified rows'), health.verifications.map(entry));
+}
+
+/** Return the last real promotion with its outage, unless the story has it, and the drill. */
 function lastPromotion(health) {
   const { lastPromotion: last, drill } = health ?? {};
   const when = (time) => new Date(time).toLocaleString();

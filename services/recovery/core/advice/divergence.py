@@ -6,6 +6,7 @@ from services.recovery.core.advice import rehearsed, rejoin
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.cluster.errant import ErrantContent, is_harmless, takes_injection
 from services.recovery.core.cluster.member import Member
+from services.recovery.core.decision import verification
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.decision.declarations import why_drift_returns
 from services.recovery.core.model import advised
@@ -76,8 +77,20 @@ def _of_later_rebuilds(known: DecisionInput, server: Member) -> Advice:
 
 
 def of_drift(_: Problem, replica: Instance, known: DecisionInput) -> Advice:
-    """Return the two ends of drift: a copy, and the word of an operator."""
+    """Return the ends of drift: a comparison of rows, a copy, and the word of an operator."""
     rebuild, cluster = rejoin.rebuild(known, replica.key), known.cluster
-    if cluster.record is None or why_drift_returns(cluster.record, cluster.servers, replica):
+    member = cluster.member_at(replica.key)
+    if cluster.record is None or member is None or why_drift_returns(cluster.record, cluster.servers, replica):
         return rebuild
-    return rebuild | Advice.of(advised.confirm_data(replica.key), when="its rows are known to equal the primary's")
+    confirmation = Advice.of(advised.confirm_data(replica.key), when="its rows are known to equal the primary's")
+    if verification.why_incomparable(cluster, member):
+        return rebuild | confirmation
+    last = verification.recorded(cluster).get(member.record.endpoint)
+    comparison = Advice.of(advised.verify(replica.key).that("compares its rows, and ends the drift if they are equal"))
+    if last is not None and last.differs:
+        return rebuild | comparison.when("you have corrected the tables that differ")
+    if last is not None and last.is_running:
+        return Advice.of(WaitUntil("primacy has compared its rows with those of the primary"))
+    if last is None or last.tables or last.problem or last.drift != member.record.drift:
+        return comparison | rebuild
+    return rebuild | confirmation

@@ -64,6 +64,10 @@ def confirm_data(server: InstanceKey) -> Request:
     return Request.of(_CLUSTER + "ConfirmData", {"instance": server}, "acknowledge", "--same-data", server, *_WHY)
 
 
+def verify(replica: InstanceKey) -> Request:
+    return Request.of("primacy.recovery.v1.PlannedWorkService/Verify", {"cluster": replica}, "verify", replica)
+
+
 def acknowledge_setback(server: InstanceKey) -> Request:
     method = "primacy.discovery.v1.DiscoveryService/AcknowledgeSetback"
     return Request.of(method, {"instance": server}, "acknowledge", "--setback", server, *_WHY)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import datetime
 
+from services.recovery.core.model.verification import Verification
 from services.shared.topology.key import InstanceKey
 
 
@@ -55,11 +56,12 @@ class Drill:
 
 @dataclass(frozen=True, slots=True)
 class PlannedWork:
-    """The drained servers of a cluster, by endpoint, its roll and its drill."""
+    """The drained servers of a cluster, by endpoint, its roll, its drill, and the verifications of its replicas."""
 
     drained: tuple[DrainedServer, ...] = ()
     roll: Roll | None = None
     drill: Drill | None = None
+    verifications: tuple[Verification, ...] = ()
 
     def with_drained(self, *servers: DrainedServer) -> PlannedWork:
         """Return it with further drained servers, which replace those at the same endpoints."""

@@ -1,0 +1,57 @@
+"""Views of the comparison of a replica with its primary."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+
+from primacy.consensus.v1.cluster_pb2 import Verification
+from primacy.recovery.v1.health_pb2 import ClusterHealth
+
+from services.ctl.text import Line, age_text, bad, dim, good, indent, line, printable, warn
+
+
+def last_verification_lines(cluster: ClusterHealth, now: datetime) -> list[Line]:
+    """Return the last result for each replica with its age."""
+    verifications = cluster.planned_work.verifications
+    lines = [text for verification in verifications for text in verification_lines(verification, now)]
+    unverified = {replica.endpoint for replica in cluster.replicas} - {
+        verification.replica for verification in verifications
+    }
+    return lines + ([line(dim(f"rows not verified: {', '.join(sorted(unverified))}"))] if unverified else [])
+
+
+def progress_line(running: Sequence[Verification]) -> Line:
+    slowest = min(running, key=lambda verification: verification.row_count)
+    heading, cursor = f"verifying {', '.join(verification.replica for verification in running)}", slowest.cursor
+    if not cursor.table:
+        return line(heading)
+    rows = f"{slowest.row_count:,} of about {max(slowest.row_count, slowest.estimated_row_count):,} rows"
+    return line(f"{heading}: {rows}, in {printable(f'{cursor.database}.{cursor.table}')}")
+
+
+def verification_lines(verification: Verification, now: datetime | None = None) -> list[Line]:
+    """Return the result, with its age at a time, and below it each table that is not equal."""
+    details = [
+        line(
+            printable(result.table),
+            ": " if result.differs else " was not compared: ",
+            printable(result.reason + (f" at {'; '.join(result.keys)}" if result.keys else "")),
+        )
+        for result in sorted(verification.results, key=lambda result: not result.differs)
+    ]
+    if (unlisted_count := verification.different_table_count + verification.uncompared_table_count - len(details)) > 0:
+        details.append(line(f"and {unlisted_count} more"))
+    if verification.state == Verification.STATE_RUNNING:
+        return [progress_line([verification]), *indent(details)]
+    verdict = {
+        Verification.STATE_EQUAL: good("equals"),
+        Verification.STATE_DIFFERENT: bad("differs from"),
+    }.get(verification.state, warn("was not fully compared with"))
+    scope = f" in {', '.join(verification.tables)}" if verification.tables else ""
+    age = f" (verified {age_text(verification.end_time, now)} ago)" if now else ""
+    count = verification.equal_table_count
+    summary = verification.problem or f"{verification.row_count:,} rows read, {count} table{'s' * (count != 1)} equal"
+    summary += f", {verification.ignored_table_count} ignored by the policy" * bool(verification.ignored_table_count)
+    heading = line(f"{verification.replica} ", verdict, printable(f" {verification.primary}{scope}{age}"))
+    return [heading, *indent([*details, line(printable(summary))])]

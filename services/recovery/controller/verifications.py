@@ -1,0 +1,335 @@
+"""Runs the verifications of replicas while this node leads; the rules are in `core/decision/verification.py`.
+
+Each cluster with a running verification has a task, which compares one chunk after another. Replicas at the same place
+share the reading of the primary. The record gets each result at once, and the place now and then, for the next leader.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from datetime import datetime
+from functools import partial
+from typing import Final, NoReturn
+
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.decision import verification as rules
+from services.recovery.core.decision.verification import Verifications
+from services.recovery.core.model.errors import WorkRefused
+from services.recovery.core.model.verification import Chunk, Verification
+from services.recovery.core.servers.inventory import Table
+from services.recovery.ports import (
+    ClusterStore,
+    ComparisonFailed,
+    ComparisonWaits,
+    JournalRefused,
+    JournalUnavailable,
+    TableComparer,
+)
+from services.shared.runtime.clock import monotonic_s, utc_now
+from services.shared.runtime.errors import DependencyUnavailable, RecordChanged, StaleFencingToken
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+log = logging.getLogger(__name__)
+
+_SCHEDULE_S: Final = 2.0
+_CLUSTERS_PER_TURN: Final = 50
+_AGAIN_S: Final = 0.25
+_CHECKPOINT_S: Final = 30.0
+"""The most work that a change of the leader repeats. Each checkpoint is an entry in the log."""
+_PATIENCE_S: Final = 600.0
+"""How long a verification waits for a replica that is down or does not replicate."""
+_MOST_AUTOMATIC: Final = 2
+"""No verification begins by itself while this many clusters are being read."""
+
+
+@dataclass(frozen=True, slots=True)
+class VerifyProgress:
+    """The verifications of a request, by replica, and what one of them waits for."""
+
+    verifications: Sequence[Verification]
+    waits_for: str = ""
+
+
+class Verifier:
+    """Begins verifications, on request and by policy. Requests raise the errors of `PlannedWorkRequests`."""
+
+    def __init__(self, node: RecoveryNode, store: ClusterStore, open_comparer: Callable[[], TableComparer]) -> None:
+        self._node = node
+        self._store = store
+        self._open_comparer = open_comparer
+        self._runs: dict[str, _Run] = {}
+        self._requested = asyncio.Event()
+
+    async def begin(self, target: str, tables: tuple[str, ...], owner: str) -> VerifyProgress:
+        """Begin to verify one replica or all of a cluster; a verification of the same tables continues."""
+        return await self._change(target, partial(rules.requested, tables=tables, owner=owner, now=utc_now()))
+
+    async def cancel(self, target: str, owner: str) -> VerifyProgress:
+        def cancelled(_: Cluster, known: Verifications, replicas: Sequence[Member]) -> Iterable[Verification]:
+            running = (verification for verification in _of(replicas, known) if verification.is_running)
+            return [rules.ended(verification, utc_now(), f"{owner} has cancelled it") for verification in running]
+
+        return await self._change(target, cancelled)
+
+    async def follow(self, target: str, begin_time: datetime, wait_s: float) -> VerifyProgress:
+        """Return the verifications that have begun since a time, when all have ended or the wait has."""
+        deadline_s = monotonic_s() + wait_s
+        while True:
+            cluster, replicas = self._replicas(target)
+            own = [
+                verification
+                for verification in _of(replicas, self._known(cluster))
+                if verification.begin_time >= begin_time
+            ]
+            if monotonic_s() >= deadline_s or not any(verification.is_running for verification in own):
+                run = self._runs.get(cluster.cluster_id)
+                return VerifyProgress(own, run.waits_for if run else "")
+            await asyncio.sleep(_AGAIN_S)
+
+    async def _change(
+        self, target: str, change: Callable[[Cluster, Verifications, Sequence[Member]], Iterable[Verification]]
+    ) -> VerifyProgress:
+        while True:
+            cluster, replicas = self._replicas(target)
+            known = self._known(cluster)
+            changed = {verification.replica: verification for verification in change(cluster, known, replicas)}
+            if await _write(self._node, self._store, cluster, {**known, **changed}):
+                self._requested.set()
+                return VerifyProgress(list(changed.values()))
+            await asyncio.sleep(_AGAIN_S)
+
+    def _replicas(self, target: str) -> tuple[Cluster, Sequence[Member]]:
+        self._node.require_lease()
+        state = self._node.state
+        if not target and len(state.primaries) != 1:
+            raise WorkRefused(f"there are {len(state.primaries)} clusters: name a cluster or a replica")
+        cluster = _cluster(self._node, state.cluster_of(target) or next(iter(state.primaries)))
+        if not cluster.others:
+            raise WorkRefused(f"{target or 'the cluster'} has no published primary with a replica")
+        try:
+            key = state.snapshot.known_as(InstanceKey.parse(target))
+        except ValueError:
+            return cluster, cluster.others
+        return cluster, [member for member in cluster.others if member.key == key] or cluster.others
+
+    def _known(self, cluster: Cluster) -> Verifications:
+        run = self._runs.get(cluster.cluster_id)
+        return run.known(cluster) if run else rules.still_valid(cluster, rules.recorded(cluster))
+
+    async def run(self) -> NoReturn:
+        node = self._node
+        async with asyncio.TaskGroup() as tasks:
+            while True:
+                self._requested.clear()
+                may_schedule = node.may_act and node.state.ready and not node.state.is_failing_over(utc_now())
+                for number, cluster_id in enumerate(list(node.state.primaries) if may_schedule else (), 1):
+                    if number % _CLUSTERS_PER_TURN == 0:
+                        await asyncio.sleep(_AGAIN_S)
+                    if await self._schedule(cluster_id) and cluster_id not in self._runs:
+                        self._runs[cluster_id] = _Run(node, self._store, self._open_comparer(), cluster_id)
+                        tasks.create_task(self._runs[cluster_id].run()).add_done_callback(
+                            partial(self._runs.pop, cluster_id)
+                        )
+                with suppress(TimeoutError):
+                    await asyncio.wait_for(self._requested.wait(), _SCHEDULE_S)
+
+    async def _schedule(self, cluster_id: str) -> bool:
+        """Record the verifications that are due or obsolete in a cluster; return whether one is running."""
+        node, now = self._node, utc_now()
+        record = node.state.primaries.get(cluster_id)
+        if record is None or not rules.needs_attention(record, partial(node.policies.policy, cluster_id), now):
+            return False
+        cluster = _cluster(node, cluster_id)
+        primary = cluster.primary.reading if cluster.primary is not None else None
+        if primary is None or node.state.open_record(cluster_id) is not None:
+            return any(verification.is_running for verification in record.planned_work.verifications)
+        stored = rules.recorded(cluster)
+        known = rules.still_valid(cluster, stored)
+        has_room = sum(not run.waits_for for run in self._runs.values()) < _MOST_AUTOMATIC
+        for member in cluster.others if has_room and not node.policies.why_not_reconciled(primary) else ():
+            if rules.is_due(cluster, member, node.policies.policy(cluster_id, member.key), now):
+                known[member.record.endpoint] = rules.begun(cluster, member, now)
+        if known != stored:
+            await _write(node, self._store, cluster, known)
+        return any(verification.is_running for verification in known.values())
+
+
+class _Run:
+    """The running verifications of one cluster."""
+
+    def __init__(self, node: RecoveryNode, store: ClusterStore, comparer: TableComparer, cluster_id: str) -> None:
+        self._node = node
+        self._store = store
+        self._comparer = comparer
+        self._cluster_id = cluster_id
+        self._progress: dict[Verification, Verification] = {}
+        """For a verification as it is recorded, how far it has come since."""
+        self._tables: dict[InstanceKey, list[Table]] = {}
+        self._absent_since_s: dict[InstanceKey, float] = {}
+        self._checkpoint_s = monotonic_s()
+        self.waits_for = ""
+
+    def known(self, cluster: Cluster) -> Verifications:
+        latest = {
+            key: self._progress.get(verification, verification) for key, verification in rules.recorded(cluster).items()
+        }
+        return rules.still_valid(cluster, latest)
+
+    async def run(self) -> None:
+        with closing(self._comparer):
+            while self._node.may_act and (cluster := _cluster(self._node, self._cluster_id)).record is not None:
+                known = self.known(cluster)
+                if not (running := [verification for verification in known.values() if verification.is_running]):
+                    return
+                try:
+                    await self._keep(known, await self._step(cluster, running))
+                    self.waits_for = ""
+                except ComparisonWaits as wait:
+                    self.waits_for = str(wait)
+                await asyncio.sleep(4 * _AGAIN_S if self.waits_for else 0)
+
+    def _require_quiet(self) -> None:
+        state = self._node.state
+        if state.open_record(self._cluster_id) is not None or state.is_failing_over(utc_now()):
+            raise ComparisonWaits("a recovery is running")
+
+    def _primary(self, cluster: Cluster) -> Instance:
+        """Return the primary if its rows are those of the cluster; else raise `ComparisonWaits`."""
+        self._require_quiet()
+        primary = cluster.primary
+        if primary is None or primary.reading is None or primary.has_restarted or primary.record.drift:
+            raise ComparisonWaits("the primary does not respond, or has just restarted")
+        return primary.reading
+
+    async def _step(self, cluster: Cluster, running: Sequence[Verification]) -> Sequence[Verification]:
+        """Advance those that are furthest behind, and return them. All meet again at the start of a table."""
+        primary, members = self._primary(cluster), {member.record.endpoint: member for member in cluster.others}
+        obstacles = {
+            verification.replica: rules.why_incomparable(cluster, members[verification.replica])
+            for verification in running
+        }
+        now_s = monotonic_s()
+        self._absent_since_s = {key: self._absent_since_s.get(key, now_s) for key in obstacles if obstacles[key]}
+        if overdue := [
+            verification
+            for verification in running
+            if now_s - self._absent_since_s.get(verification.replica, now_s) > _PATIENCE_S
+        ]:
+            return [rules.ended(verification, utc_now(), obstacles[verification.replica]) for verification in overdue]
+        if not (ready := [verification for verification in running if not obstacles[verification.replica]]):
+            raise ComparisonWaits(f"{running[0].replica}: {obstacles[running[0].replica]}")
+        unlisted = [
+            verification
+            for verification in ready
+            if verification.cursor is None or verification.replica not in self._tables
+        ]
+        cursors = (verification.cursor for verification in ready if verification.cursor is not None)
+        cursor = min(cursors, key=lambda cursor: (cursor.database, cursor.table), default=None)
+        group = unlisted[:1] or [verification for verification in ready if verification.cursor == cursor]
+        try:
+            if unlisted:
+                return [await self._listed(group[0], primary, members[group[0].replica])]
+            return await self._compared(cluster, group, primary, members)
+        except ComparisonFailed as failure:
+            failed = [
+                verification for verification in group if members[verification.replica].key == failure.server
+            ] or group
+            return [rules.ended(verification, utc_now(), str(failure)) for verification in failed]
+
+    async def _listed(self, verification: Verification, primary: Instance, member: Member) -> Verification:
+        row_counts: dict[Table, int] = {}
+        for server in filter(None, (member.instance, primary)):
+            row_counts |= await self._comparer.tables(server, self._require_quiet)
+        policy = self._node.policies.policy(self._cluster_id, member.key)
+        verification, self._tables[verification.replica] = rules.with_tables(
+            verification, row_counts, policy, utc_now()
+        )
+        return verification
+
+    async def _compared(
+        self, cluster: Cluster, group: Sequence[Verification], primary: Instance, members: Mapping[InstanceKey, Member]
+    ) -> list[Verification]:
+        cursor = group[0].cursor
+        assert cursor is not None
+        table, replicas = (
+            Table(cursor.database, cursor.table),
+            [members[verification.replica] for verification in group],
+        )
+        chunks: dict[InstanceKey, Chunk] = {
+            member.key: chunk for member in replicas if (chunk := rules.excluded(cluster, member, table))
+        }
+        if servers := [member.instance for member in replicas if member.instance and member.key not in chunks]:
+            chunks |= await self._comparer.compare(primary, servers, cursor, self._require_quiet)
+        return [
+            rules.after_chunk(
+                verification, chunks[member.key], _following(self._tables[verification.replica], table), utc_now()
+            )
+            for verification, member in zip(group, replicas, strict=True)
+        ]
+
+    async def _keep(self, before: Verifications, advanced: Sequence[Verification]) -> None:
+        """Keep what a step has compared, unless a request or a change of the cluster has overtaken it."""
+        cluster = _cluster(self._node, self._cluster_id)
+        self._primary(cluster)
+        known, stored = self.known(cluster), rules.recorded(cluster)
+        known = {
+            **known,
+            **{
+                verification.replica: verification
+                for verification in advanced
+                if known.get(verification.replica) == before[verification.replica]
+            },
+        }
+        if _outcomes(known) == _outcomes(stored) and monotonic_s() < self._checkpoint_s + _CHECKPOINT_S:
+            self._progress = {stored[key]: verification for key, verification in known.items()}
+        elif await _write(self._node, self._store, cluster, known):
+            self._progress, self._checkpoint_s = {}, monotonic_s()
+        else:
+            raise ComparisonWaits("the record of the cluster is changing")
+
+
+def _outcomes(known: Verifications) -> object:
+    return {
+        key: (verification.state, verification.differs, verification.primary, verification.process, verification.drift)
+        for key, verification in known.items()
+    }
+
+
+def _following(tables: Sequence[Table], table: Table) -> Table | None:
+    index = bisect_right(tables, table)
+    return tables[index] if index < len(tables) else None
+
+
+def _of(replicas: Iterable[Member], known: Verifications) -> list[Verification]:
+    return [known[member.record.endpoint] for member in replicas if member.record.endpoint in known]
+
+
+def _cluster(node: RecoveryNode, cluster_id: str) -> Cluster:
+    return node.policies.cluster(cluster_id, node.policies.topology())
+
+
+async def _write(node: RecoveryNode, store: ClusterStore, cluster: Cluster, known: Verifications) -> bool:
+    """Store verifications together with their effect on drift; return False if that has to be repeated."""
+    token, before = node.token, rules.recorded(cluster)
+    if token is None or cluster.record is None:
+        return False
+    try:
+        record = await store.update_cluster(token, cluster.record, rules.record_update(cluster, known))
+    except (RecordChanged, JournalUnavailable, StaleFencingToken):
+        return False
+    except JournalRefused as error:
+        raise DependencyUnavailable("consensus", str(error)) from None
+    node.state.change_primaries([record], first=False)
+    for key, verification in known.items():
+        if verification.state and (key not in before or before[key].state is not verification.state):
+            fields = {"cluster": cluster.cluster_id, "instance": str(key), "problem": verification.problem}
+            log.info("recovery.verification", extra={**fields, "state": verification.state.value})
+    return True

@@ -1,0 +1,303 @@
+"""When the rows of a replica are compared with those of its primary, and what the result means for its drift. Pure.
+
+A verification is no recovery: it changes no server, so no failover has to wait for it or to roll it back. What it has
+compared counts only while the replica has the same process and the same drift; otherwise it starts again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from dataclasses import replace
+from datetime import datetime, timedelta
+from fnmatch import fnmatchcase
+from typing import Final
+
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate, StopCause
+from services.recovery.core.decision.declarations import why_drift_returns
+from services.recovery.core.model.errors import WorkRefused
+from services.recovery.core.model.verification import (
+    MOST_KEYS,
+    Chunk,
+    TableCursor,
+    TableResult,
+    Verification,
+    VerificationState,
+)
+from services.recovery.core.servers.inventory import Table
+from services.recovery.core.servers.replicate_from import configured_delay, filters_of
+from services.shared.registry.policy import Policy
+from services.shared.topology.drift import Cause, Drift, handling_of
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
+
+Verifications = Mapping[InstanceKey, Verification]
+"""By the recorded endpoint of the replica."""
+
+_AGAIN: Final = timedelta(hours=1)
+"""The pause before an automatic verification replaces one that was narrowed, cancelled or given up."""
+_MOST_RESULTS: Final = 20
+_MOST_RESULTS_WITH_KEYS: Final = 5
+"""Both limit the size of the record, which every node watches."""
+_DIFFERENT_ROWS: Final = Drift(Cause.DIFFERENT_ROWS)
+
+
+def recorded(cluster: Cluster) -> Verifications:
+    return (
+        {verification.replica: verification for verification in cluster.record.planned_work.verifications}
+        if cluster.record
+        else {}
+    )
+
+
+# The beginning.
+
+
+def requested(
+    cluster: Cluster,
+    known: Verifications,
+    replicas: Iterable[Member],
+    tables: tuple[str, ...],
+    owner: str,
+    now: datetime,
+) -> Iterator[Verification]:
+    """Yield the verification of each replica: a running one, or a new one; raise `WorkRefused` if another one runs."""
+    for member in replicas:
+        if (running := known.get(member.record.endpoint)) is not None and running.is_running:
+            if running.tables != tables:
+                raise WorkRefused(f"{running.owner} is verifying other tables of {member.key}: wait, or cancel that")
+            yield running
+        else:
+            new, obstacle = begun(cluster, member, now, owner, tables), why_incomparable(cluster, member)
+            yield ended(new, now, obstacle) if obstacle else new
+
+
+def begun(
+    cluster: Cluster, member: Member, now: datetime, owner: str = "primacy", tables: tuple[str, ...] = ()
+) -> Verification:
+    assert cluster.record is not None
+    record = member.record
+    return Verification(record.endpoint, cluster.record.endpoint, owner, now, tables, record.process, record.drift)
+
+
+def needs_attention(record: ClusterRecord, policy_of: Callable[[InstanceKey], Policy], now: datetime) -> bool:
+    """Return whether a cluster may have a verification to run or to remove, by its record alone."""
+    last = {verification.replica: verification for verification in record.planned_work.verifications}
+    replicas = {member.endpoint: member for member in record.members if member.role is not Role.PRIMARY}
+    if any(
+        key not in replicas or verification.is_running or _is_mended(replicas[key], verification)
+        for key, verification in last.items()
+    ):
+        return True
+    return any(_is_wanted(member, last.get(key), policy_of(key), now) for key, member in replicas.items())
+
+
+def is_due(cluster: Cluster, member: Member, policy: Policy, now: datetime) -> bool:
+    """Return whether a verification begins without a request: for drift that it could end, or by the schedule."""
+    policy = policy if could_end_drift(cluster, member) else replace(policy, verify_drift=False)
+    last = recorded(cluster).get(member.record.endpoint)
+    return _is_wanted(member.record, last, policy, now) and not why_incomparable(cluster, member)
+
+
+def _is_wanted(member: MemberRecord, last: Verification | None, policy: Policy, now: datetime) -> bool:
+    is_in_doubt = policy.verify_drift and handling_of(member.drift).is_alarm and _DIFFERENT_ROWS not in member.drift
+    interval = policy.verify_interval
+    if last is None or ((last.tables or last.problem) and now - (last.end_time or now) >= _AGAIN):
+        return is_in_doubt or bool(interval)
+    is_scheduled = bool(interval and now - last.begin_time >= interval)
+    return not last.is_running and (is_scheduled or (is_in_doubt and last.drift != member.drift))
+
+
+def could_end_drift(cluster: Cluster, member: Member) -> bool:
+    """Return whether a member has drift that is an alarm, and that equal rows would end."""
+    if cluster.record is None or member.instance is None or not handling_of(member.record.drift).is_alarm:
+        return False
+    return not (
+        why_incomparable(cluster, member) or why_drift_returns(cluster.record, cluster.servers, member.instance)
+    )
+
+
+def why_incomparable(cluster: Cluster, member: Member) -> str:
+    """Return why a member does not apply the primary's transactions as they are committed; empty = it does."""
+    if member.role is not Role.REPLICA:
+        return f"it has the role `{member.role.value}`"
+    path = _path(cluster, member)
+    for server in path:
+        subject = "it" if server is member.instance else f"its source {server.key}"
+        if not server.reading.last_check_valid:
+            return f"{subject} does not respond"
+        if len(server.sources) != 1 or not server.replicating:
+            return f"{subject} has several sources" if server.sources[1:] else f"{subject} does not replicate"
+        if configured_delay(server):
+            return f"{subject} is a delayed replica"
+    if not path or cluster.primary is None or cluster.primary.key not in path[-1].sources:
+        return "it is not known to replicate from the primary"
+    has_gtids = cluster.primary.instance is None or shares_gtids(path[0], cluster.primary.instance)
+    return "" if has_gtids or len(path) == 1 else "without GTIDs, only a direct replica can be compared"
+
+
+def shares_gtids(replica: Instance, primary: Instance) -> bool:
+    """Return whether GTIDs show when a replica has applied what its primary has."""
+    return replica.flavor is primary.flavor and not primary.allows_anonymous
+
+
+def _path(cluster: Cluster, member: Member) -> list[Instance]:
+    """Return a replica and its sources below the primary, upwards."""
+    path, server = list[Instance](), member.instance
+    while server is not None and server not in path and cluster.role_of(server.key) is not Role.PRIMARY:
+        path.append(server)
+        server = cluster.snapshot.at(server.sources[0]) if server.sources else None
+    return path
+
+
+# The steps.
+
+
+def still_valid(cluster: Cluster, known: Verifications) -> dict[InstanceKey, Verification]:
+    """Return the verifications after changes of the record: a promotion, a restart, new drift or a rebuild."""
+    assert cluster.record is not None
+    primary, valid = cluster.record.endpoint, {}
+    promoted = known.get(primary)
+    for member in cluster.others:
+        record, verification = member.record, known.get(member.record.endpoint)
+        if promoted and promoted.is_running and promoted.primary == record.endpoint and record.role is Role.REPLICA:
+            verification = replace(
+                promoted, replica=record.endpoint, process=record.process
+            )  # They have changed places.
+        if verification is None or _is_mended(record, verification):
+            continue
+        if (
+            verification.is_running
+            and verification.primary != primary
+            and promoted is not None
+            and _is_level(verification, promoted)
+        ):
+            verification = replace(verification, primary=primary)
+        if verification.is_running and (verification.primary != primary or _may_have_changed(record, verification)):
+            verification = begun(cluster, member, verification.begin_time, verification.owner, verification.tables)
+        valid[record.endpoint] = verification
+    return valid
+
+
+def _is_mended(record: MemberRecord, verification: Verification) -> bool:
+    """Return whether a copy or an operator has ended the drift that a finished verification has left."""
+    return not verification.is_running and bool(verification.drift) and not record.drift
+
+
+def _is_level(verification: Verification, promoted: Verification) -> bool:
+    """Return whether the new primary equals the old one in all that a replica was compared in."""
+    is_as_far = (promoted.primary, promoted.tables, promoted.cursor) == (
+        verification.primary,
+        verification.tables,
+        verification.cursor,
+    )
+    return is_as_far and not promoted.differs and set(promoted.results) <= set(verification.results)
+
+
+def _may_have_changed(record: MemberRecord, verification: Verification) -> bool:
+    is_being_changed = record.role is Role.COPYING or record.stop_cause is StopCause.CONFLICT
+    return is_being_changed or record.drift != verification.drift or record.process not in (0, verification.process)
+
+
+def with_tables(
+    verification: Verification, row_counts: Mapping[Table, int], policy: Policy, now: datetime
+) -> tuple[Verification, list[Table]]:
+    """Return a verification with a cursor, and its tables in order, given those of both servers."""
+    selected = [table for table in row_counts if not verification.tables or _matches(table, verification.tables)]
+    tables = sorted(table for table in selected if not _matches(table, policy.verify_ignore_tables))
+    if verification.cursor is not None:
+        return verification, tables
+    estimate = sum(row_counts[table] for table in tables)
+    verification = replace(verification, estimated_row_count=estimate, ignored_table_count=len(selected) - len(tables))
+    for pattern in verification.tables:
+        if not any(_matches(table, [pattern]) for table in tables):
+            return ended(verification, now, f"no table matches {pattern}"), tables
+    return _at_table(verification, next(iter(tables), None), now), tables
+
+
+def _matches(table: Table, patterns: Collection[str]) -> bool:
+    """A pattern without a dot names a table of any database."""
+    names = ((str(table) if "." in pattern else table.name, pattern) for pattern in patterns)
+    return any(name == pattern or fnmatchcase(name, pattern) for name, pattern in names)
+
+
+def excluded(cluster: Cluster, member: Member, table: Table) -> Chunk | None:
+    """Return the outcome for a table that a filter keeps from a replica; None = it replicates."""
+    for server in _path(cluster, member):
+        if any(filters is not None and filters.exclude(*table) for filters in filters_of(server)):
+            return Chunk(result=TableResult(str(table), False, f"a replication filter of {server.key} excludes it"))
+    return None
+
+
+def after_chunk(verification: Verification, chunk: Chunk, following: Table | None, now: datetime) -> Verification:
+    """Return a verification after a step in its table, which `following` follows."""
+    assert verification.cursor is not None
+    name = str(Table(verification.cursor.database, verification.cursor.table))
+    others = tuple(result for result in verification.results if result.table != name)
+    result = _combined(next((result for result in verification.results if result.table == name), None), chunk.result)
+    verification = replace(
+        verification,
+        row_count=verification.row_count + chunk.row_count,
+        results=(*others, result) if result else others,
+    )
+    if chunk.rest is not None and (result is None or len(result.keys) < MOST_KEYS):
+        return replace(verification, cursor=chunk.rest)
+    if result is None:
+        return _at_table(replace(verification, equal_table_count=verification.equal_table_count + 1), following, now)
+    alike_count = sum(other.differs is result.differs for other in others)
+    kept = result if alike_count < _MOST_RESULTS_WITH_KEYS else replace(result, keys=())
+    verification = replace(
+        verification,
+        results=(*others, kept) if alike_count < _MOST_RESULTS else others,
+        different_table_count=verification.different_table_count + result.differs,
+        uncompared_table_count=verification.uncompared_table_count + (not result.differs),
+    )
+    return _at_table(verification, following, now)
+
+
+def _combined(earlier: TableResult | None, later: TableResult | None) -> TableResult | None:
+    if earlier is None or later is None:
+        return earlier or later
+    if earlier.differs is not later.differs:
+        return earlier if earlier.differs else later
+    return replace(earlier, keys=(*earlier.keys, *later.keys)[:MOST_KEYS])
+
+
+def _at_table(verification: Verification, table: Table | None, now: datetime) -> Verification:
+    """Return a verification at the start of a table; without one, it has ended."""
+    return ended(verification, now) if table is None else replace(verification, cursor=TableCursor(*table))
+
+
+# The end.
+
+
+def ended(verification: Verification, now: datetime, problem: str = "") -> Verification:
+    """Return a verification with its result; `problem` is why it ends before its last table."""
+    state = VerificationState.INCOMPLETE if problem or verification.results else VerificationState.EQUAL
+    state = VerificationState.DIFFERENT if verification.differs else state
+    return replace(verification, state=state, end_time=now, problem=problem, cursor=None)
+
+
+def record_update(cluster: Cluster, known: Verifications) -> RecordUpdate:
+    """Return the update that stores verifications: a difference is drift, and equality in all tables ends drift."""
+    assert cluster.record is not None
+    stored, known = recorded(cluster), dict(known)
+    notes: dict[str, MemberRecord] = {}
+    for member in sorted(cluster.others, key=lambda member: len(_path(cluster, member))):  # Drift travels downwards.
+        record, verification = member.record, known.get(member.record.endpoint)
+        if verification is None or verification == stored.get(verification.replica):
+            continue
+        if verification.differs:
+            record = record.with_drift(_DIFFERENT_ROWS)
+            known[verification.replica] = replace(verification, drift=record.drift)
+        elif verification.state is VerificationState.EQUAL and not verification.tables and member.instance is not None:
+            members = tuple(notes.get(other.server_uuid, other) for other in cluster.record.members)
+            if not why_drift_returns(replace(cluster.record, members=members), cluster.servers, member.instance):
+                record = record.with_data_of_primary()
+            known[verification.replica] = replace(verification, drift=())
+        if record != member.record:
+            notes[record.server_uuid] = record
+    work = replace(cluster.record.planned_work, verifications=tuple(known[key] for key in sorted(known)))
+    return RecordUpdate(notes=tuple(notes.values()), planned_work=work)

@@ -1,0 +1,87 @@
+"""The comparison of a replica's tables with those of its primary. The fields are those of `cluster.proto`."""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Final
+
+from services.shared.topology.drift import Drift
+from services.shared.topology.key import InstanceKey
+
+MOST_KEYS: Final = 10
+"""The comparison of a table ends when this many of its rows differ."""
+
+
+class VerificationState(enum.Enum):
+    RUNNING = "running"
+    EQUAL = "equal"
+    DIFFERENT = "different"
+    INCOMPLETE = "incomplete"
+
+
+@dataclass(frozen=True, slots=True)
+class TableCursor:
+    """Where a comparison continues: after `last_key`, or at the start of the table if that is empty."""
+
+    database: str
+    table: str
+    last_key: tuple[str, ...] = ()
+    definition: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class TableResult:
+    """A table that differs, or that could not be compared."""
+
+    table: str
+    differs: bool
+    reason: str
+    keys: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Verification:
+    """The running or the last comparison of one replica."""
+
+    replica: InstanceKey
+    primary: InstanceKey
+    owner: str
+    begin_time: datetime
+    tables: tuple[str, ...] = ()
+    process: int = 0
+    drift: tuple[Drift, ...] = ()
+    state: VerificationState | None = VerificationState.RUNNING
+    end_time: datetime | None = None
+    problem: str = ""
+    results: tuple[TableResult, ...] = ()
+    equal_table_count: int = 0
+    different_table_count: int = 0
+    uncompared_table_count: int = 0
+    ignored_table_count: int = 0
+    row_count: int = 0
+    estimated_row_count: int = 0
+    cursor: TableCursor | None = None
+
+    @property
+    def is_running(self) -> bool:
+        return self.state is VerificationState.RUNNING
+
+    @property
+    def differs(self) -> bool:
+        return any(result.differs for result in self.results)
+
+
+@dataclass(frozen=True, slots=True)
+class Chunk:
+    """The outcome of one step for one replica.
+
+    Attributes:
+        rest: None: the table has no further rows, or they cannot be compared.
+        result: None: these rows are equal.
+    """
+
+    row_count: int = 0
+    rest: TableCursor | None = None
+    result: TableResult | None = None
