@@ -55,7 +55,9 @@ class ModelProber:
         try:
             outcome = await self._read(key, depth, world.now_s + deadline.total_seconds())
         except MysqlError as error:
-            outcome = ProbeFailure(_FAILURES[type(error)], error.number, error.problem)
+            last = self._readers[key].session if key in self._readers else None
+            is_ending = last is not None and last.has_seen_shutdown and isinstance(error, ServerUnreachable)
+            outcome = ProbeFailure(_FAILURES[type(error)], error.number, error.problem, shutting_down=is_ending)
         finally:
             timer.cancel()
         return ProbeResult(
@@ -68,7 +70,7 @@ class ModelProber:
         is_fresh = session is None or not session.is_open
         if session is None or is_fresh:
             session = await connect(world, self._host, key, Account.PRIMACY, deadline_s - world.now_s)
-        server, session.on_end = session.server, None
+        server, session.on_end, reader.session = session.server, None, session
         # The status of the binary log waits for a commit that waits for the disk; only a primary is read without it.
         if not await world.until(lambda: not (server.stalled and server.variables.read_only), deadline_s - world.now_s):
             session.close()
@@ -125,6 +127,7 @@ class _Reader:
     """What discovery keeps between two probes of one endpoint."""
 
     def __init__(self, key: InstanceKey) -> None:
+        self.session: Session | None = None
         self._last = Instance(key)
         self._contacts = ContactTimes()
         self._writes = ReadOnlyWrites()

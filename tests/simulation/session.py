@@ -326,7 +326,9 @@ class ModelSession(port.Session):
             channels_left_over=known.channels_left_over and not seen.read_only,
             reading=Reading(now, now, now, last_check_valid=True),
         )
-        reading = altered(reading, read_only_write_time=continued_write_time(known, reading, now))
+        idle_times = {channel.endpoint: channel.idle_time for channel in known.channels}
+        channels = tuple(altered(channel, idle_time=idle_times.get(channel.endpoint)) for channel in reading.channels)
+        reading = altered(reading, channels=channels, read_only_write_time=continued_write_time(known, reading, now))
         return with_upstreams(with_sources(altered(reading, upstreams=()), self.servers()), self.servers())
 
     def read_settings(self, instance: Instance) -> Instance:

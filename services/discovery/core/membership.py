@@ -342,4 +342,5 @@ def _without_positions(channel: ReplicationChannel) -> ReplicationChannel:
         heartbeat_age=None,
         received_heartbeat_count=None,
         applied_age=None,
+        idle_time=None,
     )

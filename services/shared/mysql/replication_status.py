@@ -34,6 +34,7 @@ _SELECT_HEARTBEATS: Final = (
     "SELECT s.CHANNEL_NAME AS channel, c.HEARTBEAT_INTERVAL AS period, s.COUNT_RECEIVED_HEARTBEATS AS heartbeats,"
     " TIMESTAMPDIFF(MICROSECOND, GREATEST(s.LAST_HEARTBEAT_TIMESTAMP, s.LAST_QUEUED_TRANSACTION_END_QUEUE_TIMESTAMP,"
     " s.QUEUEING_TRANSACTION_START_QUEUE_TIMESTAMP), NOW(6)) AS age_us,"
+    " s.LAST_HEARTBEAT_TIMESTAMP > s.LAST_QUEUED_TRANSACTION_END_QUEUE_TIMESTAMP AS idle,"
     " s.QUEUEING_TRANSACTION = '' AS whole"
     " FROM performance_schema.replication_connection_status s"
     " JOIN performance_schema.replication_connection_configuration c USING (CHANNEL_NAME)"
@@ -41,7 +42,7 @@ _SELECT_HEARTBEATS: Final = (
 """MySQL 8.0 and later: for each channel its heartbeat period in seconds, the number of received heartbeats, and the
 microseconds since the last contact with the source: a heartbeat or a transaction, because a busy source sends no
 heartbeats. NULL: none yet. `whole`: no transaction is being received, whose events would be a contact without a
-time of their own."""
+time of their own. `idle`: a heartbeat has followed the last whole transaction."""
 _COUNT_HEARTBEATS: Final = (
     "SELECT s.CHANNEL_NAME AS channel, c.HEARTBEAT_INTERVAL AS period, s.COUNT_RECEIVED_HEARTBEATS AS heartbeats,"
     " NULL AS age_us, 0 AS whole"
@@ -170,13 +171,15 @@ def _with_heartbeat(channel: ReplicationChannel, row: Row | None, now: datetime)
     period, count = row["period"], row.get("heartbeats")
     # TIMESTAMPDIFF returns NULL for a zero date.
     age = None if row["age_us"] is None else reported_span(int(row["age_us"]) / 1_000_000)
+    is_whole = _number(row.get("whole")) == 1
     return altered(
         channel,
         last_heartbeat_time=None if age is None else now - age,
         heartbeat_age=age,
         heartbeat_period=None if period is None else reported_span(float(period)),
         received_heartbeat_count=None if count is None else int(count),
-        between_transactions=_number(row.get("whole")) == 1,
+        between_transactions=is_whole,
+        idle_time=now - age if age is not None and is_whole and _number(row.get("idle")) == 1 else None,
     )
 
 
@@ -224,6 +227,7 @@ def _positions(row: Row) -> dict[str, Any]:
         "received_heartbeat_count": _count(row.get("Slave_received_heartbeats")),
         "last_heartbeat_time": None,
         "heartbeat_age": None,
+        "idle_time": None,
         "between_transactions": False,
     }
 

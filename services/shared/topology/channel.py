@@ -201,6 +201,7 @@ class ReplicationChannel(Value, frozen=True):
     used_up_attempts: bool = False
     retry_period: timedelta | None = None
     runs_until: bool = False
+    idle_time: datetime | None = None
 
     @property
     def endpoint(self) -> InstanceKey:

@@ -19,6 +19,7 @@ class ChannelUpdate(Value, frozen=True):
     heartbeat_age: timedelta | None = None
     received_heartbeat_count: int | None = None
     applied_age: timedelta | None = None
+    idle_time: datetime | None = None
 
 
 class ChannelPositions(Value, frozen=True):
@@ -137,6 +138,7 @@ def _channel_with_values(
         heartbeat_age=times.heartbeat_age,
         received_heartbeat_count=times.received_heartbeat_count,
         applied_age=times.applied_age,
+        idle_time=times.idle_time,
         received_gtid_set=positions.received_gtid_set,
         read_position=positions.read_position,
         executed_position=positions.executed_position,
@@ -186,6 +188,7 @@ def reading_update_of(instance: Instance, *, moved: bool = False) -> ReadingUpda
                 channel.heartbeat_age,
                 channel.received_heartbeat_count,
                 channel.applied_age,
+                channel.idle_time,
             )
             for channel in instance.channels
         ),

@@ -246,7 +246,15 @@ def _reuses_results(connection: MysqlConnection, columns: Columns, *statements: 
 
 def _comparable(row: Mapping[str, Any]) -> dict[str, Any]:
     """A row without what moves between two readings, numbers and times as text."""
-    moving = {"age_us", "heartbeats", "Slave_received_heartbeats", "Value", "Position", "LAST_HEARTBEAT_TIMESTAMP"}
+    moving = {
+        "age_us",
+        "idle",
+        "heartbeats",
+        "Slave_received_heartbeats",
+        "Value",
+        "Position",
+        "LAST_HEARTBEAT_TIMESTAMP",
+    }
     numbers = {"period": float, "HEARTBEAT_INTERVAL": float, "Slave_heartbeat_period": float}
     return {name: numbers.get(name, str)(value) for name, value in row.items() if name not in moving}
 

@@ -352,6 +352,8 @@ class Liveness:
         if by_agent:
             return True
         acknowledgers = standing.acknowledgers.items()
+        if failed.shutdown_s and not any(replica.channel.idle_s > failed.shutdown_s for replica, _ in acknowledgers):
+            return False  # The shutdown has acknowledged its waiting commits.
         are_intact = all(
             replica.process_id == process and not replica.channel.is_held_up for replica, process in acknowledgers
         )

@@ -49,6 +49,7 @@ class Channel:
         lacks_space: The receiver waits for space for its relay log, and reports no problem.
         is_new: It has not connected since its source was set.
         contact_s: When the last transaction or heartbeat arrived; None = none has.
+        idle_s: When the last heartbeat arrived.
         busy_until_s: The applier executes one long statement until then.
         stopped_by_hand_s: When a person has stopped its applier in this process; None: it has been started since.
         failure_count: The attempts to connect that have failed in a row.
@@ -68,6 +69,7 @@ class Channel:
         self.read_position: BinlogPosition | None = None
         self.executed_position: BinlogPosition | None = None
         self.contact_s: float | None = None
+        self.idle_s = 0.0
         self.busy_until_s = 0.0
         self.stopped_by_hand_s: float | None = None
 
@@ -296,10 +298,10 @@ class Channel:
             return is_reading() and world.is_open(server.host, source.host)
 
         def is_flowing() -> bool:
-            return is_linked() and source.runs and session.is_open
+            return is_linked() and not source.hung and session.is_open
 
         def has_news() -> bool:
-            return (not session.is_open or (dump.sent < len(source.data.history) and source.runs)) and is_linked()
+            return (not session.is_open or (dump.sent < len(source.data.history) and not source.hung)) and is_linked()
 
         while session.is_open or not is_linked():
             if dump.sent == len(source.data.history) and is_flowing():
@@ -310,7 +312,7 @@ class Channel:
             if not await world.until(has_news, min(self.info.heartbeat_s, timeout_s) if timeout_s > 0 else 1):
                 if is_flowing():
                     self.heartbeat_count += 1
-                    heard_s = self.contact_s = world.now_s
+                    heard_s = self.contact_s = self.idle_s = world.now_s
                 continue
             if not all(_lacks_domain(source, domain) for domain in unchecked_domains):
                 return  # The first transaction of a domain makes the source check the position, as a connection does.

@@ -177,7 +177,9 @@ def _heartbeats(server: Server) -> Rows:
         return []
     age_us = None if channel.contact_s is None else int((server.world.now_s - channel.contact_s) * 1e6)
     counts = {"heartbeats": channel.heartbeat_count, "age_us": age_us, "whole": int(not channel.has_half)}
-    return [{"channel": info.name, "period": info.heartbeat_s, **counts}]
+    return [
+        {"channel": info.name, "period": info.heartbeat_s, "idle": int(channel.idle_s == channel.contact_s), **counts}
+    ]
 
 
 def _connections(server: Server) -> Rows:

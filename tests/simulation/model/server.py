@@ -28,6 +28,8 @@ PORT: Final = 3306
 _DUPLICATE_KEY, _LOCK_WAIT_TIMEOUT, _READ_ONLY, _INTERRUPTED = 1062, 1205, 1290, 1317
 _DIRTY_S: Final = 30.0
 """How long Linux keeps a written page in memory."""
+_LAST_DUMPS_S: Final = 8.0
+"""How long a shutdown of MySQL waits for idle clients, before it disconnects its replicas."""
 _UNFLUSHED_S: Final = 1.0
 """InnoDB flushes its log once a second."""
 
@@ -105,6 +107,7 @@ class Server:
         must_stay_stopped: A person or an error about data has stopped its replication, which has not started since.
         is_locked: A rewind has locked its data directory, and starts it afterwards.
         stopped_process_id: The last process whose end its agent has confirmed in a fence.
+        shutdown_s: When it was shut down as a MySQL primary; None: it was not, or has started since.
         stalled: Why its disk completes no write; None = it does.
         is_behind_forwarder: Its address accepts connections while it is down, and then ends them.
         wake_up_s: Time until the thread of a released commit runs. If its wait applies again by then, it continues to
@@ -148,6 +151,7 @@ class Server:
     must_stay_stopped: bool = False
     is_locked: bool = False
     stopped_process_id: int = 0
+    shutdown_s: float | None = None
     wake_up_s: float = 0.0
     stalled: WaitCause | None = None
     blocked_until_s: float = 0.0
@@ -204,7 +208,7 @@ class Server:
         self.running, self.process_id, self.start_s = True, self.process_id + 1, self.world.now_s
         self.origin, self.has_written, self.semi_sync_on = Origin.START, False, self.variables.source_enabled
         self.commit_count = self.blocker_count = self.acknowledged_count = self.unacknowledged_count = 0
-        self.acknowledged, self.channel = {}, Channel(self)
+        self.acknowledged, self.channel, self.shutdown_s = {}, Channel(self), None
         self.check_replica_count()
         self.data.recover()
         if self.data.channel is not None and not skips_replica_start:
@@ -223,7 +227,7 @@ class Server:
         self.world.changed()
 
     async def shut_down(self) -> None:
-        """End the process normally."""
+        """End the process normally. A MySQL primary refuses all statements, but serves its replicas a little longer."""
         self.is_shutting_down = True
         if self.release.shutdown_acknowledges:
             self.variables.source_enabled = False
@@ -231,7 +235,17 @@ class Server:
         await asyncio.sleep(0.01)
         if self.running and self.is_shutting_down:
             self.data.log_stop()
+        is_serving = self.runs and self.release.shutdown_acknowledges and not self.variables.read_only
+        last_sessions = [dump.session for dump in self.dumps if is_serving and dump.session.is_open]
+        for session in self.sessions if is_serving else ():
+            session.has_seen_shutdown = self.world.is_open(self.host, session.client)
+        self.sessions = [session for session in self.sessions if session not in last_sessions]
         self.kill()
+        if is_serving:
+            self.sessions, self.shutdown_s = list(last_sessions), self.world.now_s
+            await self.world.until(lambda: self.running, _LAST_DUMPS_S)
+            for session in last_sessions:
+                session.kill()
 
     def lose_power(self) -> None:
         """End the process, and lose what it has not synced. Cut the host off first: it resets no connection."""

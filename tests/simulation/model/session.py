@@ -56,6 +56,7 @@ class Session:
         awaits_commits: Its request for the global read lock, or for `read_only`, waits for running commits.
         has_executor_lock: It holds the named lock of recovery's executors.
         on_end: Called when the server ends it.
+        has_seen_shutdown: The server has ended it with error 1053.
         activity: Number of statements that it has received; `is_executing` while one runs.
     """
 
@@ -72,6 +73,7 @@ class Session:
     awaits_commits: bool = False
     has_executor_lock: bool = False
     is_killed: bool = False
+    has_seen_shutdown: bool = False
     activity: int = 0
     is_executing: bool = False
 

@@ -55,6 +55,16 @@ def test_primary_that_is_cut_off_and_can_fall_back_proves_nothing() -> None:
     assert "no normal shutdown" in strict.proof
 
 
+@pytest.mark.parametrize(
+    ("idle_s", "state"), [(None, LossState.UNKNOWN), (-1, LossState.UNKNOWN), (1, LossState.PROVEN_NONE)]
+)
+def test_normal_shutdown_needs_a_later_heartbeat_for_a_proof(idle_s: int | None, state: LossState) -> None:
+    reading = replace(primary().reading, shutting_down=True, first_missed_time=NOW)
+    served, idle_time = replica("a", semi_sync=ACKER), NOW + timedelta(seconds=idle_s) if idle_s else None
+    served = replace(served, channels=(replace(served.channels[0], idle_time=idle_time),))
+    assert loss(primary(semi_sync=SEMI_SYNC, reading=reading), served, replica("b", semi_sync=ACKER)).state is state
+
+
 def test_fenced_primary_that_has_lost_transactions_proves_nothing() -> None:
     assert loss(primary(), replica("a", 110), fenced=gtids(100)).state is LossState.UNKNOWN
 

@@ -236,6 +236,7 @@ FULL = Instance(
             read_position=BinlogPosition("b.000002", 8),
             executed_position=BinlogPosition("b.000002", 4),
             last_heartbeat_time=NOW,
+            idle_time=NOW,
             heartbeat_period=timedelta(seconds=1),
             tls=True,
             settings=ChannelSettings(

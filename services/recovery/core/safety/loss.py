@@ -31,6 +31,7 @@ from services.recovery.core.safety.no_avoidable_loss import abandoned, shows_wai
 from services.recovery.core.servers.agents import LogOffer, search_start
 from services.recovery.core.servers.positions import (
     Held,
+    channel_from,
     common,
     empty_set,
     executed,
@@ -71,6 +72,7 @@ _MERGED_READINGS: Final = timedelta(seconds=3)
 """Discovery merges readings that differ only in positions, so there may have been probes between two of them."""
 _NO_OPEN_RESTART: Final = "its option file lets it acknowledge no commit alone if it restarts unseen"
 """MariaDB can persist neither `read_only` nor semi-sync."""
+_SHUTDOWN: Final = "a normal shutdown acknowledges waiting commits, and no replica is known to have received them"
 _ANONYMOUS: Final = "the gtid_mode of the old primary is not ON, so it may have transactions without a GTID"
 
 
@@ -257,13 +259,15 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
         replicas = "a replica" if absent == 1 else f"{absent} replicas"
         verb = "is" if absent == 1 else "are"
         return unknown, f"{replicas} that may have acknowledged commits {verb} down, just restarted or unknown"
+    if _may_have_acknowledged_in_shutdown(primary, read):
+        return unknown, _SHUTDOWN
     received = union_all(primary.flavor, filter(None, (holdings[replica.key].replicated for replica in read)))
     until, has_ended = wait_start + min(timeout, _LONGEST), situation.primary_has_ended
     # The process that has ended during a fence may already have been its next one.
     is_last_process = has_ended and not (situation.fence and situation.fence.state is StepState.UNKNOWN)
     assumptions = [
         *([] if has_ended else [f"it is fenced before its timeout ends at {until:%Y-%m-%d %H:%M} UTC"]),
-        *(["no normal shutdown acknowledges its waiting commits"] if primary.flavor is Flavor.MYSQL else []),
+        *(["no normal shutdown acknowledges its waiting commits unseen"] if primary.flavor is Flavor.MYSQL else []),
         *([_NO_OPEN_RESTART] if primary.flavor is Flavor.MARIADB and not is_last_process else []),
     ]
     evidence = f"the primary was semi-synchronous (wait count {needed}, acknowledging replicas read: {len(read)})"
@@ -272,6 +276,19 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
         AcknowledgedState.BOUNDED, str(most), until, seen_time, situation.process_ended, _log_position(primary, read)
     )
     return bound, evidence + (f", assuming that {' and '.join(assumptions)}" if assumptions else "")
+
+
+def _may_have_acknowledged_in_shutdown(primary: Instance, replicas: Iterable[Instance]) -> bool:
+    """Return whether a MySQL primary has reported its shutdown, and has sent none of these replicas a heartbeat since.
+
+    It ends the wait of its commits at once, but serves its replicas for 8 s more while any session is idle, as that of
+    the leader is. A heartbeat shows that a replica has received the whole binary log.
+    """
+    since = primary.reading.first_missed_time
+    if primary.flavor is not Flavor.MYSQL or not primary.reading.shutting_down:
+        return False
+    channels = filter(None, (channel_from(replica, primary.key) for replica in replicas))
+    return not any(since and channel.idle_time and channel.idle_time > since for channel in channels)
 
 
 def _log_position(primary: Instance, replicas: Iterable[Instance]) -> BinlogPosition | None:

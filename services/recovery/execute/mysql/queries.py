@@ -202,7 +202,8 @@ def _as_known(known: Instance, channels: tuple[ReplicationChannel, ...]) -> tupl
 
 def _filled(channel: ReplicationChannel, before: ReplicationChannel) -> ReplicationChannel:
     period = before.heartbeat_period if channel.heartbeat_period is None else channel.heartbeat_period
-    return replace(channel, heartbeat_period=period, settings=before.settings)
+    idle_time = before.idle_time if channel.endpoint == before.endpoint else None
+    return replace(channel, heartbeat_period=period, settings=before.settings, idle_time=idle_time)
 
 
 _TRUE: Final = ("ON", "1")

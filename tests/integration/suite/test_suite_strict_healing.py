@@ -1,0 +1,67 @@
+"""A strict cluster with the default policy keeps every acknowledged write, and heals without an operator."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from primacy.recovery.v1 import recovery_pb2 as pb
+
+from lab import Flavor, Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.outcome import is_strict_in_force
+from lab.nodes.suite import Suite
+from services.shared.registry.policy import Durability
+from tests.integration.suite.test_suite_rebuild import has_rows, is_healthy, managed, newest, run
+
+pytestmark = pytest.mark.timeout(400)
+
+
+@contextlib.asynccontextmanager
+async def strict(topology: str, flavor: Flavor, directory: Path) -> AsyncIterator[tuple[Suite, Fleet]]:
+    async with Lab() as lab:
+        fleet = await lab.deploy(topology, flavor=flavor, semi_sync=True, options=["--read-only=ON"])
+        await fleet.primary.execute("SET GLOBAL read_only = OFF")
+        async with managed(fleet, directory) as suite:
+            await suite.set_policy(durability=Durability.STRICT)
+            await eventually(lambda: is_strict_in_force(suite.node(1)), within=60)
+            yield suite, fleet
+
+
+async def waiting_commit(primary: LabInstance, number: int) -> asyncio.Task[object]:
+    """Return the insert of a row, once it waits for a replica."""
+    commit = asyncio.create_task(primary.execute(f"INSERT INTO app.writes (id) VALUES ({number})", timeout_s=300))
+    waiting = "SELECT id FROM information_schema.processlist WHERE state LIKE 'Waiting for semi-sync%'"
+    await eventually(lambda: primary.query(waiting), within=30)
+    return commit
+
+
+async def status_has(suite: Suite, text: str) -> bool:
+    assert text in " ".join((await run(suite, "status")).out.split())
+    return True
+
+
+@pytest.mark.mysql
+async def test_primary_that_is_shut_down_is_replaced_only_if_a_replica_has_everything(tmp_path: Path) -> None:
+    async with strict("p -> a b", Flavor.MYSQL, tmp_path) as (suite, fleet):
+        p = fleet.primary
+        await eventually(lambda: is_healthy(suite), within=60)
+        for replica in fleet.replicas:
+            await replica.execute("STOP REPLICA IO_THREAD")
+        commit = await waiting_commit(p, 2)
+        await p.shutdown()
+        await asyncio.gather(commit, return_exceptions=True)  # It nearly always succeeds.
+        for replica in fleet.replicas:
+            await replica.execute("START REPLICA IO_THREAD")
+        await eventually(lambda: status_has(suite, "a normal shutdown acknowledges waiting commits"), within=60)
+
+        await p.start()
+        await newest(suite, pb.RECOVERY_KIND_RESTARTED_PRIMARY)
+        await eventually(lambda: is_healthy(suite), within=60)
+        await p.shutdown()
+        failover = await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)
+        assert failover.loss.state == pb.Loss.STATE_PROVEN_NONE
+        assert await has_rows(next(server for server in fleet if server.endpoint == failover.successor), 1, 2)
