@@ -80,6 +80,8 @@ def fence(work: Work[FenceCommand]) -> StepResult:
     result = _make_read_only(work)
     if not isinstance(result, FenceResult) or result.reading is None:
         return result
+    if any(isinstance(sent, SetSemiSync) for sent in result.operations or work.command.step.operations):
+        result = replace(result, was_waiting=True)
     if not work.command.urgent:
         result = _with_history(work, result)
     if not work.session.dialect.mariadb:
@@ -97,9 +99,8 @@ def _with_history(work: AnyWork, fenced: FenceResult) -> FenceResult:
     """Return a fence with the facts that show whether clients may have seen the last commits of its server."""
     session, server = work.session, fenced.reading
     assert server is not None
-    has_ended_wait = any(isinstance(sent, SetSemiSync) for sent in fenced.operations or work.command.step.operations)
     is_waiting = session.dialect.mariadb and session.read_semi_sync(server).semi_sync.source_enabled
-    fenced = replace(fenced, was_waiting=has_ended_wait or bool(is_waiting))
+    fenced = replace(fenced, was_waiting=bool(fenced.was_waiting or is_waiting))
     if fenced.wrote is not False:
         return fenced
     was_shut_down = None if session.dialect.mariadb else session.was_shut_down(server)

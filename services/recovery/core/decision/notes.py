@@ -16,10 +16,12 @@ from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.drift import drift_of, needs_row_check, passed_on
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, StopCause
 from services.recovery.core.model.change import ChangeKind
+from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.discarded_gtids import discarded_by_copy
 from services.recovery.core.procedures.run import Run
+from services.recovery.core.safety.loss import unacknowledged_at
 from services.recovery.core.servers.positions import executed, own_transactions
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.operations import InjectEmpty, ResetReplica, SkipEventGroup, Threads
@@ -193,7 +195,20 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
         changed = with_back_off(_with_clients(changed, run), run.recovery, run.now)
         if changed != subject:
             notes[subject.server_uuid] = changed
+    for recorded in record.members:
+        member = notes.get(recorded.server_uuid, recorded)
+        if errant := _found_waiting(member, recorded.errant, run):
+            notes[member.server_uuid] = replace(member, errant=errant)
     return list(notes.values())
+
+
+def _found_waiting(member: MemberRecord, earlier: ExtraTransactions | None, run: Run) -> ExtraTransactions | None:
+    """Return what to keep for the comparison of a former primary that was fenced without one; None = nothing."""
+    fence = run.first_fences.get(run.snapshot.known_as(member.endpoint))
+    is_compared = member.role is not Role.DEPOSED or (member.errant is not None and not member.errant.is_empty)
+    if fence is None or member.acknowledged is None or is_compared:
+        return None
+    return unacknowledged_at(fence, member.acknowledged) or earlier
 
 
 def _drift_of_copy(record: ClusterRecord, run: Run) -> Drifts:

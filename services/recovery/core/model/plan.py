@@ -158,6 +158,11 @@ class ExtraTransactions:
     reason: str = ""
 
     @property
+    def is_empty(self) -> bool:
+        """Whether it names no transaction: there is none, or the servers could not be compared."""
+        return self.harmless and not self.never_acknowledged
+
+    @property
     def harmless(self) -> bool:
         """Whether all of them may be discarded."""
         return not self.possibly_acknowledged and not self.unknown

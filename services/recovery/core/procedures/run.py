@@ -19,6 +19,7 @@ from services.recovery.core.model.step import RecoveryState, Step, StepKind, Ste
 from services.recovery.core.servers.positions import as_applied
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
+from services.recovery.core.steps.fence import FenceResult
 from services.recovery.core.steps.repoint import BacklogResult
 from services.recovery.core.steps.rescue import RescueResult
 from services.shared.topology.drift import Drifts
@@ -78,6 +79,7 @@ class Run:
         asks_for_rewinds: The agent of the failed server has reported that each start does, and its policy agrees.
         has_routers: See `SideEffects`.
         fence: The newest result of a fence of the failed server.
+        first_fences: The first successful fence of each server.
         rescue: See `Situation`.
         receiving: The replicas that had not received their backlog when their re-point ended.
         plan: The newest decision of the procedure, or why it was refused.
@@ -100,6 +102,7 @@ class Run:
         self.asks_for_rewinds = False
         self.has_routers = False
         self.fence: StepResult | None = None
+        self.first_fences: dict[InstanceKey, FenceResult] = {}
         self.rescue: RescueResult | None = None
         self.receiving: set[InstanceKey] = set()
         self.plan: Plan | None = None
@@ -205,6 +208,8 @@ class Run:
             self.fence, self.rescue = result, None  # It may have run again since its log was read.
             if result.done and result.reading is not None and self.is_other_server(result.reading):
                 self.fence = StepResult(result.number, result.state, result.outcome, gone=True)
+        if isinstance(result, FenceResult) and result.done:
+            self.first_fences.setdefault(server.key, result)
         if isinstance(result, RescueResult):
             self.rescue = result
         if isinstance(result, BacklogResult):

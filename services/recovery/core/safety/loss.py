@@ -467,12 +467,28 @@ def actual_loss(
     else:
         state, proof = LossState.PROVEN_NONE, "the current primary has all transactions of the former one"
     extra = recovery.extra
-    if extra is None or not is_same_classification(extra, only_there):
-        times = former.reading.last_checked_time, start_time(former)
-        history = FormerPrimaryHistory(*times, fence.wrote, fence.was_shut_down, fence.was_waiting, fence.log_end)
-        extra = classify_errant(only_there, acknowledged, history)
+    if extra is not None and only_there and former.setback is None and is_within(only_there, extra.never_acknowledged):
+        extra = ExtraTransactions(str(only_there), reason=extra.reason)
+    elif extra is None or not is_same_classification(extra, only_there):
+        extra = classify_errant(only_there, acknowledged, _history(fence, former))
     doubt = _why_incomparable(cluster, former) or _why_set_back(cluster, former, primary)
     return Loss(state, str(only_there), proof, acknowledged=acknowledged).with_doubt(doubt), extra
+
+
+def unacknowledged_at(fence: FenceResult, acknowledged: AcknowledgedTransactions) -> ExtraTransactions | None:
+    """Return the commits of a former MySQL primary that its fence has found waiting; None: none are proven to be.
+
+    That fence ends the wait, so no later one has this evidence. It needs no comparison with the current primary.
+    """
+    if fence.reading is None or not isinstance(has := executed(fence.reading), MysqlGtidSet):
+        return None
+    extra = classify_errant(has, acknowledged, _history(fence, fence.reading))
+    return ExtraTransactions(extra.never_acknowledged, reason=extra.reason) if extra.never_acknowledged else None
+
+
+def _history(fence: FenceResult, former: Instance) -> FormerPrimaryHistory:
+    times = former.reading.last_checked_time, start_time(former)
+    return FormerPrimaryHistory(*times, fence.wrote, fence.was_shut_down, fence.was_waiting, fence.log_end)
 
 
 def _why_set_back(cluster: Cluster, former: Instance, primary: Instance) -> str:
