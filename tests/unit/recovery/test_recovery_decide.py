@@ -679,6 +679,13 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (UP, A, replica("b", source=A.key, io_state=ThreadState.OFF, io_errno=1236)), {"record": record_of(UP, A, B)},
         Row.SOURCE_LACKS_LOGS, RecoveryKind.REJOIN,
     ),
+    "a power cut removes a channel": (
+        (mariadb_primary(reading=READ), mariadb_replica("a", channels=(), **RESTARTED)), {},
+        Row.POWER_CUT_UNDOES_A_MOVE, {"a": Role.LEFT},
+    ),
+    "left below a former primary that has rejoined": (
+        (UP, A, FOLLOWER), {"record": with_facts(SWITCHED, B, role=Role.LEFT)}, Row.LEFT_BEHIND, RecoveryKind.REJOIN,
+    ),
     "a replica restarts without its channel": (
         (UP, replace(DETACHED, **RESTARTED)), {"record": recorded(a={"stop_cause": StopCause.LASTING})},
         Row.REPLICA_IS_READ, {"a": Role.REPLICA},
@@ -903,6 +910,13 @@ NEAR_MISSES: dict[Row, dict[str, tuple[tuple[Instance, ...], dict[str, Any]]]] =
     Row.ATTACHED_BY_ANOTHER_TOOL: {
         "primacy compares it itself": ((UP, A), DEPOSED),
         "it is detached": ((UP, DETACHED), {**DEPOSED, **WATCHED}),
+    },
+    Row.POWER_CUT_UNDOES_A_MOVE: {
+        "it has its channel": ((mariadb_primary(reading=READ), mariadb_replica("a", **ON, **RESTARTED)), {}),
+        "an operator had removed it": (
+            (mariadb_primary(reading=READ), mariadb_replica("a", channels=(), **RESTARTED)),
+            {"record": recorded(a={"stop_cause": StopCause.LASTING})},
+        ),
     },
     Row.SOURCE_LACKS_LOGS: {
         "it replicates": ((UP, A, FOLLOWER), {}),

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+from typing import Final
+
 from services.recovery.core.cluster.classify import State, lost_of_record, new_setback
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.record import PASSING_CAUSES
@@ -16,14 +19,18 @@ from services.recovery.core.safety.durability import before_writes
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
 from services.recovery.core.servers.positions import own_transactions
-from services.recovery.core.servers.replicate_from import why_out_of_order
+from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
 from services.shared.mysql.extra_transactions import Same, Unknown, compare
 from services.shared.registry.durability import NO_FALLBACK, never_falls_back
 from services.shared.registry.policy import Mode
 from services.shared.topology.channel import BINLOG_UNAVAILABLE
 from services.shared.topology.drift import handling_of
-from services.shared.topology.process import ProcessMatch, match_process
+from services.shared.topology.process import ProcessMatch, match_process, started_after
 from services.shared.topology.role import REPLACED, Role
+from services.shared.topology.server import Flavor
+
+_LONGEST_REBOOT: Final = timedelta(hours=1)
+"""A replica that starts below a former primary later than this after the promotion was put there on purpose."""
 
 # Any member.
 
@@ -191,6 +198,32 @@ def is_attached(member: Member, known: DecisionInput) -> bool:
     return follows(member, known) and not member.takes_writes
 
 
+def may_keep_source(member: Member, known: DecisionInput) -> bool:
+    """Its source is no former primary, below which it would acknowledge nothing, or no rejoin could move it."""
+    cluster, reading, primary = known.cluster, member.reading, known.primary.instance
+    assert reading is not None
+    if not any(source.key in member.sources and was_primary(source, known) for source in cluster.others):
+        return True
+    if is_only_watched(member, known) or not may_rejoin(member, known) or cluster.standby_of(member.key):
+        return True
+    if primary is None or reading.allows_anonymous or len(reading.channels) > 1:
+        return True
+    return bool(why_not_replicate_from(reading, primary, cluster.policy))
+
+
+def has_earlier_channel(member: Member, known: DecisionInput) -> bool:
+    """MariaDB does not sync `master.info`: it was replicating, and has no source now, or a former primary."""
+    reading, record = member.reading, known.cluster.record
+    assert reading is not None
+    assert record is not None
+    if reading.flavor is not Flavor.MARIADB or member.record.stop_cause is not None:
+        return False
+    if not reading.channels:
+        return True
+    is_soon = record.publish_time is not None and not started_after(reading, record.publish_time + _LONGEST_REBOOT)
+    return is_soon and not may_keep_source(member, known)
+
+
 def has_replaced_source(member: Member, known: DecisionInput) -> bool:
     """Its source is `deposed`, `fenced`, `diverged` or `copying`."""
     return _role_of_source(member, known) in REPLACED
@@ -274,6 +307,8 @@ def can_rejoin_now(member: Member, known: DecisionInput) -> bool:
 
 def needs_copy(member: Member, known: DecisionInput) -> bool:
     """Its rejoin is refused, and waiting for the primary would not change that."""
+    if follows(member, known):  # It may only have been read after the primary.
+        return False
     refusal = refusal_of(rejoin_of(Row.LEFT_BEHIND, member, known), known)
     plan = refusal.plan if refusal is not None else None
     return plan is not None and plan.refusal is not PlanRefusal.SUCCESSOR_LAGGING
