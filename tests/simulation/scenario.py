@@ -24,7 +24,7 @@ from tests.simulation.circumstances import Circumstance, Moment
 
 AN_HOUR_S: Final = 3600.0
 _INCIDENTS_PER_MONTH: Final = 3
-_RECOMMENDED: Final = "--durability strict --rebuild-unacknowledged"
+_RECOMMENDED: Final = "--durability strict"
 """The policy of `docs/how-to/install.md`."""
 _PAUSES_S: Final = (0.01, 0.05, 0.3, 1, 2, 2, 5, 11)
 _THREE_NODES: Final = 0.1

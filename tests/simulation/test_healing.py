@@ -42,16 +42,16 @@ def test_unacknowledged_surplus_is_no_risk_and_does_not_prevent_the_next_failove
         await fail(fleet, second, 5)
         assert fleet.clusters[0].published is not second
 
-    run(script, "p@dc1 -> r1@dc2 r2@dc3 r3@dc3", STRICT, flavor=flavor, node_count=1)
+    run(script, "p@dc1 -> r1@dc2 r2@dc3 r3@dc3", f"{STRICT} --no-rebuild-unacknowledged", flavor=flavor, node_count=1)
 
 
-@pytest.mark.parametrize(("durability", "role"), [(STRICT, "replica"), ("", "diverged")])
-def test_policy_rebuilds_only_what_no_client_saw_committed(durability: str, role: str) -> None:
+@pytest.mark.parametrize(("policy", "role"), [(STRICT, "replica"), ("--rebuild-unacknowledged", "diverged")])
+def test_policy_rebuilds_only_what_no_client_saw_committed(policy: str, role: str) -> None:
     async def script(fleet: Fleet) -> None:
         await return_with_surplus(fleet)
         assert roles(fleet)["p"] == role
 
-    run(script, THREE, f"{durability} --rebuild-unacknowledged", node_count=1)
+    run(script, THREE, policy, node_count=1)
 
 
 @pytest.mark.parametrize(
@@ -76,8 +76,7 @@ def test_crash_at_each_step_of_a_rewind_needs_no_operator(victim: str, flavor: F
             await wait(fleet, 1)
             assert await fleet.world.until(lambda: is_whole(fleet) and is_promising(fleet), 40), step
 
-    policy = f"{STRICT} --rebuild-unacknowledged"
-    run(script, THREE, policy, flavor, agents=Agents.ALL, has_drop_in=True, flaps=True, node_count=1)
+    run(script, THREE, STRICT, flavor, agents=Agents.ALL, has_drop_in=True, flaps=True, node_count=1)
 
 
 def test_replica_that_keeps_stopping_is_started_each_time() -> None:

@@ -11,7 +11,9 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import AgentReport
 
+from services.recovery.core.procedures.rebuild import is_cloned
 from services.recovery.core.servers.agents import verification_of, why_cannot_fetch
+from services.recovery.core.steps.operations import dialect_of
 from services.recovery.health.group import not_ready
 from services.recovery.health.verdict import problem
 from services.shared.registry.policy import Policy
@@ -106,3 +108,12 @@ def _why_no_rescue(replica: Instance, primary: InstanceKey, reports: Reports) ->
     if of_replica.rescue_blocked and not of_replica.silent:
         return f"does not reach port {of_primary.rescue_port} of {primary.host}; open it in the firewall"
     return ""
+
+
+def why_hook_needed(reports: Mapping[InstanceKey, AgentReport], primary: Instance, policy: Policy) -> str:
+    """Return why the automatic rebuild of a crashed primary depends on a `rebuild` hook; empty if it does not."""
+    rewinds = policy.rewind and primary.key in reports and reports[primary.key].asks_for_rewinds
+    may_be_rebuilt = policy.rebuild_automatically or (policy.rebuild_unacknowledged and not rewinds)
+    if not may_be_rebuilt or primary.flavor is None or is_cloned(dialect_of(primary), policy):
+        return ""
+    return f"{primary.key} may need a copy after a crash; configure a `rebuild` hook"

@@ -30,9 +30,10 @@ from services.recovery.core.cluster.errant import is_harmless
 from services.recovery.core.decision.decision import Wait
 from services.recovery.core.decision.standbys import standbys_of
 from services.recovery.core.model.finding import BlockedFinding
+from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.health import readiness
-from services.recovery.health.agents import Reports, agent_problems, agents_summary
+from services.recovery.health.agents import Reports, agent_problems, agents_summary, why_hook_needed
 from services.recovery.health.budget import BURST_S, Budget
 from services.recovery.health.group import GroupView, group_conditions, not_ready
 from services.recovery.health.lag_history import LagHistory, highest_lag
@@ -398,6 +399,8 @@ class HealthMonitor:
         name = state.lasting_alias(cluster_id, discovered.alias) or cluster_id
         health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])
         health.rebuild_obstacle = self._rebuild_refusals.get(cluster_id, "")
+        if primary and not (health.rebuild_obstacle or self._app.node.side_effects.hooks.at(HookPoint.REBUILD)):
+            health.rebuild_obstacle = why_hook_needed(reports, primary, policy)
         if published:
             health.primary, health.partner = str(published.endpoint), published.partner
             health.members.extend(roles_to_proto(published.members))

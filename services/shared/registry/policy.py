@@ -113,7 +113,9 @@ class Policy:
     start_stopped_replication: bool = _field(True, "Start replication that has stopped for a passing reason.")
     rejoin_automatically: bool = _field(True, "Attach servers that a failover left behind, if nothing is lost by it.")
     rebuild_automatically: bool = _field(False, "Export and replace the data of those that cannot be attached.")
-    rebuild_unacknowledged: bool = _field(False, "Do so only if no client saw their errant transactions committed.")
+    rebuild_unacknowledged: bool = _field(
+        False, "Do so if no client saw their errant commits; on if durability is strict."
+    )
     rebuild_by_hook: bool = _field(False, "Copy with the rebuild hook instead of MySQL's clone plugin.")
     verify_drift: bool = _field(True, "Compare the rows of a replica that has data drift with the primary.")
     verify_interval: timedelta | None = _field(None, "Compare the rows of each replica this often; 0 = never.")
@@ -208,6 +210,7 @@ def effective_policy(
     if "durability" in values and values["durability"].is_strict:
         values |= {"loss_rule": LossRule.LOSSLESS, "max_lost_transactions": None}
         values.setdefault("failure_timeout", _STRICT_FAILURE_TIMEOUT)
+        values.setdefault("rebuild_unacknowledged", True)  # Otherwise the next failover may leave no replica.
         sources |= dict.fromkeys(("loss_rule", "max_lost_transactions"), sources["durability"])
     rank = list(Mode).index
     if "mode" in values and rank(values["mode"]) > rank(defaults.mode):

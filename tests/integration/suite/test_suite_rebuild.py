@@ -132,9 +132,7 @@ async def test_cluster_heals_itself_after_two_failovers(flavor: Flavor, tmp_path
         await fleet.primary.execute("SET GLOBAL read_only = OFF")
         p, by_port = fleet.primary, {server.port: server for server in fleet}
         async with managed(fleet, tmp_path) as suite:
-            await suite.set_policy(
-                durability=Durability.STRICT, rebuild_unacknowledged=True, block_period=timedelta(seconds=1)
-            )
+            await suite.set_policy(durability=Durability.STRICT, block_period=timedelta(seconds=1))
             assert "never rebuilt" in (await run(suite, f"server rebuild {p.endpoint}")).err
 
             await eventually(lambda: is_strict_in_force(suite.node(1)), within=30)

@@ -25,7 +25,7 @@ _ENABLED: Final[Mapping[RecoveryKind, Callable[[Policy], bool]]] = {
     RecoveryKind.READ_ONLY_PRIMARY: lambda policy: policy.recover_read_only_primary,
     RecoveryKind.RESTARTED_PRIMARY: lambda policy: policy.reopen_restarted_primary,
     RecoveryKind.REJOIN: lambda policy: policy.rejoin_automatically,
-    RecoveryKind.REBUILD: lambda policy: policy.rebuild_automatically or policy.rebuild_unacknowledged,
+    RecoveryKind.REBUILD: lambda policy: policy.allows_rebuilds,
     RecoveryKind.STOPPED_REPLICA: lambda policy: policy.start_stopped_replication,
 }
 """The automatic recoveries that have a switch in the policy."""

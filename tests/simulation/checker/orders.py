@@ -56,7 +56,7 @@ class Policy:
     reopen_restarted_primary: bool = True
     rejoin_automatically: bool = True
     rebuild_automatically: bool = False
-    rebuild_unacknowledged: bool = False
+    rebuild_unacknowledged: bool | None = None
     start_stopped_replication: bool = True
 
     def ignores(self, host: str) -> bool:
@@ -65,6 +65,11 @@ class Policy:
     @property
     def is_strict(self) -> bool:
         return self.durability.startswith("strict")
+
+    @property
+    def allows_rebuilds(self) -> bool:
+        unacknowledged = self.is_strict if self.rebuild_unacknowledged is None else self.rebuild_unacknowledged
+        return self.rebuild_automatically or unacknowledged
 
     @property
     def protection(self) -> str:

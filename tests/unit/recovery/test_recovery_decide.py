@@ -50,6 +50,7 @@ from services.shared.topology.server import (
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node
 from tests.support.recovery.topologies import (
+    ACKER,
     CLUSTER,
     NOW,
     PROCESS,
@@ -589,6 +590,12 @@ WAS_PRIMARY = replace(UNCONFIRMED, former=SWITCHED.former)
 WRITABLE = replace(A, read_only=False, super_read_only=False)
 COPIES = {"rebuild_automatically": True}
 UNSEEN = recorded(Role.DIVERGED, a={"errant": ExtraTransactions(never_acknowledged=f"{A.server_uuid}:1-5")})
+SPREAD = with_facts(
+    record_of(UP, diverged=A, left=B),
+    A,
+    errant=ExtraTransactions(never_acknowledged=f"{A.server_uuid}:1-5"),
+    acknowledged=AcknowledgedTransactions(AcknowledgedState.BOUNDED),
+)
 TIMED_OUT = replica("a", sql_state=ThreadState.OFF, sql_errno=1205, **ON)
 PAUSING = replica(
     "a",
@@ -678,6 +685,10 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "an intermediate refuses its replica": (
         (UP, A, replica("b", source=A.key, io_state=ThreadState.OFF, io_errno=1236)), {"record": record_of(UP, A, B)},
         Row.SOURCE_LACKS_LOGS, RecoveryKind.REJOIN,
+    ),
+    "a lost replica has received what no client saw": (
+        (UP, BRANCHED, replace(FOLLOWER, executed_gtid_set=AHEAD)), {"record": SPREAD},
+        Row.RECEIVED_UNACKNOWLEDGED_WRITES, {"b": Role.DIVERGED},
     ),
     "a power cut removes a channel": (
         (mariadb_primary(reading=READ), mariadb_replica("a", channels=(), **RESTARTED)), {},
@@ -910,6 +921,17 @@ NEAR_MISSES: dict[Row, dict[str, tuple[tuple[Instance, ...], dict[str, Any]]]] =
     Row.ATTACHED_BY_ANOTHER_TOOL: {
         "primacy compares it itself": ((UP, A), DEPOSED),
         "it is detached": ((UP, DETACHED), {**DEPOSED, **WATCHED}),
+    },
+    Row.RECEIVED_UNACKNOWLEDGED_WRITES: {
+        "it has none": ((UP, BRANCHED, FOLLOWER), {"record": SPREAD}),
+        "it has its own, too": (
+            (UP, BRANCHED, replace(FOLLOWER, executed_gtid_set=f"{AHEAD},{B.server_uuid}:1")),
+            {"record": SPREAD},
+        ),
+        "it may have acknowledged them": (
+            (UP, BRANCHED, replace(FOLLOWER, executed_gtid_set=AHEAD, semi_sync=ACKER)),
+            {"record": SPREAD},
+        ),
     },
     Row.POWER_CUT_UNDOES_A_MOVE: {
         "it has its channel": ((mariadb_primary(reading=READ), mariadb_replica("a", **ON, **RESTARTED)), {}),

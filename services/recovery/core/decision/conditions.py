@@ -20,8 +20,8 @@ from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
 from services.recovery.core.servers.positions import own_transactions
 from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
-from services.shared.mysql.extra_transactions import Same, Unknown, compare
-from services.shared.registry.durability import NO_FALLBACK, never_falls_back
+from services.shared.mysql.extra_transactions import Has, Same, Unknown, compare
+from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back
 from services.shared.registry.policy import Mode
 from services.shared.topology.channel import BINLOG_UNAVAILABLE
 from services.shared.topology.drift import handling_of
@@ -331,6 +331,19 @@ def has_only_unacknowledged(member: Member, known: DecisionInput) -> bool:
     if not member.record.has_unacknowledged_surplus or member.takes_writes or reading is None or primary is None:
         return False
     return is_unacknowledged_surplus(compare(known.situation(member.key).as_writer(reading), primary), member.record)
+
+
+def shares_unacknowledged(member: Member, known: DecisionInput) -> bool:
+    """It has errant transactions, all from the unacknowledged ones of its source, and cannot have acknowledged them."""
+    assert member.reading is not None
+    source = known.cluster.member_at(member.sources[0]) if member.sources else None
+    if source is None or source.record.acknowledged is None or known.primary.reading is None:
+        return False
+    if may_acknowledge(member.reading) and not source.record.acknowledged.process_ended:
+        return False
+    surplus = member.compared_with(known.primary)
+    is_from_source = isinstance(surplus, Has) and member.compared_with(source) == Same() and not member.record.drift
+    return is_from_source and is_unacknowledged_surplus(surplus, source.record)
 
 
 def may_discard_those(member: Member, known: DecisionInput) -> bool:

@@ -88,6 +88,7 @@ class Row(enum.Enum):
     REPLICATES_AGAIN = enum.auto()
     LOG_OUT_OF_ORDER = enum.auto()
     REJOIN_HAS_FAILED = enum.auto()
+    RECEIVED_UNACKNOWLEDGED_WRITES = enum.auto()
     POWER_CUT_UNDOES_A_MOVE = enum.auto()
     SOURCE_WAS_REPLACED = enum.auto()
     SOURCE_LACKS_LOGS = enum.auto()

@@ -68,6 +68,13 @@ def set_aside(member: Member, _: DecisionInput) -> MemberRecord:
     return member.record if member.role in (Role.DEPOSED, Role.COPYING) else replace(member.record, role=Role.DIVERGED)
 
 
+def diverge_with_source(member: Member, known: DecisionInput) -> MemberRecord:
+    """It is `diverged`, with what the fence of its source has proven about their errant transactions."""
+    source = known.cluster.record_at(member.sources[0])
+    assert source is not None
+    return replace(member.record, role=Role.DIVERGED, errant=source.errant)
+
+
 def suspect_reused_gtids(member: Member, known: DecisionInput) -> MemberRecord:
     return set_aside(member, known).with_drift(Drift(Cause.REUSED_GTIDS))
 

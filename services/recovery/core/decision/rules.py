@@ -191,7 +191,8 @@ REPAIRS: Final = Table[Call](
          "With `--rebuild-automatically`, a `diverged` or `copying` member is rebuilt.",
          UNUSABLE, RESPONDS, [it.is_read_only, it.may_be_rebuilt], do.rebuild),
     Rule(Row.ONLY_UNACKNOWLEDGED_WRITES,
-         "With `--rebuild-unacknowledged`, it is rebuilt if no client saw its errant transactions committed.",
+         "With `--rebuild-unacknowledged`, which strict durability implies, it is rebuilt if no client saw its errant"
+         " transactions committed.",
          UNUSABLE, RESPONDS, [it.has_only_unacknowledged, it.may_discard_those], do.rebuild),
     Rule(Row.NEEDS_REBUILD,
          "Otherwise it stays read-only, and a rebuild is advised.",
@@ -268,6 +269,9 @@ NOTES: Final = Table[Note](
     Rule(Row.REJOIN_HAS_FAILED,
          "A member cannot get or apply the binary log of the primary after a rejoin, so it is `diverged`.",
          LEFT + FENCED, RESPONDS, [it.cannot_apply], Role.DIVERGED),
+    Rule(Row.RECEIVED_UNACKNOWLEDGED_WRITES,
+         "A `left` member has received from a former primary what no client saw committed, so it is `diverged` too.",
+         LEFT, RESPONDS, [it.shares_unacknowledged], do.diverge_with_source),
     Rule(Row.POWER_CUT_UNDOES_A_MOVE,
          "A MariaDB replica has restarted without its channel, or below the primary that was just replaced, so it is"
          " `left`.",
