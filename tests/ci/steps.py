@@ -1,7 +1,7 @@
 """A pytest plugin that fails a run of the core unless it has completed each kind of step on each flavour.
 
 The steps are read from recovery's log, in the process of a test and in the nodes below its `tmp_path`. A test that
-calls the executor itself names its steps: `@pytest.mark.core(StepKind.IMPORT)`.
+calls the executor itself names its steps: `@pytest.mark.core(StepKind.SUSPEND)`.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from tests.simulation.promises import health_of, is_promising
 from tests.simulation.rewind import STEPS
 from tests.simulation.scenario import Event
 from tests.simulation.test_promises import STRICT, THREE, run
-from tests.simulation.test_roles import inject, recoveries, roles, wait
+from tests.simulation.test_roles import inject, recoveries, restart_nodes, roles, wait
 from tests.simulation.test_stories import fail, status
 
 
@@ -52,6 +52,26 @@ def test_policy_rebuilds_only_what_no_client_saw_committed(policy: str, role: st
         assert roles(fleet)["p"] == role
 
     run(script, THREE, policy, node_count=1)
+
+
+@pytest.mark.parametrize(("end", "flavor"), [("replica", Flavor.MYSQL), ("leader", Flavor.MARIADB)])
+def test_primary_that_is_suspended_for_a_copy_takes_writes_again(end: str, flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster, fleet.world.copy_s = fleet.clusters[0], 20
+        await return_with_surplus(fleet)
+        donor = next(member for member in cluster.members if member.channel.replicates)
+        donor.kill()
+        await wait(fleet, 12)
+        assert cluster.rightful.variables.read_only
+        assert health_of(fleet).story.action.startswith("start mysqld"), status(fleet)
+        if end == "replica":
+            donor.start()
+        else:
+            await restart_nodes(fleet)
+        since_s = fleet.world.now_s
+        assert await fleet.world.until(lambda: cluster.routed_s > since_s, 8 if end == "replica" else 90)
+
+    run(script, THREE, f"{STRICT} --recover-read-only-primary", flavor, node_count=1)
 
 
 @pytest.mark.parametrize(

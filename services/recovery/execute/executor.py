@@ -58,7 +58,8 @@ from services.recovery.core.steps.repoint import RepointCommand
 from services.recovery.core.steps.rescue import EndRescueCommand, RescueCommand
 from services.recovery.core.steps.restore import RestoreCommand
 from services.recovery.core.steps.rewind import CheckRowsCommand, KillCommand
-from services.recovery.core.steps.upstream import ImportCommand, UpstreamCommand
+from services.recovery.core.steps.suspend import SuspendCommand
+from services.recovery.core.steps.upstream import UpstreamCommand
 from services.recovery.core.steps.verify import VerifyCommand
 from services.recovery.execute.adapter import Adapter, Threads
 from services.recovery.execute.apply import apply
@@ -85,7 +86,8 @@ from services.recovery.execute.rewind import check_rows, find_waiting_commits
 from services.recovery.execute.session import Session
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
 from services.recovery.execute.slots import IdleSessions, SessionSlot
-from services.recovery.execute.upstream import catch_up_import, change_upstreams
+from services.recovery.execute.suspend import suspend
+from services.recovery.execute.upstream import change_upstreams
 from services.recovery.execute.verify import verify
 from services.recovery.execute.waiting import NoAnswer, RetryPolicy, TimeLimit, is_back_before, is_transient
 from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
@@ -125,7 +127,7 @@ _EXECUTORS: Final[Mapping[type[Command], Callable[[Any], StepResult]]] = {
     SemiSyncCommand: semi_sync,
     ConfigureCommand: configure,
     UpstreamCommand: change_upstreams,
-    ImportCommand: catch_up_import,
+    SuspendCommand: suspend,
     CatchUpCommand: catch_up,
     ApplyCommand: apply,
     PromoteCommand: promote,

@@ -1,10 +1,9 @@
-"""Changes the channels from outside the cluster, and waits for their imports. Runs in a thread, under the lease."""
+"""Changes the channels from outside the cluster. Runs in a thread, under the lease."""
 
 from __future__ import annotations
 
 from contextlib import suppress
-from datetime import timedelta
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from services.recovery.core.procedures.upstream import spent_channels
 from services.recovery.core.steps.command import StepResult
@@ -15,26 +14,16 @@ from services.recovery.core.steps.operations import (
     PersistOptions,
     ResetReplica,
     SetFilters,
-    SetReadOnly,
     StopReplica,
     Threads,
 )
 from services.recovery.execute.accounts import Credentials, PasswordMissing
 from services.recovery.execute.applier import end_waiting_appliers
-from services.recovery.execute.fence import force_read_only
 from services.recovery.execute.session import Session
-from services.recovery.execute.waiting import ProgressDeadline, pauses
-from services.recovery.execute.work import AnyWork, StepFailed, describe
-from services.shared.mysql.errors import MysqlError
-from services.shared.mysql.extra_transactions import Same, compare
-from services.shared.runtime.clock import monotonic_s
+from services.recovery.execute.work import AnyWork, StepFailed
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.upstreams import channel_option
-
-_GRACE: Final = timedelta(milliseconds=100)
-"""How long running statements may take to end by themselves."""
-_LONGEST_STANDSTILL_S: Final = 5.0
 
 
 def change_upstreams(work: AnyWork) -> StepResult:
@@ -42,35 +31,6 @@ def change_upstreams(work: AnyWork) -> StepResult:
     step = work.command.step
     _send(work, work.read(), step.operations)
     return work.done(step.purpose, reading=work.read() if step.operations_of(ResetReplica) else None)
-
-
-def catch_up_import(work: AnyWork) -> StepResult:
-    """Lock the clients out of a primary, end its wait for replicas, and wait until it has all that a member has.
-
-    `read_only` waits for the applier, and that for a replica. `force_read_only` ends this wait only when no client can
-    receive the result of a commit.
-    """
-    member, operations = work.command.step.source, work.command.step.operations
-    assert member is not None
-    try:
-        with work.reader(member) as session:
-            ahead = session.read_server(Instance(member))
-    except MysqlError as error:
-        return work.failed(f"{member} could not be read: {describe(error)}")
-    for operation in operations:
-        with work.attempt(operation):  # Without the later ones: sent by hand, those would end the wait too early.
-            if isinstance(operation, SetReadOnly):
-                force_read_only(work, _GRACE)
-            else:
-                work.send(operation)
-    deadline, waits = ProgressDeadline(_LONGEST_STANDSTILL_S, monotonic_s(), lasting=True), pauses()
-    while not isinstance(compare(ahead, state := work.read()), Same):
-        deadline.note(state.executed_gtid_set, monotonic_s())
-        if not deadline.left_s(monotonic_s()):
-            return work.failed(f"it has imported less than {member}, and {deadline.over}", reading=state)
-        work.guard.wait_on()
-        next(waits)
-    return work.done(f"it has imported as much as {member}", reading=state)
 
 
 def remove_upstreams(work: AnyWork, state: Instance) -> Instance:

@@ -24,7 +24,7 @@ from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.fence import fence_step, lock_out_step
 from services.recovery.core.steps.operations import Operation, SetReadOnly, SetSemiSync, dialect_of, sql_of
-from services.recovery.core.steps.upstream import import_step
+from services.recovery.core.steps.suspend import import_step
 from services.recovery.core.steps.verify import Transfer, VerifyCommand, VerifyResult, verify_step
 from services.shared.registry.policy import DEFAULT_POLICY, LossRule
 from services.shared.runtime.clock import utc_now
@@ -278,7 +278,7 @@ async def test_verification_times_the_transfer_that_commits_wait_for(flavor: Fla
         assert await transfer_time() == timedelta()
 
 
-@pytest.mark.core(StepKind.IMPORT)
+@pytest.mark.core(StepKind.SUSPEND)
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_primary_without_replicas_imports_what_a_member_has_and_admits_no_writes(flavor: Flavor) -> None:
     async with semi_synchronous("p; upstream -> member", flavor) as world:

@@ -14,7 +14,7 @@ from lab.replication import replicate
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
-from services.recovery.core.steps.upstream import ImportCommand, import_step
+from services.recovery.core.steps.suspend import SuspendCommand, import_step
 from services.shared.runtime.clock import utc_now
 from tests.support.recovery.fakes import FakeLease
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
@@ -182,7 +182,7 @@ async def test_primary_imports_without_replicas_and_acknowledges_nothing(lab: La
     await eventually(lambda: commits_wait(p), within=10)
     world = await LabWorld.of(fleet)
     primary, override = world.snapshot.instances[key_of(p)], "SET SESSION TRANSACTION READ WRITE"
-    command = ImportCommand(import_step(primary, key_of(ahead)), former(ahead, p, RecoveryKind.REJOIN), primary)
+    command = SuspendCommand(import_step(primary, key_of(ahead)), former(ahead, p, RecoveryKind.REJOIN), primary)
     try:
         with writers(p, pairs=1) as others, Writer([p], first_id=9_000_000, on_connect=override) as overriding:
             await eventually(lambda: all(application.offered for application in (*others, overriding)), within=10)

@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+import pymysql
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
 
@@ -14,8 +15,18 @@ from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.outcome import is_strict_in_force
 from lab.nodes.suite import Suite
+from lab.supervised import supervised
 from services.shared.registry.policy import Durability
-from tests.integration.suite.test_suite_rebuild import has_rows, is_healthy, managed, newest, run
+from tests.integration.suite.test_suite_rebuild import (
+    FLAVORS,
+    crash_with_waiting_commit,
+    has_rows,
+    is_healthy,
+    managed,
+    newest,
+    run,
+)
+from tests.support.recovery.lab_world import insert
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -65,3 +76,34 @@ async def test_primary_that_is_shut_down_is_replaced_only_if_a_replica_has_every
         failover = await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)
         assert failover.loss.state == pb.Loss.STATE_PROVEN_NONE
         assert await has_rows(next(server for server in fleet if server.endpoint == failover.successor), 1, 2)
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_pair_is_rebuilt_with_its_durability_while_commits_wait(flavor: Flavor, tmp_path: Path) -> None:
+    async with strict("p -> r", flavor, tmp_path) as (suite, fleet):
+        p, r = fleet
+        await eventually(lambda: status_has(suite, "would end with commits that wait"), within=60)
+        await crash_with_waiting_commit(suite, fleet)
+        await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY, state=pb.Recovery.STATE_SUCCEEDED_WITH_LOSSES)
+        commit = await waiting_commit(r, 2)
+
+        await p.start()
+        async with supervised(p):
+            rebuild = await newest(suite, pb.RECOVERY_KIND_REBUILD)
+
+        assert pb.STEP_KIND_SUSPEND in [step.kind for step in rebuild.steps]
+        with pytest.raises(pymysql.OperationalError):
+            await commit
+        assert any("4711" in file.read_text() for file in (tmp_path / "suite").rglob("*.sql"))
+        await insert(r, 3)
+        await eventually(lambda: has_rows(p, 1, 2, 3), within=20)
+        await eventually(lambda: is_strict_in_force(suite.node(1)), within=30)
+
+
+@pytest.mark.mariadb
+async def test_status_reports_in_advance_that_no_copy_is_possible(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await suite.settled(fleet)
+        await suite.set_policy(durability=Durability.STRICT)
+        await eventually(lambda: status_has(suite, "may need a copy after a crash"), within=60)

@@ -125,10 +125,10 @@ def test_server_that_has_imported_more_waits_unless_the_import_waits_for_it(
 @pytest.mark.parametrize(
     ("history", "is_owed"),
     [
-        ("import failed", True),
-        ("import done, make_writable unknown", True),
-        ("import done, make_writable done, attach failed", False),
-        ("import done, make_writable done, import unknown", True),
+        ("suspend failed", True),
+        ("suspend done, make_writable unknown", True),
+        ("suspend done, make_writable done, attach failed", False),
+        ("suspend done, make_writable done, suspend unknown", True),
     ],
 )
 def test_primary_is_owed_its_writes_unless_it_was_reopened_after_its_import(history: str, is_owed: bool) -> None:

@@ -90,6 +90,8 @@ def _options(problem: Problem, known: DecisionInput, waits: Sequence[Wait]) -> A
     running = known.open
     if running is not None and running.failed == server.key and (running.kind.attaches or running.counts_as_promotion):
         return Advice.of(WaitUntil("its recovery has ended"))
+    if running is not None and running.suspended == server.key and not server.reading.has_failed:
+        return durability.of_waiting_commits(problem, server, known)
     if branch := split_brain.of_branch(server, known):
         return branch
     decisive = (wait for wait in waits if wait.is_held and _decides(wait, problem))

@@ -46,6 +46,8 @@ def of_waiting_commits(problem: Problem, primary: Instance, known: DecisionInput
     is_unusable = roles and roles <= {Role.DIVERGED, Role.COPYING}
     is_indirect = roles == {Role.REPLICA} and not any(primary.key in server.sources for server in awaited)
     repair = rejoin.attachment(known, awaited[0].key) if is_unusable or is_indirect else problem.manual
+    if known.open is not None and known.open.kind is RecoveryKind.REBUILD:
+        repair = Advice.of(WaitUntil(f"the rebuild of {known.open.failed} has ended"))
     return advice | repair | Advice.of(rehearsed.without_durability(known), *rehearsed.restoring(known, "durability"))
 
 

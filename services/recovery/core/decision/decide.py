@@ -19,7 +19,6 @@ from services.recovery.core.decision.standbys import standby_calls
 from services.recovery.core.decision.upstreams import upstream_calls, upstreams_to_record
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.rebuild import rebuild_order
-from services.shared.topology.drift import Drifts
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 
@@ -37,8 +36,8 @@ def decide(stored: DecisionInput) -> Decision:
     known = _with_notes(known, known.cluster.others, decision.rows)
     known = _with_notes(known, [known.primary], decision.rows)
     calls = list(_calls(known))
-    # Plans and guards read the stored record, so only a fence starts before a change of drift is stored.
-    is_stored = known.open is not None or _drift(known.cluster) == _drift(stored.cluster)
+    # Plans and guards read the stored record, so only a fence starts before new facts about data are stored.
+    is_stored = known.open is not None or _data_facts(known.cluster) == _data_facts(stored.cluster)
     choose((call for call in calls if is_stored or isinstance(call, Wait) or call.is_fence), known, decision)
 
     if known.open is None:  # An open procedure alone changes roles.
@@ -62,8 +61,9 @@ def first_members(unpublished: DecisionInput, record: ClusterRecord) -> list[Mem
     return [member.record for member in _with_notes(known, known.cluster.others, set()).cluster.members]
 
 
-def _drift(cluster: Cluster) -> dict[str, Drifts]:
-    return {member.record.server_uuid: member.record.drift for member in cluster.members if member.record.drift}
+def _data_facts(cluster: Cluster) -> dict[str, object]:
+    records = (member.record for member in cluster.members)
+    return {record.server_uuid: (record.drift, record.errant) for record in records if record.drift or record.errant}
 
 
 def _new_primary(known: DecisionInput, rows: set[Row]) -> Instance | None:

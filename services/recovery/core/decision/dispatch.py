@@ -21,7 +21,7 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Fi
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.safety.durability import awaited_servers
+from services.recovery.core.safety.durability import awaited_servers, has_other_acknowledger
 from services.shared.registry.policy import Mode
 
 _LASTING: Final = (BlockerKind.ANTI_FLAPPING, BlockerKind.PAUSED, BlockerKind.DOWNTIME, BlockerKind.RECOVERIES_DISABLED)
@@ -38,6 +38,8 @@ class Refused:
 
 def choose(calls: Iterable[Action | Wait], known: DecisionInput, decision: Decision) -> None:
     """Add to a decision the first call that can start, and a wait for each one that cannot."""
+    if known.open is not None and _suspends_needlessly(known.open, known):
+        decision.cancels_repairs.append(known.primary.key)
     for call in calls:
         decision.rows.add(call.row)
         if isinstance(call, Wait):
@@ -94,6 +96,14 @@ def _beside(running: Recovery, action: Action, known: DecisionInput, decision: D
             _wait(action, blocked, known, decision)
 
 
+def _suspends_needlessly(running: Recovery, known: DecisionInput) -> bool:
+    """Return whether a rebuild keeps the primary read-only, although commits could now complete without its server."""
+    if running.kind is not RecoveryKind.REBUILD or running.suspended is None:
+        return False
+    situation = known.situation(running.suspended)
+    return not situation.policy.is_strict or has_other_acknowledger(situation, running.failed)
+
+
 def _is_more_urgent(action: Action, running: Recovery, known: DecisionInput) -> bool:
     """Return whether writes depend on a call more than on the open procedure."""
     primary = known.cluster.primary
@@ -105,6 +115,8 @@ def _is_more_urgent(action: Action, running: Recovery, known: DecisionInput) -> 
     if action.kind is None or action.kind.counts_as_promotion:
         return action.kind is not None
     if primary is None or action.server != primary.key or (running.change and running.failed == action.server):
+        return False
+    if action.kind is RecoveryKind.READ_ONLY_PRIMARY and running.suspended:
         return False
     # No procedure fences the primary that it relies on. A switchover makes it read-only on purpose.
     repairs = (RecoveryKind.RECONNECT, RecoveryKind.READ_ONLY_PRIMARY, RecoveryKind.RESTARTED_PRIMARY)

@@ -180,7 +180,7 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
     if record is None:
         return []
     of_steps = notes_of_steps(run, run.recovery.steps) if run.recovery.kind.attaches else []
-    at_end = *_roles_at_end(record, run), *_owed_after_import(record, run)
+    at_end = *_roles_at_end(record, run), *_owed_after_suspension(record, run)
     notes = {member.server_uuid: member for member in (*of_steps, *at_end) if member.server_uuid}
     if (former := record.member(run.recovery.failed_server_uuid)) is not None and former.role is not Role.PRIMARY:
         former = notes.get(former.server_uuid, former)
@@ -231,6 +231,8 @@ def _with_errant(member: MemberRecord, recovery: Recovery) -> MemberRecord:
     if recovery.counts_as_promotion:
         acknowledged = recovery.loss.acknowledged if recovery.loss is not None else None
         return replace(member, acknowledged=acknowledged, errant=recovery.extra)
+    if member.role is Role.COPYING and recovery.extra is not None and recovery.extra.is_empty:
+        return member  # An earlier copy has deleted them. Their classification allows its repetition.
     return replace(member, errant=recovery.extra or member.errant)
 
 
@@ -242,6 +244,8 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
     elif subject.role is Role.PRIMARY:
         if recovery.state.succeeded and run.is_done(StepKind.MAKE_WRITABLE):
             yield replace(subject, process=server.process, position=server.executed_gtid_set, owes_writes=False)
+        elif run.is_done(StepKind.MAKE_WRITABLE) and recovery.last_step(StepKind.VERIFY) and server.writable:
+            yield replace(subject, owes_writes=False)  # A repetition would cancel the repair that its commits wait for.
         elif recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER:
             yield from _owed_after_rollback(record, run)
         elif recovery.change and recovery.change.kind is ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE):
@@ -285,13 +289,10 @@ def _owed_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberReco
             yield replace(member.with_drift(*run.cluster.drift_of(run.server(restore.instance))), role=Role.LEFT)
 
 
-def _owed_after_import(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
-    """Yield a primary that a rejoin has made read-only for its import and not reopened, so that `decide` does."""
-    blocked, opened = run.recovery.last_step(StepKind.IMPORT), run.recovery.last_step(StepKind.MAKE_WRITABLE)
-    if blocked is None or (opened is not None and opened.state is StepState.DONE and opened.number > blocked.number):
-        return
-    assert blocked.instance is not None
-    member = record.member_at(run.snapshot, blocked.instance)
+def _owed_after_suspension(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
+    """Yield a primary that a rejoin or a rebuild has made read-only and not reopened, so that `decide` does."""
+    primary = run.recovery.suspended
+    member = None if primary is None else record.member_at(run.snapshot, primary)
     if member is not None and member.role is Role.PRIMARY:
         yield replace(member, owes_writes=True)
 

@@ -246,6 +246,15 @@ class Recovery:
         return self.kind.attaches or self.kind.reconciles or self.kind is RecoveryKind.TOPOLOGY_CHANGE
 
     @property
+    def suspended(self) -> InstanceKey | None:
+        """The primary whose writes it may have suspended, and has not reopened."""
+        blocked, opened = self.last_step(StepKind.SUSPEND), self.last_step(StepKind.MAKE_WRITABLE)
+        if blocked is None or blocked.state is StepState.SKIPPED:
+            return None
+        is_reopened = opened is not None and opened.state is StepState.DONE and opened.number > blocked.number
+        return None if is_reopened else blocked.instance
+
+    @property
     def begun_copy(self) -> Step | None:
         """The newest copy of a rebuild that may have deleted data; a skipped one has not."""
         copies = (step for step in reversed(self.steps) if step.kind is StepKind.COPY)

@@ -44,7 +44,7 @@ class StepKind(enum.Enum):
     SEMI_SYNC = "semi_sync"
     CONFIGURE = "configure"
     UPSTREAM = "upstream"
-    IMPORT = "import"
+    SUSPEND = "suspend"
     CATCH_UP = "catch_up"
     APPLY = "apply"
     PROMOTE = "promote"

@@ -12,13 +12,14 @@ from services.recovery.core.cluster.drift import rewound
 from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.recovery import PREEMPTED_BY
-from services.recovery.core.model.step import Step, StepKind, step_on
+from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.procedures.discarded_gtids import record_log_readers
 from services.recovery.core.procedures.fence import fence, fence_and_compare, require
 from services.recovery.core.procedures.reconcile import outranks_copy
 from services.recovery.core.procedures.refusals import RefusedPlan, refused
 from services.recovery.core.procedures.rejoin import attach, why_not_attach
-from services.recovery.core.procedures.run import Abort, Procedure, Run
+from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
+from services.recovery.core.safety.durability import before_writes, has_other_acknowledger
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.servers.inventory import Inventory, why_not_cloned
 from services.recovery.core.servers.replicate_from import configured_delay, has_filters
@@ -30,6 +31,7 @@ from services.recovery.core.steps.rebuild import (
     InventoryResult,
     clone_operations,
 )
+from services.recovery.core.steps.suspend import suspend_step
 from services.recovery.core.steps.verify import verify_step
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.extra_transactions import (
@@ -93,7 +95,7 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
     inventory = listing.inventory if isinstance(listing, InventoryResult) else None
     if inventory is not None and not copy.subject and (reason := why_not_cloned(inventory.engines)):
         run.accept(refused(run.situation(), (), PlanRefusal.NOT_SUPPORTED, reason))
-    for step in preparations:
+    for step in (step for step in preparations if step.kind is StepKind.PREPARE):
         yield from require(step)
 
     # The record keeps the comparison from before a former leader's copy, which may have deleted the transactions.
@@ -113,6 +115,9 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
     has_moved = isinstance(errant, Unknown) and run.subject.executed_gtid_set != position
     if has_moved or (isinstance(errant, Has) and errant != exported):
         raise Abort("its errant transactions have changed during the export; a further rebuild repeats it")
+    for step in (step for step in preparations if step.kind is StepKind.SUSPEND):
+        if (result := (yield from execute(step))).state not in (StepState.DONE, StepState.SKIPPED):
+            raise Abort(f"the writes of {step.instance} were not suspended: {result.error}")
     yield from require(copy)
     return inventory
 
@@ -183,7 +188,8 @@ def plan_rebuild(situation: Situation) -> Plan:
         )
         return refused(situation, (), PlanRefusal.NO_DONOR, reason)
 
-    if donor is primary and _commits_wait(primary, situation):
+    suspension = [suspend_step(primary)] if donor is primary and _commits_wait(primary, situation) else []
+    if suspension and not _may_suspend(server, primary, situation):
         reason = (
             f"{primary.key} is the only donor, and no copy completes while its commits wait for a replica: start"
             f" another replica, or lower the durability until the rebuild ends"
@@ -194,11 +200,13 @@ def plan_rebuild(situation: Situation) -> Plan:
         steps = [
             step_on(server, StepKind.PREPARE, [InstallPlugin("clone")], source=donor.key),
             step_on(donor, StepKind.PREPARE, [InstallPlugin("clone")]),
+            *suspension,
             step_on(server, StepKind.COPY, clone_operations(donor.key), source=donor.key),
         ]
     else:
         steps = [
             step_on(server, StepKind.PREPARE, source=donor.key),
+            *suspension,
             step_on(server, StepKind.COPY, source=donor.key, subject=situation.rebuild_hook),
         ]
     return situation.plan(primary.key, steps, NO_PROMOTION, followers=(server.key,))
@@ -239,7 +247,19 @@ def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Re
 def commits_prevent_copy(server: Instance, primary: Instance, situation: Situation) -> bool:
     """Return whether a rebuild is refused for as long as the commits of the primary wait for replicas."""
     is_only_donor = len(_donors(server, primary, situation)) == 1
-    return _is_awaited(server, primary, situation) or (is_only_donor and _commits_wait(primary, situation))
+    is_stuck = is_only_donor and _commits_wait(primary, situation) and not _may_suspend(server, primary, situation)
+    return is_stuck or _is_awaited(server, primary, situation)
+
+
+def _may_suspend(server: Instance, primary: Instance, situation: Situation) -> bool:
+    """Return whether a primary whose commits wait may be read-only for a copy: no write could complete before its end.
+
+    Only under a strict durability does every reopening restore the wait. An import would commit despite `read_only`.
+    """
+    of_primary = replace(situation, failed=primary.key)
+    if not primary.writable or primary.upstreams or not before_writes(of_primary, primary):
+        return False
+    return primary.semi_sync.lacks_replicas and not has_other_acknowledger(of_primary, server.key)
 
 
 def _is_awaited(server: Instance, primary: Instance, situation: Situation) -> bool:

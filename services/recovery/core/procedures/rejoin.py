@@ -24,11 +24,12 @@ from services.recovery.core.servers.replicate_from import why_not_replicate_from
 from services.recovery.core.steps.attach import attach_step
 from services.recovery.core.steps.configure import release_step
 from services.recovery.core.steps.operations import SetReadOnly
-from services.recovery.core.steps.upstream import import_step
+from services.recovery.core.steps.suspend import import_step
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, why_cannot_catch_up
 from services.shared.registry.durability import never_falls_back
 from services.shared.topology.drift import drift_text
 from services.shared.topology.instance import Instance
+from services.shared.topology.process import started_after
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
@@ -56,7 +57,16 @@ def rejoin(run: Run) -> Procedure[None]:
 
 
 def attach(run: Run) -> Procedure[None]:
-    yield from in_order(run, [attach_step(run.subject, run.successor.key)])
+    """Make the server a replica. A primary that was suspended for it takes writes first, which then wait for it."""
+    if run.recovery.suspended and started_after(run.successor, run.recovery.start_time or run.now):
+        raise Abort(f"{run.successor.key} has restarted")  # The decision checks what it may have lost.
+    reopening = [_reopening(replace(run.situation(), failed=run.successor.key))] if run.recovery.suspended else []
+    yield from in_order(run, [*reopening, attach_step(run.subject, run.successor.key)])
+
+
+def _reopening(of_primary: Situation) -> Step:
+    primary = of_primary.primary
+    return step_on(primary, StepKind.MAKE_WRITABLE, (*before_writes(of_primary, primary), SetReadOnly(False)))
 
 
 def _plan_of(run: Run) -> Plan:
@@ -190,6 +200,6 @@ def _import_steps(server: Instance, of_primary: Situation) -> list[Step]:
         return []
     is_ahead = isinstance(compare(server, primary), Has) and not server.upstreams
     is_awaited = any(awaited.key == server.key for awaited in awaited_servers(of_primary))
-    if not (is_ahead and is_awaited and (wait := before_writes(of_primary, primary))):
+    if not (is_ahead and is_awaited and before_writes(of_primary, primary)):
         return []
-    return [import_step(primary, server.key), step_on(primary, StepKind.MAKE_WRITABLE, (*wait, SetReadOnly(False)))]
+    return [import_step(primary, server.key), _reopening(of_primary)]

@@ -220,6 +220,16 @@ def awaited_servers(situation: Situation) -> list[Instance]:
     ]
 
 
+def has_other_acknowledger(situation: Situation, copied: InstanceKey) -> bool:
+    """Return whether a member besides a server that is copied responds, and may come to acknowledge without a copy."""
+    return any(
+        _should_acknowledge(situation, situation.primary, member.instance)
+        for member in situation.cluster.others
+        if member.key != copied and not (member.record.needs_rebuild or member.is_absent)
+        if member.instance is not None
+    )
+
+
 def is_disturbed(situation: Situation, server: Instance) -> bool:
     """Return whether a server has restarted, or a recovery has changed its role, since the remembered state."""
     has_restarted = started_after(server, situation.cluster.remembered.read_time.ToDatetime(UTC))

@@ -39,7 +39,8 @@ from services.recovery.core.steps.repoint import RepointCommand
 from services.recovery.core.steps.rescue import EndRescueCommand, RescueCommand
 from services.recovery.core.steps.restore import RestoreCommand
 from services.recovery.core.steps.rewind import CheckRowsCommand, KillCommand, RewindCommand
-from services.recovery.core.steps.upstream import ImportCommand, UpstreamCommand
+from services.recovery.core.steps.suspend import SuspendCommand
+from services.recovery.core.steps.upstream import UpstreamCommand
 from services.recovery.core.steps.verify import VerifyCommand
 
 _CLASSES: Final[tuple[type[Command], ...]] = (
@@ -60,7 +61,7 @@ _CLASSES: Final[tuple[type[Command], ...]] = (
     SemiSyncCommand,
     ConfigureCommand,
     UpstreamCommand,
-    ImportCommand,
+    SuspendCommand,
     CatchUpCommand,
     ApplyCommand,
     PromoteCommand,

@@ -34,6 +34,7 @@ class VerifyCommand(Command):
         followers: Replicas that should replicate from it or from their own source, as last read.
         former: An old primary without a source, which must have no errant transactions.
         transfer: It is waited for, and timed.
+        writes_closed: An operator has closed them, or this recovery has suspended them.
     """
 
     kind = StepKind.VERIFY
@@ -45,7 +46,7 @@ class VerifyCommand(Command):
     writes_closed: bool = False
 
     def begin(self, context: Context) -> Command:
-        return replace(self, writes_closed=context.writes_closed)
+        return replace(self, writes_closed=context.writes_closed or self.recovery.suspended is not None)
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
         return self.done(reading=server)

@@ -1,0 +1,39 @@
+"""SUSPEND: a primary whose commits wait for a replica takes no writes, so that a member can become one. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core.cluster.record import EffectKind
+from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.steps.command import Command
+from services.recovery.core.steps.operations import KillSessions, RefuseWriteTransactions, SetReadOnly, SetSemiSync
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+_END_OF_WRITES: Final = RefuseWriteTransactions(), SetReadOnly(True), KillSessions()
+
+
+class SuspendCommand(Command):
+    """Make a primary read-only. Its waiting commits end only after their clients are disconnected."""
+
+    kind = StepKind.SUSPEND
+    hold = timedelta(seconds=20)
+
+    @classmethod
+    def effects(cls, step: Step) -> Iterator[EffectKind]:
+        yield from super().effects(step)
+        if step.state is StepState.UNKNOWN and step.end_time is not None:
+            yield EffectKind.WAIT_IN_DOUBT
+
+
+def suspend_step(primary: Instance) -> Step:
+    """Return the step after which a primary can be copied. It keeps its wait for replicas."""
+    return step_on(primary, StepKind.SUSPEND, (*_END_OF_WRITES, SetSemiSync(source=True)))
+
+
+def import_step(primary: Instance, member: InstanceKey) -> Step:
+    """Return the step that lets a primary import as much as a member has. It leaves semi-sync off."""
+    return step_on(primary, StepKind.SUSPEND, (*_END_OF_WRITES, SetSemiSync(source=False)), source=member)
