@@ -100,8 +100,12 @@ def _why_person(cluster: Cluster) -> Incident:
     """Return why a cluster that is not whole may wait for a person. Only the model is asked."""
     primary = cluster.rightful.data
     others = [member.data for member in cluster.members if member.data is not primary]
-    if any(data.rows & cluster.missing_rows or (data.rows ^ primary.rows) & cluster.edited for data in others):
-        return Incident.DATA_AT_STAKE
+    if any(data.rows & cluster.missing_rows for data in others):
+        return Incident.LOST_WRITE
+    if any((data.rows - primary.rows) & cluster.edited for data in others):
+        return Incident.WRITE_ON_A_REPLICA
+    if any((primary.rows - data.rows) & cluster.edited for data in others):
+        return Incident.SKIPPED_ROW
     # The recommended policy allows no copy for this reason. A server without rows has had one that was interrupted.
     purged = {transaction.row for transaction in primary.purged} - {None}
     if any(data.rows and data.rows <= primary.rows and not purged <= data.rows for data in others):
@@ -126,7 +130,8 @@ async def _answer_alarm(fleet: Fleet) -> Incident:
             await Operator(fleet).repair(first=option)
     if has_cause and not await _becomes_healthy(fleet):
         checker.violate(Violation.USELESS_REMEDY, f"the advice does not end the alarm: {_story(fleet)}")
-    return Incident.DATA_AT_STAKE if has_cause else Incident.NO_REASON
+    cause = Incident.LOST_WRITE if cluster.missing_rows else Incident.ALARM_AFTER_AN_EDIT
+    return cause if has_cause else Incident.NO_REASON
 
 
 def _story(fleet: Fleet) -> str:

@@ -42,6 +42,7 @@ class Summary:
     lost_counts: defaultdict[str, list[int]] = field(default_factory=lambda: defaultdict(list))
     outages: list[tuple[float, int]] = field(default_factory=list)
     seeds_with_person: list[int] = field(default_factory=list)
+    seeds_by_cause: defaultdict[Incident, list[int]] = field(default_factory=lambda: defaultdict(list))
     coverage: Coverage = field(default_factory=Coverage)
 
     def add(self, outcome: Outcome) -> None:
@@ -54,6 +55,8 @@ class Summary:
         self.coverage.counts += outcome.coverage.counts
         if outcome.counts[Help.ROUNDS_WITH_AN_OPERATOR]:
             self.seeds_with_person.append(seed)
+        for cause in (cause for cause in Incident if cause is not Incident.HEALED and outcome.counts[cause]):
+            self.seeds_by_cause[cause].append(seed)
         for violation in outcome.violations:
             self.seeds[violation].append(seed)
 
@@ -110,6 +113,8 @@ class Summary:
         for violation, seeds in sorted(self.seeds.items()):
             yield f"  {violation}: {_counted(seeds)}"
         yield f"need a person: {_counted(self.seeds_with_person)}"
+        for cause in (cause for cause in Incident if cause in self.seeds_by_cause):
+            yield f"  {_name(cause)}: {_counted(self.seeds_by_cause[cause])}"
         yield f"  {self._listed((Help.ACTIONS, Help.REFUSED_ACTIONS))}"
         if self.day is Day.ORDINARY:
             yield f"  incidents: {self._listed(Incident)}"

@@ -73,10 +73,17 @@ class Help(enum.Enum):
 
 
 class Incident(enum.Enum):
-    """How an incident of an ordinary month has ended: by itself, or with a person, for one of three reasons."""
+    """How an incident of an ordinary month has ended: by itself, or with a person, for this cause."""
 
     HEALED = enum.auto()
-    DATA_AT_STAKE = enum.auto()
+    LOST_WRITE = enum.auto()
+    """The primary lacks an acknowledged write."""
+    WRITE_ON_A_REPLICA = enum.auto()
+    """Only a replica has a row that a person has written there."""
+    SKIPPED_ROW = enum.auto()
+    """A replica lacks a row that a person has skipped."""
+    ALARM_AFTER_AN_EDIT = enum.auto()
+    """All rows are equal after such a write or skip, but an alarm has stayed."""
     POLICY_FORBIDS = enum.auto()
     NO_REASON = enum.auto()
 
