@@ -21,7 +21,9 @@ from services.recovery.core.candidates.eligibility import (
     why_no_source,
 )
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
+from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.situation import silence
 from services.recovery.core.cluster.stops import STOPPED
 from services.recovery.core.model.plan import CandidateVerdict, PromotionCandidate, Refusal
 from services.recovery.core.servers.positions import (
@@ -145,10 +147,13 @@ def _refusal(
 ) -> RefusedCandidate | None:
     """Return why a replica may not be promoted; None if it may."""
     source = read_from(replica, replica_set.failed.key)
-    if replica.key in excluded and replica.reading.last_check_valid:
-        return Refusal.MUST_NOT, excluded[replica.key]
-    if replica.key in replica_set.stuck:
-        return Refusal.APPLIER_FAILED, replica_set.stuck[replica.key]
+    match replica_set.cluster.role_and_state(replica):
+        case _, State.SILENT | State.UNREAD:
+            return Refusal.UNREACHABLE, f"it {silence(replica)}"
+        case _ if replica.key in excluded:
+            return Refusal.MUST_NOT, excluded[replica.key]
+        case _ if replica.key in replica_set.stuck:
+            return Refusal.APPLIER_FAILED, replica_set.stuck[replica.key]
     if broken := why_broken(replica, source, replica_set.flavor if replica_set.by_gtid else None):
         return broken
     if replica.key in replica_set.holdings and replica_set.behind(replica) is None:

@@ -484,9 +484,9 @@ def _promotion(situation: Situation, choice: Choice, chosen: Outcome, why_chosen
     listed = explain(choice, chosen, why_chosen)
     refusal = choice.refusals.get(successor.key)
     if forbidden := refusal if refusal and refusal[0].is_by_policy else _loss_refusal(situation, successor, loss):
-        hook_refusal = replace(listed[0], verdict=CandidateVerdict.REFUSED, refusal=forbidden[0], reason=forbidden[1])
+        vetoed = replace(listed[0], verdict=CandidateVerdict.REFUSED, refusal=forbidden[0], reason=forbidden[1])
         reason = f"{successor.key} would be promoted, but {forbidden[1]}"
-        return refused(situation, (hook_refusal, *listed[1:]), PlanRefusal.VETO, reason)
+        return refused(situation, (vetoed, *listed[1:]), PlanRefusal.VETO, reason)
     return situation.plan(
         successor.key,
         (),
