@@ -31,6 +31,8 @@ SPLIT, RESET = "cluster split", "server replication reset"
 CASES = [
     (Flavor.MYSQL, "former-primary followed forgotten", [SPLIT]),
     (Flavor.MARIADB, "former-primary followed forgotten restart", [SPLIT]),
+    (Flavor.MYSQL, "former-primary followed forgotten read-only", [SPLIT]),
+    (Flavor.MARIADB, "former-primary followed forgotten outage", [SPLIT]),
     (Flavor.MARIADB, "former-primary followed", [SPLIT]),
     (Flavor.MYSQL, "former-primary forgotten restart", []),
     (Flavor.MYSQL, "followed only-stopped restart", [RESET, SPLIT]),
@@ -61,16 +63,30 @@ def test_advice_keeps_a_new_shard(flavor: Flavor, features: str, commands: list[
         fleet.write_directly(top)
         await wait(fleet, 2)
         await run(fleet, f"discover {top.key}")
+        if "read-only" in features:
+            await wait(fleet, 2)
+            set_read_only(top, "ON")
+        if "outage" in features:
+            await wait(fleet, 2)
+            primary.kill()
         if "restart" in features:
             await restart_nodes(fleet)
         await wait(fleet, 20)
 
         assert (health_of(fleet).verdict != health_pb2.VERDICT_HEALTHY) == bool(commands)
         assert ("rival" in roles(fleet).values()) == (SPLIT in commands)
-        assert not [advice.text for advice in await fleet.workstation.advice() if "server rebuild" in advice.text]
+        for advice in await fleet.workstation.advice():
+            options = advice.options[:1] if "read-only" in features else advice.options
+            assert not [step for option in options for step in changes_of(option) if "server rebuild" in step.command]
         for request, command in zip(changes_of(recommended(fleet)), commands, strict=True):
             assert request.command.startswith(f"{command} {top.key}")
             await run(fleet, request.command)
+        if "read-only" in features:
+            set_read_only(top, "OFF")
+        if "outage" in features:
+            assert await fleet.world.until(lambda: cluster.published is not primary, 20)
+            assert cluster.published not in shard
+            return
         await wait(fleet, 12)
 
         recovery = leader(fleet).recovery

@@ -41,16 +41,19 @@ def of_rivals(known: DecisionInput) -> tuple[str, Advice]:
         return f"{silent[0].key} may have been promoted, and does not respond", start | without_it
 
     reason = "; ".join(_rivalry(rival, primary) for rival in contenders)
+    branches = [rival.reading for rival in contenders if rival.reading and _may_be_new_cluster(rival.reading, known)]
+    splits = [_separation(top, known) for top in branches]
     if primary.takes_writes and not any(rival.takes_writes for rival in contenders):
-        return reason, rejoin.rebuild(known, contenders[0].key) | Advice.of(advised.split(contenders[0].key))
+        rebuild = rejoin.rebuild(known, contenders[0].key)
+        if splits:
+            return reason, reduce(or_, (*splits, rebuild.when(_SPLIT_BRAIN)))
+        return reason, rebuild | Advice.of(advised.split(contenders[0].key))
     responding = [member for member in (primary, *contenders) if not member.is_absent]
     writers = [member for member in responding if member.takes_writes]
     # A read-only rival cannot be adopted beside a writer.
     choices = [member for member in responding if member is primary or member in (writers or responding)]
     adoptions = (rehearsed.adoption(known, member) for member in _best_first(choices, known))
-    branches = [rival.reading for rival in contenders if rival.reading and _may_be_new_cluster(rival.reading, known)]
-    if branches:
-        splits = (_separation(top, known) for top in branches)
+    if splits:
         return reason, reduce(or_, (*splits, *(adoption.when(_SPLIT_BRAIN) for adoption in adoptions)))
     return reason, reduce(or_, (*adoptions, *(Advice.of(advised.split(rival.key)) for rival in contenders)))
 
@@ -64,17 +67,25 @@ def of_branch(server: Instance, known: DecisionInput) -> Advice:
         return NO_ADVICE
     if cluster.role_of(top.key) is not None:
         return of_rivals(known)[1]
+    if not top.writable:
+        return _separation(top, known) | rejoin.attachment(known, server.key).when(_SPLIT_BRAIN)
     demotion = rehearsed.allowed(known, top.key, Advice.of(advised.read_only(top.key, on=True)))
     return _separation(top, known) | demotion.when(_SPLIT_BRAIN)
 
 
 def _may_be_new_cluster(server: Instance, known: DecisionInput) -> bool:
-    """Return whether a rival, or a server outside the record, is writable while the primary has stayed in service."""
-    cluster = known.cluster
-    if not server.writable or is_receiving(server) or server.group or server.cluster_id != cluster.cluster_id:
+    """Return whether a rival, or a server outside the record, looks like the primary of a new cluster.
+
+    It is writable while the primary has stayed in service, or each of the two has replicas of its own.
+    """
+    cluster, role = known.cluster, known.cluster.role_of(server.key)
+    is_top = server.reading.last_check_valid and not (is_receiving(server) or server.group)
+    if not is_top or cluster.primary is None or server.cluster_id != cluster.cluster_id:
         return False
-    is_undecided = cluster.role_of(server.key) in (Role.CLAIMED, Role.RIVAL, None)
-    return is_undecided and cluster.is_led and not known.primary.has_restarted
+    if server.writable and cluster.is_led and not known.primary.has_restarted:
+        return role in (Role.CLAIMED, Role.RIVAL, None)
+    is_followed = any(server.key in member.sources for member in cluster.others if member.replicates)
+    return role in (Role.RIVAL, None) and not server.sources and is_followed and bool(evidence.witnesses(known))
 
 
 def _separation(top: Instance, known: DecisionInput) -> Advice:
@@ -178,7 +189,7 @@ def of_refused_adoption(known: DecisionInput, server: InstanceKey) -> Advice:
 def of_other_writer(known: DecisionInput, action: Action) -> Advice:
     for server in known.cluster.servers:
         if server.takes_writes and server.key != action.server and server.group is None:
-            return _demotion(server.key)
+            return of_branch(server, known) or _demotion(server.key)
     return by_hand("decide which server is the primary, and make the others read-only")
 
 
