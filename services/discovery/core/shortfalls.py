@@ -16,6 +16,7 @@ from services.shared.mysql.gtid import GtidFormatError, difference
 from services.shared.registry.items import moment
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
 from services.shared.topology.shortfall import Lack, Shortfall
 
 _RENEW_WITHIN: Final = timedelta(days=14)
@@ -69,7 +70,7 @@ class ClusterComparison:
             elif member.key == primary.key:
                 found = self._remaining(primary, own)
             else:
-                found = self._confirmed(member, own, reference, in_use)
+                found = [*_of_conflict(member, own), *self._confirmed(member, own, reference, in_use)]
             shortfalls[member.key] = _bounded([*_of_certificate(own, now), *found])
         return shortfalls
 
@@ -111,6 +112,12 @@ class ClusterComparison:
         # An account is still needed when the last server that had it is gone.
         differing |= {_id(found) for name in subjects for found in _of_account(name, own, Account())}
         return [shortfall for shortfall in primary.shortfalls if _id(shortfall) in differing]
+
+
+def _of_conflict(replica: Instance, own: Profile) -> Iterator[Shortfall]:
+    if own.conflict:
+        mark = own.conflict if replica.flavor is Flavor.MYSQL else f"{replica.process}/{own.conflict}"
+        yield Shortfall(Lack.EARLIER_CONFLICT, "its applier has had an error", mark)
 
 
 def _id(shortfall: Shortfall) -> _Difference:

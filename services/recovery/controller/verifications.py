@@ -145,7 +145,8 @@ class Verifier:
         """Record the verifications that are due or obsolete in a cluster; return whether one is running."""
         node, now = self._node, utc_now()
         record = node.state.primaries.get(cluster_id)
-        if record is None or not rules.needs_attention(record, partial(node.policies.policy, cluster_id), now):
+        policy_of = partial(node.policies.policy, cluster_id)
+        if record is None or not rules.needs_attention(record, node.state.snapshot, policy_of, now):
             return False
         cluster = _cluster(node, cluster_id)
         primary = cluster.primary.reading if cluster.primary is not None else None
@@ -155,7 +156,7 @@ class Verifier:
         known = rules.still_valid(cluster, stored)
         has_room = sum(not run.waits_for for run in self._runs.values()) < _MOST_AUTOMATIC
         for member in cluster.others if has_room and not node.policies.why_not_reconciled(primary) else ():
-            if rules.is_due(cluster, member, node.policies.policy(cluster_id, member.key), now):
+            if rules.is_due(cluster, member, policy_of(member.key), now):
                 known[member.record.endpoint] = rules.begun(cluster, member, now)
         if known != stored:
             await _write(node, self._store, cluster, known)

@@ -148,6 +148,11 @@ class Dialect:
         return self._since(8, 0)
 
     @property
+    def shows_error_log(self) -> bool:
+        """Whether the performance schema has the last lines of the error log."""
+        return self._since(8, 0, 22)
+
+    @property
     def divides_super(self) -> bool:
         """Whether there are separate privileges for the parts of `SUPER` that recoveries need."""
         return self.mariadb or self._since(8, 0)

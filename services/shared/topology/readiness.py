@@ -101,6 +101,7 @@ EFFECTS: Final[Mapping[Flaw | Lack, Effect]] = {
     Lack.CERTIFICATE_EXPIRED: Effect(Grade.LAST_RESORT, Harm.UNTRUSTED, _RENEW),
     Lack.CERTIFICATE_EXPIRES: Effect(Grade.READY, work=_RENEW),
     Lack.NOT_CHECKED: Effect(Grade.READY),
+    Lack.EARLIER_CONFLICT: Effect(Grade.READY),
     Lack.UNKNOWN: Effect(Grade.LAST_RESORT, Harm.OTHER_BEHAVIOUR, "correct that on {server}"),
 }
 

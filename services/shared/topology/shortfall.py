@@ -19,6 +19,7 @@ class Lack(enum.Enum):
     CERTIFICATE_EXPIRED = "certificate-expired"
     CERTIFICATE_EXPIRES = "certificate-expires"
     NOT_CHECKED = "not-checked"
+    EARLIER_CONFLICT = "earlier-conflict"
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,7 +28,7 @@ class Shortfall:
 
     Attributes:
         text: A clause for people, in which "it" is the server.
-        subject: The account as `user@host`, or the variable; empty for other kinds.
+        subject: The account as `user@host`, the variable, or what identifies the last conflict; empty for other kinds.
     """
 
     lack: Lack

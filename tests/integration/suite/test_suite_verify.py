@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from functools import partial
 from pathlib import Path
 
@@ -61,7 +62,7 @@ async def test_difference_is_drift_until_all_tables_are_equal(lab: Lab, tmp_path
         await operator.run("switchover shop --to {a}")
         await suite.caught_up()
         await operator.run("policy set shop --verify-ignore-tables shop.local --reason test")
-        await change_unlogged(p, "CREATE TABLE shop.local (id INT)")
+        await a.execute("SET sql_log_bin = 0", "CREATE TABLE shop.local (id INT)")
         await suite.caught_up()
         assert "1 ignored" in await operator.run("verify {p}")
 
@@ -98,3 +99,28 @@ async def test_mended_conflict_needs_no_operator_and_a_failover_overtakes_a_veri
             await eventually(partial(has_states, *[Verification.STATE_RUNNING] * 2), within=60)
             p.kill()
         assert f"{b.endpoint} equals {a.endpoint}" in await command
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_skip_that_no_probe_has_seen_is_found(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    fleet = await lab.deploy("p -> a b", flavor=flavor)
+    p, a, _ = fleet
+
+    async def has_failed() -> bool:
+        return bool((await a.query("SHOW REPLICA STATUS"))[0]["Last_SQL_Errno"])
+
+    await change_unlogged(a, "INSERT INTO app.writes (id) VALUES (1)")
+    await p.execute("INSERT INTO app.writes (id) VALUES (1), (2)")
+    await eventually(has_failed, within=30)
+    if flavor is Flavor.MARIADB:
+        await a.execute("STOP REPLICA", "SET GLOBAL sql_slave_skip_counter = 1", "START REPLICA")
+    else:
+        gtid = await p.variable("server_uuid") + ":" + re.split("[-:]", await p.variable("gtid_executed"))[-1]
+        await a.execute("STOP REPLICA", f"SET gtid_next = '{gtid}'", "BEGIN", "COMMIT", "SET gtid_next = AUTOMATIC")
+        await a.restart()
+        await a.execute("START REPLICA")
+    async with suite_of(fleet, tmp_path) as suite:
+        await named_shop(suite, fleet)
+        assert await eventually(partial(with_drift, suite.node(1)), within=120) == [a.endpoint]
+        work = (await suite.node(1).health("shop")).clusters[0].planned_work
+        assert [verification.replica for verification in work.verifications] == [a.endpoint]

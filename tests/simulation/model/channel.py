@@ -190,7 +190,7 @@ class Channel:
 
     def skip_transaction(self) -> None:
         """Count the transaction at which the applier has stopped as executed, without its row."""
-        data = self._server.data
+        data, self._server.skip_s = self._server.data, self._world.now_s
         transaction, self.executed_position = data.relay_log.popleft()
         data.note_replicated(transaction)
         if not self._server.release.mariadb:

@@ -106,6 +106,7 @@ class Server:
         is_gone: A fault that never ends has hit it, and nothing starts it again.
         must_stay_stopped: A person or an error about data has stopped its replication, which has not started since.
         is_locked: A rewind has locked its data directory, and starts it afterwards.
+        skip_s: When its applier last skipped a transaction; None = it shows no trace of that.
         stopped_process_id: The last process whose end its agent has confirmed in a fence.
         shutdown_s: When it was shut down as a MySQL primary; None: it was not, or has started since.
         stalled: Why its disk completes no write; None = it does.
@@ -150,6 +151,7 @@ class Server:
     is_gone: bool = False
     must_stay_stopped: bool = False
     is_locked: bool = False
+    skip_s: float | None = None
     stopped_process_id: int = 0
     shutdown_s: float | None = None
     wake_up_s: float = 0.0
@@ -206,6 +208,7 @@ class Server:
             self.variables.assign(name, value)
         self.variables.super_read_only &= self.release.binds_administrators
         self.running, self.process_id, self.start_s = True, self.process_id + 1, self.world.now_s
+        self.skip_s = None if self.release.mariadb else self.skip_s  # MySQL reads its error log again.
         self.origin, self.has_written, self.semi_sync_on = Origin.START, False, self.variables.source_enabled
         self.commit_count = self.blocker_count = self.acknowledged_count = self.unacknowledged_count = 0
         self.acknowledged, self.channel, self.shutdown_s = {}, Channel(self), None

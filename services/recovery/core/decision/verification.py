@@ -1,7 +1,7 @@
 """When the rows of a replica are compared with those of its primary, and what the result means for its drift. Pure.
 
 A verification is no recovery: it changes no server, so no failover has to wait for it or to roll it back. What it has
-compared counts only while the replica has the same process and the same drift; otherwise it starts again.
+compared counts only while the replica has the same process, drift and last conflict; otherwise it starts again.
 """
 
 from __future__ import annotations
@@ -32,6 +32,8 @@ from services.shared.topology.drift import Cause, Drift, handling_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
+from services.shared.topology.shortfall import Lack
+from services.shared.topology.snapshot import TopologySnapshot
 
 Verifications = Mapping[InstanceKey, Verification]
 """By the recorded endpoint of the replica."""
@@ -79,11 +81,22 @@ def begun(
 ) -> Verification:
     assert cluster.record is not None
     record = member.record
-    return Verification(record.endpoint, cluster.record.endpoint, owner, now, tables, record.process, record.drift)
+    return Verification(
+        record.endpoint,
+        cluster.record.endpoint,
+        owner,
+        now,
+        tables,
+        record.process,
+        record.drift,
+        _conflict(member.instance),
+    )
 
 
-def needs_attention(record: ClusterRecord, policy_of: Callable[[InstanceKey], Policy], now: datetime) -> bool:
-    """Return whether a cluster may have a verification to run or to remove, by its record alone."""
+def needs_attention(
+    record: ClusterRecord, snapshot: TopologySnapshot, policy_of: Callable[[InstanceKey], Policy], now: datetime
+) -> bool:
+    """Return whether a cluster may have a verification to run or to remove, without classifying its members."""
     last = {verification.replica: verification for verification in record.planned_work.verifications}
     replicas = {member.endpoint: member for member in record.members if member.role is not Role.PRIMARY}
     if any(
@@ -91,32 +104,41 @@ def needs_attention(record: ClusterRecord, policy_of: Callable[[InstanceKey], Po
         for key, verification in last.items()
     ):
         return True
-    return any(_is_wanted(member, last.get(key), policy_of(key), now) for key, member in replicas.items())
+    return any(
+        _is_wanted(member, snapshot.at(key), last.get(key), policy_of(key), now) for key, member in replicas.items()
+    )
 
 
 def is_due(cluster: Cluster, member: Member, policy: Policy, now: datetime) -> bool:
-    """Return whether a verification begins without a request: for drift that it could end, or by the schedule."""
-    policy = policy if could_end_drift(cluster, member) else replace(policy, verify_drift=False)
-    last = recorded(cluster).get(member.record.endpoint)
-    return _is_wanted(member.record, last, policy, now) and not why_incomparable(cluster, member)
-
-
-def _is_wanted(member: MemberRecord, last: Verification | None, policy: Policy, now: datetime) -> bool:
-    is_in_doubt = policy.verify_drift and handling_of(member.drift).is_alarm and _DIFFERENT_ROWS not in member.drift
-    interval = policy.verify_interval
-    if last is None or ((last.tables or last.problem) and now - (last.end_time or now) >= _AGAIN):
-        return is_in_doubt or bool(interval)
-    is_scheduled = bool(interval and now - last.begin_time >= interval)
-    return not last.is_running and (is_scheduled or (is_in_doubt and last.drift != member.drift))
-
-
-def could_end_drift(cluster: Cluster, member: Member) -> bool:
-    """Return whether a member has drift that is an alarm, and that equal rows would end."""
-    if cluster.record is None or member.instance is None or not handling_of(member.record.drift).is_alarm:
+    """Return whether a verification begins without a request: for drift, after a conflict, or by the schedule."""
+    if cluster.record is None or member.instance is None or why_incomparable(cluster, member):
         return False
-    return not (
-        why_incomparable(cluster, member) or why_drift_returns(cluster.record, cluster.servers, member.instance)
-    )
+    if why_drift_returns(cluster.record, cluster.servers, member.instance):
+        policy = replace(policy, verify_drift=False)
+    return _is_wanted(member.record, member.instance, recorded(cluster).get(member.record.endpoint), policy, now)
+
+
+def _is_wanted(
+    member: MemberRecord, server: Instance | None, last: Verification | None, policy: Policy, now: datetime
+) -> bool:
+    if last is not None and last.is_running:
+        return False
+    if last is not None and (last.tables or last.problem) and now - (last.end_time or now) >= _AGAIN:
+        last = None
+    if policy.verify_interval and (last is None or now - last.begin_time >= policy.verify_interval):
+        return True
+    has_new_drift = handling_of(member.drift).is_alarm and (last is None or last.drift != member.drift)
+    is_in_doubt = has_new_drift or _has_new_conflict(server, last)
+    return is_in_doubt and policy.verify_drift and _DIFFERENT_ROWS not in member.drift
+
+
+def _conflict(server: Instance | None) -> str:
+    shortfalls = () if server is None else server.shortfalls
+    return next((shortfall.subject for shortfall in shortfalls if shortfall.lack is Lack.EARLIER_CONFLICT), "")
+
+
+def _has_new_conflict(server: Instance | None, last: Verification | None) -> bool:
+    return _conflict(server) not in ("", last.conflict if last else "")
 
 
 def why_incomparable(cluster: Cluster, member: Member) -> str:
@@ -175,7 +197,7 @@ def still_valid(cluster: Cluster, known: Verifications) -> dict[InstanceKey, Ver
             and _is_level(verification, promoted)
         ):
             verification = replace(verification, primary=primary)
-        if verification.is_running and (verification.primary != primary or _may_have_changed(record, verification)):
+        if verification.is_running and (verification.primary != primary or _may_have_changed(member, verification)):
             verification = begun(cluster, member, verification.begin_time, verification.owner, verification.tables)
         valid[record.endpoint] = verification
     return valid
@@ -196,9 +218,11 @@ def _is_level(verification: Verification, promoted: Verification) -> bool:
     return is_as_far and not promoted.differs and set(promoted.results) <= set(verification.results)
 
 
-def _may_have_changed(record: MemberRecord, verification: Verification) -> bool:
-    is_being_changed = record.role is Role.COPYING or record.stop_cause is StopCause.CONFLICT
-    return is_being_changed or record.drift != verification.drift or record.process not in (0, verification.process)
+def _may_have_changed(member: Member, verification: Verification) -> bool:
+    record = member.record
+    has_conflict = record.stop_cause is StopCause.CONFLICT or _has_new_conflict(member.instance, verification)
+    is_other_copy = record.role is Role.COPYING or record.process not in (0, verification.process)
+    return has_conflict or is_other_copy or record.drift != verification.drift
 
 
 def with_tables(

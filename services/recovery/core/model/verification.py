@@ -52,6 +52,7 @@ class Verification:
     tables: tuple[str, ...] = ()
     process: int = 0
     drift: tuple[Drift, ...] = ()
+    conflict: str = ""
     state: VerificationState | None = VerificationState.RUNNING
     end_time: datetime | None = None
     problem: str = ""
