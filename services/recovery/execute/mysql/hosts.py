@@ -8,11 +8,13 @@ which detect the return within 0.2 s.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Iterable
 from contextlib import suppress
 from datetime import timedelta
 from typing import Final
 
+from services.shared.mysql.tcp import ADDRESSES
 from services.shared.topology.key import InstanceKey
 
 _EVERY_S: Final = 0.2
@@ -48,11 +50,10 @@ async def answered_attempt(key: InstanceKey, within: timedelta) -> int | None:
 
 
 async def _resolved(key: InstanceKey, within: timedelta) -> list[str]:
-    """Return the addresses of a host; resolved only once, because resolvers may be slow."""
+    """Return the addresses of a host; the last ones while the resolver is slow. No login is sent there."""
     with suppress(OSError):
-        async with asyncio.timeout(within.total_seconds()):
-            records = await asyncio.get_running_loop().getaddrinfo(key.host, key.port)
-            return list(dict.fromkeys(str(record[4][0]) for record in records))
+        addresses = await asyncio.to_thread(ADDRESSES.resolve, key, within.total_seconds(), math.inf)
+        return list(dict.fromkeys(str(address[0]) for _, address in addresses))
     return []
 
 
