@@ -1,7 +1,7 @@
 """What nodes cost on one machine, as `primacy up` runs them: `RUNS=3 SECONDS=10 python -m benchmarks.node`.
 
 One node, and then three, watch a semi-synchronous primary with two replicas; `NODES=3` selects one size.
-`BEFORE=commit` measures the nodes of that commit too, in turn with those of this checkout. The figures cover all
+`BEFORE=commit` measures the nodes of that commit too, which run beside those of this checkout. The figures cover all
 processes of `primacy up`, itself included.
 
 | metric | meaning |
@@ -107,11 +107,12 @@ async def main() -> None:
     """Run the benchmark as the environment asks."""
     columns: dict[str, _Figures] = {}
     counts = map(int, (os.environ.get("NODES") or "1,3").split(","))
-    for count, (code, checkout) in itertools.product(counts, checkouts(os.environ.get("BEFORE", "")).items()):
-        progress(f"nodes: {count}, {code}")
-        figures = columns[f"{count} {code}"] = await _measure(count, checkout)
-        for (metric, durability), values in figures.items():
-            report(BENCH, "up", metric, values, nodes=count, code=code, durability=durability)
+    for count in counts:
+        progress(f"nodes: {count}")
+        for code, figures in (await _measure(count, checkouts(os.environ.get("BEFORE", "")))).items():
+            columns[f"{count} {code}"] = figures
+            for (metric, durability), values in figures.items():
+                report(BENCH, "up", metric, values, nodes=count, code=code, durability=durability)
     rows = (
         [*key, *(f"{percentile(column[key], 0.5):.1f}" if key in column else "" for column in columns.values())]
         for key in dict.fromkeys(itertools.chain(*columns.values()))
@@ -119,27 +120,39 @@ async def main() -> None:
     table(["median", "nodes:", *columns], *rows)
 
 
-async def _measure(count: int, checkout: Path) -> _Figures:
-    figures: _Figures = defaultdict(list)
-    async with Lab() as lab:
-        fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
-        start_s = time.monotonic()
-        async with _up(fleet, count, checkout) as nodes:
-            await nodes.healthy()
-            figures["start_to_healthy_s", ""].append(time.monotonic() - start_s)
-            figures["start_cpu_s", ""].append(sum(_cpu_s(nodes.pids()).values()))
-            for metric, value in (await _idle(nodes)).items():
-                figures[metric, ""].append(value / count)
-            primary = fleet.primary
-            for durability in (os.environ.get("DURABILITY") or "semi-sync,strict").split(","):
+async def _measure(count: int, codes: Mapping[str, Path]) -> dict[str, _Figures]:
+    """Return the figures of each checkout. Their failovers alternate: a machine's speed can halve within minutes."""
+    figures: dict[str, _Figures] = {code: defaultdict(list) for code in codes}
+    async with contextlib.AsyncExitStack() as stack:
+        suites = {code: await _started(stack, count, checkout, figures[code]) for code, checkout in codes.items()}
+        primaries = {code: fleet.primary for code, (_, fleet) in suites.items()}
+        for durability in (os.environ.get("DURABILITY") or "semi-sync,strict").split(","):
+            for nodes, _ in suites.values():
                 await nodes.set_durability(durability)
-                for _ in range(int(os.environ.get("RUNS") or "3")):
-                    await _complete(nodes, fleet, primary, is_strict=durability.startswith("strict"))
-                    primary, metrics = await _fail_over(nodes, fleet, primary)
-                    progress(f"{durability}: " + ", ".join(f"{name} {value:.0f}" for name, value in metrics.items()))
-                    for metric, value in metrics.items():
-                        figures[metric, durability].append(value)
+            for code, (nodes, fleet) in [*suites.items()] * int(os.environ.get("RUNS") or "3"):
+                await _complete(nodes, fleet, primaries[code], is_strict=durability.startswith("strict"))
+                primaries[code], metrics = await _fail_over(nodes, fleet, primaries[code])
+                progress(
+                    f"{code}, {durability}: " + ", ".join(f"{name} {value:.0f}" for name, value in metrics.items())
+                )
+                for metric, value in metrics.items():
+                    figures[code][metric, durability].append(value)
     return figures
+
+
+async def _started(
+    stack: contextlib.AsyncExitStack, count: int, checkout: Path, figures: _Figures
+) -> tuple[_Nodes, Fleet]:
+    """Start servers and their nodes, and add the figures of the start and of the time at rest."""
+    fleet = await (await stack.enter_async_context(Lab())).deploy("p -> r1 r2", semi_sync=True)
+    start_s = time.monotonic()
+    nodes = await stack.enter_async_context(_up(fleet, count, checkout))
+    await nodes.healthy()
+    figures["start_to_healthy_s", ""].append(time.monotonic() - start_s)
+    figures["start_cpu_s", ""].append(sum(_cpu_s(nodes.pids()).values()))
+    for metric, value in (await _idle(nodes)).items():
+        figures[metric, ""].append(value / count)
+    return nodes, fleet
 
 
 @contextlib.asynccontextmanager
