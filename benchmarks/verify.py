@@ -58,7 +58,10 @@ async def main() -> None:
     flavor = Flavor.MARIADB if os.environ.get("MODE") == "mariadb" else Flavor.MYSQL
     log = "--innodb-log-file-size=512M" if flavor is Flavor.MARIADB else "--innodb-redo-log-capacity=512M"
     async with Lab() as lab:
-        fleet = await lab.deploy("p -> r", flavor=flavor, options=["--innodb-buffer-pool-size=2G", log])
+        version = "" if flavor is Flavor.MARIADB else "8.0"  # Debian's pt-table-checksum does not run on 8.4.
+        fleet = await lab.deploy(
+            "p -> r", flavor=flavor, version=version, options=["--innodb-buffer-pool-size=2G", log]
+        )
         with tempfile.TemporaryDirectory(prefix="primacy-bench-") as directory:
             async with suite_of(fleet, Path(directory)) as suite:
                 operator = await named_shop(suite, fleet)

@@ -27,7 +27,7 @@ from tests.simulation.model.server import Origin, Server, Variables
 from tests.simulation.model.session import Account
 from tests.simulation.model.world import World
 from tests.simulation.node import REBUILD_HOOK, SITES, Installation, Node
-from tests.simulation.scenario import Day, Imports, Scenario
+from tests.simulation.scenario import Action, Day, Imports, Scenario
 from tests.simulation.workstation import Workstation
 
 _OTHER_CLUSTER: Final = "q@dc2 -> s@dc3"
@@ -63,7 +63,9 @@ class Fleet:
         self.installation = Installation(world, seeds, profile, self.checker, self.checker.on_applied)
         self.installation.sites = SITES[-scenario.node_count :]
         self.installation.labels_query = scenario.labels_query
-        self.installation.compares = any(event.fault in COMPARED for event in scenario.events)
+        self.installation.compares = any(
+            event.fault in COMPARED or event.fault.action is Action.SKIP_BY_SQL for event in scenario.events
+        )
         self.installation.hook_points += ("post_failover",) if scenario.has_failover_hook else ()
         self.nodes += [Node(self.installation, site) for site in self.installation.sites]
         self.workstation = Workstation(self.installation, self.nodes, self.checker)

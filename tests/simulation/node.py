@@ -67,7 +67,7 @@ class Installation:
 
     Attributes:
         profile: That of consensus, `lan` or `wan`.
-        compares: Discovery compares accounts and certificates. Rounds in which they cannot differ save that time.
+        compares: Discovery reads profiles. Rounds in which they could show nothing save that time.
         on_applied: Called with the state of a member whenever it has applied entries.
         sites: Those that have a node.
         routers: Those that the gateways know.
