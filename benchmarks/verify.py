@@ -22,6 +22,7 @@ import re
 import shutil
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
 from collections import defaultdict
@@ -145,9 +146,9 @@ async def _checksum(fleet: Fleet) -> None:
     root = fleet.credentials.root
     dsn = f"h=127.0.0.1,P={fleet.primary.port},u={root.user},p={root.password}"
     options = ("--tables=shop.sbtest1", "--no-check-binlog-format", "--recursion-method=hosts", "--no-version-check")
-    done = await asyncio.to_thread(subprocess.run, ("pt-table-checksum", *options, dsn), capture_output=True, text=True)
+    done = await asyncio.to_thread(subprocess.run, ("pt-table-checksum", *options, dsn), stdout=sys.stderr)
     if done.returncode:
-        raise SystemExit(f"pt-table-checksum has failed: {done.stdout}{done.stderr}")
+        raise SystemExit(f"pt-table-checksum has ended with exit code {done.returncode}")
 
 
 async def _plant(fleet: Fleet, operator: Operator) -> None:

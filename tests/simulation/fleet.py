@@ -14,6 +14,7 @@ from lab import parse_topology
 from lab.sites import OptionFile, SemiSync
 from lab.topology import InstanceSpec
 from services.shared.runtime.assembly import Api
+from tests.faults.plan import Action
 from tests.simulation.agent import Agent
 from tests.simulation.checker import Checker
 from tests.simulation.clients import Application, Router
@@ -27,7 +28,7 @@ from tests.simulation.model.server import Origin, Server, Variables
 from tests.simulation.model.session import Account
 from tests.simulation.model.world import World
 from tests.simulation.node import REBUILD_HOOK, SITES, Installation, Node
-from tests.simulation.scenario import Action, Day, Imports, Scenario
+from tests.simulation.scenario import Day, Imports, Scenario
 from tests.simulation.workstation import Workstation
 
 _OTHER_CLUSTER: Final = "q@dc2 -> s@dc3"
