@@ -152,17 +152,20 @@ async def _checksum(fleet: Fleet) -> None:
 
 
 async def _plant(fleet: Fleet, operator: Operator) -> None:
-    """Change rows of the replica. sysbench leaves the last ones alone, and rarely overwrites any other."""
+    """Change rows of the replica. sysbench leaves the last ones alone; any other that it overwrites is equal again."""
     changed = [_ROW_COUNT * part // 7 for part in range(1, 7)]
     await change_unlogged(
         fleet["r"],
-        f"UPDATE shop.sbtest1 SET k = k + 1 WHERE id IN ({', '.join(map(str, changed))})",
+        f"UPDATE shop.sbtest1 SET k = -1 WHERE id IN ({', '.join(map(str, changed))})",
         f"DELETE FROM shop.sbtest1 WHERE id = {_ROW_COUNT - 1}",
         "INSERT INTO shop.sbtest1 VALUES (-5, 0, '', '')",
     )
     planted = {f"id={row}" for row in (*changed, _ROW_COUNT - 1, -5)}
     named = {key for result in (await _verification(operator))["results"] for key in result["keys"]}
     assert named <= planted, f"false differences: {named - planted}"
+    still_changed = await fleet["r"].query("SELECT id FROM shop.sbtest1 WHERE k = -1", timeout_s=_PATIENCE_S)
+    overwritten = {f"id={row}" for row in changed} - {f"id={row['id']}" for row in still_changed}
+    planted -= overwritten - named
     report_value(BENCH, "primacy", "planted_found_percent", 100 * len(named) / len(planted), planted=len(planted))
 
 

@@ -140,7 +140,7 @@ class Definition:
         return f"SELECT {self._key_text} AS k {self._from(self._within(span))} {self._order} LIMIT {row_count - 1}, 1"
 
     def select_sum(self, span: Range) -> str:
-        """SUM, not BIT_XOR: CRC32 is linear, so two rows with exchanged values would cancel. MySQL 9.6 has no MD5."""
+        """SUM, because BIT_XOR would cancel equal rows of a table without a key. MySQL 9.6 has no MD5."""
         return f"SELECT COUNT(*) AS n, SUM({self._checksum}) AS crc {self._from(self._within(span))}"
 
     def select_range(self, span: Range, limit: int) -> str:
@@ -157,8 +157,9 @@ class Definition:
 
     @property
     def _checksum(self) -> str:
+        """CRC32 is linear, so the same change in two rows could cancel. A second one, of its digits, is not."""
         stored = (column.checksum for column in self.columns if "virtual" not in column.extra)
-        return f"CRC32(CONCAT_WS(',', {', '.join(stored)}))"
+        return f"CRC32(CRC32(CONCAT_WS(',', {', '.join(stored)})))"
 
     @property
     def _key_text(self) -> str:
