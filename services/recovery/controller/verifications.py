@@ -22,7 +22,7 @@ from services.recovery.core.cluster.member import Member
 from services.recovery.core.decision import verification as rules
 from services.recovery.core.decision.verification import Verifications
 from services.recovery.core.model.errors import WorkRefused
-from services.recovery.core.model.verification import Chunk, Verification
+from services.recovery.core.model.verification import Chunk, TableCursor, Verification
 from services.recovery.core.servers.inventory import Table
 from services.recovery.ports import (
     ClusterStore,
@@ -84,11 +84,8 @@ class Verifier:
         deadline_s = monotonic_s() + wait_s
         while True:
             cluster, replicas = self._replicas(target)
-            own = [
-                verification
-                for verification in _of(replicas, self._known(cluster))
-                if verification.begin_time >= begin_time
-            ]
+            latest = _of(replicas, self._known(cluster))
+            own = [verification for verification in latest if verification.begin_time >= begin_time]
             if monotonic_s() >= deadline_s or not any(verification.is_running for verification in own):
                 run = self._runs.get(cluster.cluster_id)
                 return VerifyProgress(own, run.waits_for if run else "")
@@ -173,25 +170,26 @@ class _Run:
         self._cluster_id = cluster_id
         self._progress: dict[Verification, Verification] = {}
         """For a verification as it is recorded, how far it has come since."""
-        self._tables: dict[InstanceKey, list[Table]] = {}
+        self._tables: dict[tuple[InstanceKey, datetime], list[Table]] = {}
+        """By the replica and the `begin_time` of a verification."""
         self._absent_since_s: dict[InstanceKey, float] = {}
         self._checkpoint_s = monotonic_s()
         self.waits_for = ""
 
     def known(self, cluster: Cluster) -> Verifications:
-        latest = {
-            key: self._progress.get(verification, verification) for key, verification in rules.recorded(cluster).items()
-        }
+        latest = {key: self._progress.get(stored, stored) for key, stored in rules.recorded(cluster).items()}
         return rules.still_valid(cluster, latest)
 
     async def run(self) -> None:
         with closing(self._comparer):
             while self._node.may_act and (cluster := _cluster(self._node, self._cluster_id)).record is not None:
                 known = self.known(cluster)
-                if not (running := [verification for verification in known.values() if verification.is_running]):
+                if not (running := {key: known[key] for key in known if known[key].is_running}):
                     return
+                at_start = {key for key in running if running[key].cursor is None}  # The cause of a new start may pass.
+                self._progress = {old: new for old, new in self._progress.items() if old.replica not in at_start}
                 try:
-                    await self._keep(known, await self._step(cluster, running))
+                    await self._keep(running, await self._step(cluster, running))
                     self.waits_for = ""
                 except ComparisonWaits as wait:
                     self.waits_for = str(wait)
@@ -210,85 +208,55 @@ class _Run:
             raise ComparisonWaits("the primary does not respond, or has just restarted")
         return primary.reading
 
-    async def _step(self, cluster: Cluster, running: Sequence[Verification]) -> Sequence[Verification]:
+    async def _step(self, cluster: Cluster, running: Verifications) -> Verifications:
         """Advance those that are furthest behind, and return them. All meet again at the start of a table."""
         primary, members = self._primary(cluster), {member.record.endpoint: member for member in cluster.others}
-        obstacles = {
-            verification.replica: rules.why_incomparable(cluster, members[verification.replica])
-            for verification in running
-        }
+        obstacles = {key: reason for key in running if (reason := rules.why_incomparable(cluster, members[key]))}
         now_s = monotonic_s()
-        self._absent_since_s = {key: self._absent_since_s.get(key, now_s) for key in obstacles if obstacles[key]}
-        if overdue := [
-            verification
-            for verification in running
-            if now_s - self._absent_since_s.get(verification.replica, now_s) > _PATIENCE_S
-        ]:
-            return [rules.ended(verification, utc_now(), obstacles[verification.replica]) for verification in overdue]
-        if not (ready := [verification for verification in running if not obstacles[verification.replica]]):
-            raise ComparisonWaits(f"{running[0].replica}: {obstacles[running[0].replica]}")
-        unlisted = [
-            verification
-            for verification in ready
-            if verification.cursor is None or verification.replica not in self._tables
-        ]
-        cursors = (verification.cursor for verification in ready if verification.cursor is not None)
-        cursor = min(cursors, key=lambda cursor: (cursor.database, cursor.table), default=None)
-        group = unlisted[:1] or [verification for verification in ready if verification.cursor == cursor]
+        self._absent_since_s = {key: self._absent_since_s.get(key, now_s) for key in obstacles}
+        if overdue := [key for key, since_s in self._absent_since_s.items() if now_s - since_s > _PATIENCE_S]:
+            return {key: rules.ended(running[key], utc_now(), obstacles[key]) for key in overdue}
+        if not (cursors := {key: running[key].cursor for key in running if key not in obstacles}):
+            raise ComparisonWaits("; ".join(f"{key}: {reason}" for key, reason in obstacles.items()))
+        unlisted = [key for key in cursors if not cursors[key] or (key, running[key].begin_time) not in self._tables]
+        cursor = min(filter(None, cursors.values()), key=lambda cursor: (cursor.database, cursor.table), default=None)
+        group = unlisted[:1] or [key for key in cursors if cursors[key] == cursor]
         try:
-            if unlisted:
-                return [await self._listed(group[0], primary, members[group[0].replica])]
-            return await self._compared(cluster, group, primary, members)
+            if unlisted or cursor is None:
+                return {key: await self._listed(running[key], primary, members[key]) for key in group}
+            chunks = await self._compare(cluster, primary, [members[key] for key in group], cursor)
         except ComparisonFailed as failure:
-            failed = [
-                verification for verification in group if members[verification.replica].key == failure.server
-            ] or group
-            return [rules.ended(verification, utc_now(), str(failure)) for verification in failed]
+            failed = [key for key in group if members[key].key == failure.server] or group
+            return {key: rules.ended(running[key], utc_now(), str(failure)) for key in failed}
+        following = {key: _following(self._tables[key, running[key].begin_time], cursor) for key in group}
+        return {
+            key: rules.after_chunk(running[key], chunks[members[key].key], following[key], utc_now()) for key in group
+        }
 
     async def _listed(self, verification: Verification, primary: Instance, member: Member) -> Verification:
         row_counts: dict[Table, int] = {}
         for server in filter(None, (member.instance, primary)):
             row_counts |= await self._comparer.tables(server, self._require_quiet)
         policy = self._node.policies.policy(self._cluster_id, member.key)
-        verification, self._tables[verification.replica] = rules.with_tables(
-            verification, row_counts, policy, utc_now()
-        )
-        return verification
+        listed, tables = rules.with_tables(verification, row_counts, policy, utc_now())
+        self._tables[listed.replica, listed.begin_time] = tables
+        return listed
 
-    async def _compared(
-        self, cluster: Cluster, group: Sequence[Verification], primary: Instance, members: Mapping[InstanceKey, Member]
-    ) -> list[Verification]:
-        cursor = group[0].cursor
-        assert cursor is not None
-        table, replicas = (
-            Table(cursor.database, cursor.table),
-            [members[verification.replica] for verification in group],
-        )
-        chunks: dict[InstanceKey, Chunk] = {
-            member.key: chunk for member in replicas if (chunk := rules.excluded(cluster, member, table))
-        }
+    async def _compare(
+        self, cluster: Cluster, primary: Instance, replicas: Sequence[Member], cursor: TableCursor
+    ) -> Mapping[InstanceKey, Chunk]:
+        table = Table(cursor.database, cursor.table)
+        chunks = {member.key: chunk for member in replicas if (chunk := rules.excluded(cluster, member, table))}
         if servers := [member.instance for member in replicas if member.instance and member.key not in chunks]:
             chunks |= await self._comparer.compare(primary, servers, cursor, self._require_quiet)
-        return [
-            rules.after_chunk(
-                verification, chunks[member.key], _following(self._tables[verification.replica], table), utc_now()
-            )
-            for verification, member in zip(group, replicas, strict=True)
-        ]
+        return chunks
 
-    async def _keep(self, before: Verifications, advanced: Sequence[Verification]) -> None:
+    async def _keep(self, before: Verifications, advanced: Verifications) -> None:
         """Keep what a step has compared, unless a request or a change of the cluster has overtaken it."""
         cluster = _cluster(self._node, self._cluster_id)
         self._primary(cluster)
-        known, stored = self.known(cluster), rules.recorded(cluster)
-        known = {
-            **known,
-            **{
-                verification.replica: verification
-                for verification in advanced
-                if known.get(verification.replica) == before[verification.replica]
-            },
-        }
+        known, stored = dict(self.known(cluster)), rules.recorded(cluster)
+        known |= {key: verification for key, verification in advanced.items() if known.get(key) == before[key]}
         if _outcomes(known) == _outcomes(stored) and monotonic_s() < self._checkpoint_s + _CHECKPOINT_S:
             self._progress = {stored[key]: verification for key, verification in known.items()}
         elif await _write(self._node, self._store, cluster, known):
@@ -298,14 +266,15 @@ class _Run:
 
 
 def _outcomes(known: Verifications) -> object:
+    """Return what must not wait for a checkpoint."""
     return {
         key: (verification.state, verification.differs, verification.primary, verification.process, verification.drift)
         for key, verification in known.items()
     }
 
 
-def _following(tables: Sequence[Table], table: Table) -> Table | None:
-    index = bisect_right(tables, table)
+def _following(tables: Sequence[Table], cursor: TableCursor) -> Table | None:
+    index = bisect_right(tables, Table(cursor.database, cursor.table))
     return tables[index] if index < len(tables) else None
 
 
