@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
+from lab.eventually import eventually
 from lab.instance import LabInstance
 from services.shared.topology.server import Flavor
 
@@ -98,6 +99,21 @@ async def execute_unlogged(replica: LabInstance, statement: str) -> None:
     await replica.execute(
         f"SET GLOBAL {variable} = OFF", "SET sql_log_bin = 0", statement, f"SET GLOBAL {variable} = ON"
     )
+
+
+async def fail_receiver(replica: LabInstance, source: LabInstance) -> None:
+    """Leave the IO thread stopped with an error. A failover starts such a thread, but not one that was only stopped."""
+
+    async def has_error() -> bool:
+        return bool(int((await replica.query("SHOW REPLICA STATUS"))[0]["Last_IO_Errno"]))
+
+    (channel,) = await replica.query("SHOW REPLICA STATUS")
+    alter = f"ALTER USER {channel.get('Source_User') or channel['Master_User']} ACCOUNT"
+    await source.execute("SET sql_log_bin = 0", f"{alter} LOCK", "SET sql_log_bin = 1")
+    await replica.execute("STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD")
+    await eventually(has_error, within=20)
+    await replica.execute("STOP REPLICA IO_THREAD")
+    await source.execute("SET sql_log_bin = 0", f"{alter} UNLOCK", "SET sql_log_bin = 1")
 
 
 async def has_applied(replica: LabInstance, gtids: str, *, within: float) -> bool:

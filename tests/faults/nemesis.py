@@ -280,9 +280,21 @@ class Nemesis:
         server.disk.sync()  # MariaDB does not start if a power cut leaves it a checkpoint that names a purged file.
 
     async def stop_replication(self, replica: Server) -> None:
-        """Stop only the IO thread: a failover starts that again, and these rounds have no operator who would."""
+        """Stop the IO thread with an error: a failover starts that again, and no operator would in these rounds."""
+
+        async def has_error() -> bool:
+            return any(int(row["Last_IO_Errno"]) for row in await replica.sql("SHOW REPLICA STATUS", timeout_s=3))
+
         self._checker.busy_until.setdefault(replica, 0)
-        await replica.sql("STOP REPLICA IO_THREAD", timeout_s=3)
+        alter = f"ALTER USER {self._sites.credentials.replication.user} ACCOUNT"
+        await self._primary.sql("SET sql_log_bin = 0", f"{alter} LOCK", timeout_s=3)
+        try:
+            await replica.sql("STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD", timeout_s=3)
+            with contextlib.suppress(AssertionError):  # Its source is another replica.
+                await eventually(has_error, within=3)
+                await replica.sql("STOP REPLICA IO_THREAD", timeout_s=3)
+        finally:
+            await self._primary.sql("SET sql_log_bin = 0", f"{alter} UNLOCK", timeout_s=3)
         await self._command(f"discover {replica}")  # Saves the wait for the next probe.
 
     def _mark_down(self, *members: Node | Server) -> None:

@@ -15,7 +15,7 @@ from lab import Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.outcome import fence_of
 from lab.nodes.suite import Suite, SuiteNode
-from lab.replication import has_unapplied, hold_rows
+from lab.replication import fail_receiver, has_unapplied, hold_rows
 from services.shared.runtime.forwarding import NEVER
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.status import parse_error
@@ -117,7 +117,7 @@ async def test_recovery_survives_the_death_of_its_leader_in_the_middle(tmp_path:
         async with Suite(fleet, tmp_path, nodes=3) as suite:
             await suite.settled(fleet)
             # The successor cannot apply what it received as long as this lock is held: the recovery waits in APPLY.
-            await fleet["r2"].execute("STOP REPLICA IO_THREAD")
+            await fail_receiver(fleet["r2"], fleet["p"])
             release = await hold_rows(fleet["r1"])
             await fleet["p"].execute("INSERT INTO app.writes (id) VALUES (1)")
             await eventually(lambda: has_unapplied(fleet["r1"]), within=10)

@@ -22,7 +22,7 @@ from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.outcome import ended_recovery, recovery_of, writable
 from lab.nodes.suite import Suite, SuiteNode
-from lab.replication import has_unapplied, hold_rows
+from lab.replication import fail_receiver, has_unapplied, hold_rows
 from services.shared.runtime.nodes import Service
 from services.shared.topology.convert import instance_from_proto
 from tests.support.recovery.lab_world import insert, rows
@@ -67,7 +67,7 @@ async def stuck(
         And what ends the lock for which it waits.
     """
     first, second = replicas
-    await second.execute("STOP REPLICA IO_THREAD")
+    await fail_receiver(second, primary)
     release = await hold_rows(first)
     await insert(primary, 1)
     await eventually(partial(has_unapplied, first), within=20)

@@ -10,7 +10,7 @@ import pytest
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import Operator, named_shop, suite_of
-from lab.replication import executed_gtids, has_applied, is_replicating, switch_gtid_off
+from lab.replication import executed_gtids, fail_receiver, has_applied, is_replicating, switch_gtid_off
 from lab.writer import Writer
 from services.shared.topology.server import Flavor
 
@@ -85,7 +85,7 @@ async def test_gtids_are_enabled_without_an_application_error_and_a_failover_kee
         # Without GTIDs, a failover loses a replica that is behind the others.
         for replica in (a, b):
             assert await has_applied(replica, await executed_gtids(p), within=20)
-        await b.execute("STOP REPLICA IO_THREAD")
+        await fail_receiver(b, p)
         await p.execute("INSERT INTO app.writes (id) VALUES (-1)")
         await eventually(partial(_has_rows_of, a, p), within=20)
         await operator.run("server rule set {b} must-not")

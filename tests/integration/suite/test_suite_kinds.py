@@ -24,7 +24,7 @@ from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.outcome import ENDED_WELL, fence_of, is_writable, source_of, writable
 from lab.nodes.suite import Suite, SuiteNode
-from lab.replication import has_unapplied, is_replicating, replicate
+from lab.replication import fail_receiver, has_unapplied, is_replicating, replicate
 from tests.support.recovery.lab_world import insert, rows
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(420)]
@@ -263,7 +263,7 @@ async def replica_that_has_most_is_lost(suite: Suite, fleet: Fleet) -> LabInstan
     await insert(p, 1)
     await fleet.caught_up()
     for each in (r1, r2):
-        await each.execute("STOP REPLICA IO_THREAD")
+        await fail_receiver(each, p)
     await r3.execute("STOP REPLICA SQL_THREAD")  # Who applies it feeds the successor, and nothing is lost.
     await insert(p, 2)
     await eventually(partial(has_unapplied, r3), within=10)

@@ -16,6 +16,7 @@ from lab import Flavor, Lab
 from lab.eventually import eventually
 from lab.nodes.outcome import is_writable
 from lab.nodes.suite import Suite
+from lab.replication import fail_receiver
 from tests.integration.suite.test_suite_durability import Cluster
 from tests.integration.suite.test_suite_readiness import expect_readiness
 from tests.support.recovery.lab_world import insert, rows
@@ -37,7 +38,7 @@ async def test_strict_failover_halfway_through_an_upgrade(
         done = await cluster.set("strict")
         assert (done.code, "warning" in done.out) == (0, False), done.out + done.err
         await cluster.protected(p, new, old)
-        await old.execute("STOP REPLICA IO_THREAD")
+        await fail_receiver(old, p)
         await p.execute(
             "CREATE TABLE app.later (name VARCHAR(9) PRIMARY KEY) CHARSET latin1", "INSERT INTO app.later VALUES ('a')"
         )
@@ -89,7 +90,7 @@ async def test_failed_label_query_allows_no_promotion_in_another_data_centre(lab
         await expect_readiness(suite, "failover-refused")
         await suite.set_policy(prevent_cross_data_center=True, failure_timeout=timedelta(seconds=2))
         await expect_readiness(suite, "")
-        await near.execute("STOP REPLICA IO_THREAD")
+        await fail_receiver(near, p)
         await insert(p, 1)
         await eventually(lambda: rows(far), within=10)
 

@@ -14,7 +14,7 @@ from lab.eventually import eventually
 from lab.nodes.operator import Operator, named_shop, suite_of
 from lab.nodes.outcome import ended_of_kind, is_strict_in_force, writable
 from lab.nodes.suite import Suite
-from lab.replication import executed_gtids, has_applied, is_replicating
+from lab.replication import executed_gtids, fail_receiver, has_applied, is_replicating
 from services.shared.registry.policy import Durability, WithoutObservers
 from tests.support.recovery.lab_world import insert
 
@@ -137,13 +137,14 @@ async def threads_of(replica: LabInstance) -> tuple[str, str, str]:
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_stops_of_an_operator_outlast_every_change_of_source(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
-    p, a, b, by_command, by_sql, until = fleet = await lab.deploy("p -> a b c s u", flavor=flavor)
+    p, a, b, by_command, by_sql, until, io_only = fleet = await lab.deploy("p -> a b c s u i", flavor=flavor)
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         change = "REPLICATION SOURCE TO SOURCE" if flavor is Flavor.MYSQL else "MASTER TO MASTER"
         for delayed in (by_command, until):
             await delayed.execute("STOP REPLICA", f"CHANGE {change}_DELAY = 600", "START REPLICA")
         await by_sql.execute("STOP REPLICA SQL_THREAD")
+        await io_only.execute("STOP REPLICA IO_THREAD")
         await insert(p, 1)
         last_good = await executed_gtids(p)
         await p.execute("DROP DATABASE shop")
@@ -156,7 +157,8 @@ async def test_stops_of_an_operator_outlast_every_change_of_source(lab: Lab, fla
             assert await threads_of(by_command) == (source.endpoint, "No", "No")
             assert await threads_of(by_sql) == (source.endpoint, "Yes", "No")
             assert (await threads_of(until))[::2] == (source.endpoint, "No")
-            for replica in (by_command, by_sql, until):
+            assert await threads_of(io_only) == (source.endpoint, "No", "Yes")
+            for replica in (by_command, by_sql, until, io_only):
                 assert await replica.query("SHOW DATABASES LIKE 'shop'")
 
         p.kill()
@@ -203,7 +205,7 @@ async def test_stopped_replica_with_the_last_write_is_promoted_only_by_name(
         await suite.set_policy(durability=Durability.STRICT)
         await eventually(partial(is_strict_in_force, suite.node(1)), within=60)
         await stopped.execute("STOP REPLICA SQL_THREAD")
-        await a.execute("STOP REPLICA IO_THREAD")
+        await fail_receiver(a, p)
         await insert(p, 1)
         await suite.caught_up()
         p.kill()

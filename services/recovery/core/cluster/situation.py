@@ -227,8 +227,8 @@ class Situation:
     def kept_stopped(self, replica: Instance) -> Threads:
         """Return the threads of a replica that this recovery must not start, because an operator has stopped them.
 
-        There are two exceptions in a failover: the replica that an operator has named, and an IO thread alone of a
-        replica without a delay, whose stop is the first step of every failover by hand or by another tool.
+        There are two exceptions in a failover: the replica that an operator has named, and the IO threads alone if
+        all replicas have stopped them. That is the first step of every failover by hand or by another tool.
         """
         channel, is_failover = channel_from(replica, read_from(replica, self.failed)), self.kind.begins_with_freeze
         if channel is None or (is_failover and replica.key == self.target):
@@ -239,7 +239,16 @@ class Situation:
         for step in (step for step in self.steps if step.instance == replica.key):  # Its own stops do not count.
             kept = Threads.BOTH if step.kind is StepKind.REPOINT else kept
             kept &= ~started_threads((*step.operations, *step.undo))
-        return NO_THREADS if is_failover and kept == Threads.IO and not channel.sql_delay else kept
+        is_frozen = is_failover and kept == Threads.IO and not channel.sql_delay and not self._had_receiver
+        return NO_THREADS if is_frozen else kept
+
+    @property
+    def _had_receiver(self) -> bool:
+        """Whether the IO thread of a replica that responds was running when this recovery began."""
+        if freezes := [step for step in self.steps if step.kind is StepKind.FREEZE]:
+            return any(step.undo for step in freezes)
+        replicas = (replica for replica in self.direct_replicas if replica.reading.last_check_valid)
+        return any(channel.io_state is not ThreadState.OFF for replica in replicas for channel in replica.channels)
 
     @property
     def is_fenced(self) -> bool:
