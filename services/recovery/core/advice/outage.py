@@ -101,6 +101,8 @@ def revival(known: DecisionInput, primary: InstanceKey) -> Advice:
         return by_hand(f"if the lost data of {primary} still exists, restart its mysqld with that data")
     server = instance_of(known.cluster.snapshot, primary)
     is_stalled = server.stalled and server.reading.last_check_valid
+    if server.reading.last_check_valid and server.read_only and not is_stalled:
+        return NO_ADVICE  # It has been started.
     return Advice.of(FreeDisk(primary) if is_stalled else StartServer.of(server, with_data=True))
 
 

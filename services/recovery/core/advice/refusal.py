@@ -35,11 +35,8 @@ def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
     if action.row is Row.FAILOVER_BY_SQL and action.target is not None:
         advice = split_brain.of_refused_adoption(known, action.target)
         return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted ({reason})", advice)
-    if promotion := _of_stopped_replica(known, action, plan):
-        others = _of_loss(known, action) if _why_loss_refused(plan) else NO_ADVICE
-        return Closed(
-            BlockerKind.NO_PROMOTION_CANDIDATE, reason, outage.revival(known, action.server) | promotion | others
-        )
+    if advice := _of_stopped_replica(known, action, plan):
+        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
     if _why_loss_refused(plan):
         reason = reason if action.is_reported else f"{action.finding.description}, but {reason}"
         return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(known, action))
@@ -176,13 +173,22 @@ def _fence_by_hand(server: InstanceKey) -> ByHand:
 
 
 def _of_stopped_replica(known: DecisionInput, action: Action, plan: Plan) -> Advice:
-    """Return the promotion of a replica that an operator has stopped, if that makes a refused failover possible."""
-    stopped = (candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.NOT_REPLICATING)
-    for key in stopped if plan.kind.counts_as_promotion else ():
-        if known.rehearse(RecoveryKind.FORCED_FAILOVER, action.server, key).successor == key:
-            request = advised.failover_to(action.server, key)
-            return Advice.of(request.that("applies its relay log, and promotes it", gives_up=f"the stop of {key}"))
-    return NO_ADVICE
+    """Return the advice for a refused failover in which an operator could name a stopped replica; else none."""
+    stopped = [candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.NOT_REPLICATING]
+    if not (stopped and plan.kind.counts_as_promotion):
+        return NO_ADVICE
+    start, with_loss = outage.revival(known, action.server), NO_ADVICE
+    others = _of_loss(known, action) if _why_loss_refused(plan) else NO_ADVICE
+    for key in stopped:
+        request = advised.failover_to(action.server, key)
+        promotion = request.that("applies its relay log, and promotes it", gives_up=f"the stop of {key}")
+        requested = known.rehearse(RecoveryKind.FORCED_TAKEOVER, action.server, key)
+        if requested.successor == key:
+            return start | Advice.of(promotion) | others
+        if _why_loss_refused(requested) and not (others or with_loss):
+            acceptance = _acceptance_of_loss(known, action.server, promotion)
+            with_loss = start | (Advice.of(*acceptance) if acceptance else NO_ADVICE)
+    return with_loss
 
 
 def _of_standby(known: DecisionInput, action: Action, plan: Plan) -> Advice:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from services.recovery.core.advice import rehearsed, rejoin
 from services.recovery.core.advice.problem import Problem, is_primary, reported_channel
+from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
@@ -46,6 +47,8 @@ def of_stopped_channel(problem: Problem, replica: Instance, known: DecisionInput
         return rejoin.attachment(known, replica.key)
     if source is not None and source.setback is not None and (channel.io_errno or channel.sql_errno):
         return by_hand(f"do not start it: the position of {source.key} went backwards, so their rows may differ")
+    if source is not None and _has_lost_what_replica_has(source, replica, known):
+        return by_hand(f"do not start it: it has transactions that {source.key} has lost")
     if source is not None and _is_useless_source(source, replica, channel, known):
         return rejoin.attachment(known, replica.key)
 
@@ -59,6 +62,13 @@ def of_stopped_channel(problem: Problem, replica: Instance, known: DecisionInput
     if problem.kind is not FindingKind.REPLICA_BROKEN:
         return start
     return by_hand("remove the cause").then(*start.steps) | _past_error(channel, replica, known)
+
+
+def _has_lost_what_replica_has(source: Instance, replica: Instance, known: DecisionInput) -> bool:
+    primary = known.cluster.primary
+    if primary is None or primary.key != source.key or not primary.is_read_only:
+        return False
+    return any(member.key == replica.key for member in evidence.ahead_of_primary(known))
 
 
 def _is_useless_source(source: Instance, replica: Instance, channel: ReplicationChannel, known: DecisionInput) -> bool:

@@ -603,7 +603,9 @@ def why_not_forced(situation: Situation) -> RefusedPlan | None:
         return refusal
     if situation.target is None:
         return PlanRefusal.SUCCESSOR_NOT_INDICATED, "name the replica to promote"
-    if situation.primary.read_only and not situation.cluster.is_closed:
+    cluster, target = situation.cluster, instance_of(situation.snapshot, situation.target)
+    needs_name = any(cluster.kept_stopped(target, channel) for channel in target.channels)
+    if situation.primary.read_only and not (cluster.is_closed or needs_name):
         return PlanRefusal.PRIMARY_READ_ONLY, f"{situation.failed} is already read-only"
     return None
 
