@@ -254,9 +254,9 @@ def test_frozen_only_replica_of_a_strict_cluster_is_critical(flavor: Flavor) -> 
         replica = fleet.clusters[0].members[1]
         with fleet.world.cut(replica.host):
             fleet.checker.on_fault()
-            await asyncio.sleep(14)
-            assert flavor is Flavor.MARIADB or status(fleet).startswith("CRITICAL"), "10 s, and the probes before"
-            await asyncio.sleep(8)
+            await asyncio.sleep(12)
+            assert status(fleet).startswith("CRITICAL"), "10 s, and the intervals of writes and probes"
+            await asyncio.sleep(10)
             assert re.match(
                 r"CRITICAL: \S+: writes (FAIL for \d\d s|may fail)\. Commits on p\.dc1:3306 wait .*"
                 r" r1\.dc2 \(site dc2\) does not respond\. To do: check the host of r1",

@@ -187,7 +187,7 @@ def test_read_only_off_does_not_prove_that_clients_can_write(analyst: Analyst, c
 
 @pytest.mark.parametrize("cause", [WaitCause.SEMI_SYNC, WaitCause.LOCK, WaitCause.BUSY])
 def test_commits_that_keep_waiting_are_an_outage_whatever_the_cause(analyst: Analyst, cause: WaitCause) -> None:
-    readings = {now: replace(a_primary(seconds=now), commit_wait=CommitWait(at(0), cause)) for now in (3, 10, 15)}
+    readings = {now: replace(a_primary(seconds=now), commit_wait=CommitWait(at(0), cause)) for now in (2, 3, 8)}
     reasons = [untrue(analyst, now, server, a_replica(1, seconds=now))["writable"] for now, server in readings.items()]
     assert reasons == ["no-evidence pending", "no-writable-primary pending", "no-writable-primary"]
 

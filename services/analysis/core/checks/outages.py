@@ -57,8 +57,8 @@ _SAY_UNPROTECTED: Final = frozenset(
 )
 """Findings of the decision table that already report that no replica replicates from a primary."""
 _LOCKED: Final = FindingKind.LOCKED_SEMI_SYNC_PRIMARY
-_LONGEST_COMMIT_WAIT: Final = timedelta(seconds=5)
-"""Its finding is pending for as long again. Together that is the default timeout of semi-synchronous replication;
+_LONGEST_COMMIT_WAIT: Final = timedelta(seconds=3)
+"""A wait is seen when it is 2 s old, and its finding is pending for 5 s. The sum is the default timeout of semi-sync;
 backups and large transactions block commits for less time."""
 _SMALLEST_GROUP: Final = 3
 ACKNOWLEDGING_REPLICA: Final = by_hand("start or repair a replica that acknowledges")
