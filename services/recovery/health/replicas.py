@@ -44,7 +44,7 @@ def no_ready_replica(cluster: Cluster, primary: Instance) -> Iterator[Condition]
 
 def server_problems(cluster: Cluster, primary: Instance) -> Iterator[Condition]:
     """Yield the certificates to renew, and the settings of a promoted last resort; `Writable` reports its accounts."""
-    for server in cluster.servers:
+    for server in sorted(cluster.servers, key=lambda server: server.key != primary.key):  # Few causes are kept.
         for reason in reasons_of(() if server.downtime or server.reading.has_failed else server.shortfalls):
             if reason.kind in (Lack.CERTIFICATE_EXPIRES, Lack.CERTIFICATE_EXPIRED):
                 evidence = f"{server.key} needs a new certificate, because {reason.text}"

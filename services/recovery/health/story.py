@@ -46,6 +46,7 @@ _DOWN: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
 _SECOND_WRITER: Final = (FindingKind.SEVERAL_PRIMARIES.code, FindingKind.UNPUBLISHED_WRITER.code)
 _PREVENT_FAILOVER: Final = ("failover-refused", "no-quorum")
 _HOLD: Final = "anti-flapping"
+_EXPIRED: Final = "server-certificate-expired"
 _LASTING: Final = (_HOLD, "no-fencing-hook", "no-replication-account", "starts-writable")
 """Causes that a few seconds do not end, however new they are: they follow from settings."""
 _LACK_OF_REPLICAS: Final = ("failover-refused", "commits-would-wait")
@@ -239,7 +240,16 @@ def _without_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts
     # Only the leader plans a recovery, so another node has only its rehearsal to explain why none starts.
     needs_failover = facts.down(health.primary) is not None
     refusals = [_evidence(other) for other in causes if needs_failover and other.reason in _PREVENT_FAILOVER]
-    return _Present(writes, now, [*why, *(waits or refusals[:1]), *running], [*waits, leading])
+    expired = [] if needs_failover else _expired_certificate(health.primary, causes, facts)
+    return _Present(writes, now, [*why, *expired, *(waits or refusals[:1]), *running], [*waits, *expired, leading])
+
+
+def _expired_certificate(primary: str, causes: Sequence[Condition], facts: ClusterFacts) -> list[_Problem]:
+    """Return that the certificate of the primary has expired, if a replica fails to connect to it with TLS."""
+    channels = (channel for server in facts.cluster.servers for channel in server.channels)
+    if not any(channel.tls and channel.io_errno and str(channel.source) == primary for channel in channels):
+        return []
+    return [_evidence(cause) for cause in causes if (cause.reason, cause.instance) == (_EXPIRED, primary)]
 
 
 def _outage(
