@@ -151,6 +151,10 @@ class Decisions:
             log.exception("recovery.not_decided", extra={"cluster": cluster_id})
             return Decision()
         self.row_counts.update(decision.rows)
+        if (action := decision.procedure) is not None and action.kind is RecoveryKind.FENCE:
+            fenced = known.cluster.member_at(action.server)
+            if fenced and fenced.has_restarted and fenced.reading and fenced.reading.read_only is False:
+                state.writable_starts[fenced.key] = fenced.reading.process
         if decision.is_settled:
             self._settled[cluster_id] = state.version_of(cluster_id)
         else:

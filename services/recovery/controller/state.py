@@ -76,6 +76,8 @@ class NodeState:
     conditions: dict[str, Sequence[Condition]] = field(default_factory=dict)
     errant_contents: dict[tuple[str, str], ErrantContent] = field(default_factory=dict)
     """By server UUID and errant GTID set."""
+    writable_starts: dict[InstanceKey, int] = field(default_factory=dict)
+    """The last process of each server that is known to have started writable; any `SET` hides that on MariaDB."""
     problem_times: dict[str, datetime] = field(default_factory=dict)
     publications: int = 0
     judgements: int = 0

@@ -274,14 +274,10 @@ def login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[str]) 
     return problems
 
 
-def startup_problem(server: Instance) -> Condition | None:
-    """Return a problem if a MariaDB server of a strict cluster is known to have started writable."""
-    if server.settings is None or "read_only=OFF" not in server.settings.startup_options:
-        return None
-    evidence = f"{server.key} starts writable, so after a restart it may acknowledge commits without a replica"
-    end_report = RunSql(server.key, ("SET GLOBAL read_only = @@read_only",), "end this report without a restart")
-    advice = by_hand("add `read_only = ON` under [mysqld] in its option file").then(end_report)
-    return not_ready("starts-writable", evidence, advice, server.key)
+def starts_writable(server: InstanceKey) -> Condition:
+    evidence = f"{server} starts writable, so after a restart it may acknowledge commits without a replica"
+    advice = by_hand(f"add `read_only = ON` under [mysqld] in the option file of {server}, and restart it in a roll")
+    return not_ready("starts-writable", evidence, advice, server)
 
 
 def login_failed(node: str, server: InstanceKey, error: str) -> Condition:

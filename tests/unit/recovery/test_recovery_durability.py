@@ -37,7 +37,6 @@ from services.recovery.core.steps.operations import (
     StopReplica,
     Threads,
 )
-from services.recovery.health.readiness import startup_problem
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.items import FLEET
 from services.shared.registry.policy import Durability, LossRule, Mode, Policy
@@ -442,13 +441,6 @@ def test_interrupted_fence_voids_the_proof_until_the_next_reading(
     fence = replace(fence_step(server), state=state, start_time=NOW - minutes_ago * MINUTE, elapsed=timedelta())
     in_doubt = fence.start_time if EffectKind.WAIT_IN_DOUBT in command_class(fence).effects(fence) else None
     assert bool(planned(server, live("a"), cluster=in_force("a", in_doubt=in_doubt)).successor) is is_proven
-
-
-@pytest.mark.parametrize(
-    ("option", "is_reported"), [("read_only=OFF", True), ("read_only=ON", False), ("tx_read_only=OFF", False)]
-)
-def test_server_that_starts_writable_is_reported(option: str, is_reported: bool) -> None:
-    assert bool(startup_problem(mariadb_primary(settings=ServerSettings(startup_options=(option,))))) is is_reported
 
 
 @asynccontextmanager

@@ -31,7 +31,7 @@ from services.recovery.health.readiness import (
     login_failed,
     privileges_missing,
     replication_account_missing,
-    startup_problem,
+    starts_writable,
     upstream_password_unusable,
 )
 from services.shared.mysql.errors import KeyRefused, MysqlError
@@ -148,9 +148,11 @@ class LoginChecks:
             logins.version = versions[cluster_id]
             logins.servers = [server for server in topology.members(cluster_id) if self._is_checked(server)]
             accounts = {server.key: _accounts_of(server) for server in logins.servers}
+            starts = [state.writable_starts.get(server.key) == server.process for server in logins.servers]
             upstreams = [self._password_checks(server) for server in logins.servers]
             policies = [self._node.policies.policy(cluster_id, server.key) for server in logins.servers]
-            basis = accounts, password, upstreams, [(policy.is_strict, policy.rebuild_by_hook) for policy in policies]
+            rules = [(policy.is_strict, policy.rebuild_by_hook) for policy in policies]
+            basis = accounts, password, upstreams, rules, starts
             if logins.basis != basis:
                 logins.basis, logins.valid_until_s = basis, 0.0
                 logins.due_s = min(logins.due_s, now_s)
@@ -215,13 +217,21 @@ class LoginChecks:
             limit.end()
             session.abort()
 
+    def _has_started_writable(self, session: MysqlSession, server: Instance) -> bool:
+        state, settings = self._node.state, read_configuration(session, server).settings
+        process = state.snapshot.instances.get(server.key, server).process
+        if settings is not None and "read_only=OFF" in settings.startup_options:
+            state.writable_starts[server.key] = process
+        return state.writable_starts.get(server.key) == process
+
     def _log_in(self, session: MysqlSession, server: Instance, limit: TimeLimit, policy: Policy) -> Condition | _Login:
         limit.begin(session.abort)
         try:
             with session:
                 rows = session.query("SHOW GRANTS", within=_TIMEOUT)[0]
                 grants = [str(grant) for row in rows for grant in row.values()]
-                if missing := missing_privileges(grants, _TASKS, session.dialect):
+                tasks = (*_TASKS, Task.PERSIST) if policy.is_strict else _TASKS  # Else MySQL would start writable.
+                if missing := missing_privileges(grants, tasks, session.dialect):
                     account = str(session.query("SELECT CURRENT_USER() AS account")[0][0]["account"])
                     return privileges_missing(server.key, missing, grant_statement(missing, account))
                 for check in self._password_checks(server):
@@ -229,12 +239,8 @@ class LoginChecks:
                         return upstream_password_unusable(self._node.name, *unusable)
                 if lacks_replication_account(session, server):
                     return replication_account_missing(self._node.name, server.key)
-                if (
-                    policy.is_strict
-                    and session.dialect.mariadb
-                    and (problem := startup_problem(read_configuration(session, server)))
-                ):
-                    return problem
+                if policy.is_strict and session.dialect.mariadb and self._has_started_writable(session, server):
+                    return starts_writable(server.key)
                 rows = session.query(select_replication_users(session.dialect), within=_TIMEOUT)[0]
                 refusal = ""
                 if is_cloned(session.dialect, policy):
