@@ -30,7 +30,7 @@ from services.analysis.core.replica import InstanceType, ReplicaCounts
 from services.analysis.core.view import ClusterContext, ClusterView
 from services.shared.advice.convert import advice_to_proto
 from services.shared.mysql.auth_plugins import AuthPlugin
-from services.shared.mysql.inspection import AUTH_PLUGINS, EXEMPT, USERS
+from services.shared.mysql.inspection import AUTH_PLUGINS, EXEMPT
 from services.shared.registry.observers import Observer, ObserverStanding
 from services.shared.runtime.mapping import duration_from_proto, duration_to_proto, enum_mapping, mapping, time_to_proto
 from services.shared.topology.convert import (
@@ -85,7 +85,6 @@ def inspection_from_proto(
             persisted=server.persisted,
             probes=Account(server.probes.name, tuple(server.probes.grants) or None),
             recoveries=Account(server.recoveries.name, tuple(server.recoveries.grants) or None),
-            replication_users=None if USERS in server.gaps else server.replication_users,
             exempt_accounts=None if EXEMPT in server.gaps else tuple(server.exempt_accounts),
             auth_plugins=None
             if AUTH_PLUGINS in server.gaps

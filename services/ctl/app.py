@@ -108,7 +108,7 @@ _SECTIONS: Final[Mapping[str, Mapping[str, tuple[str, str | _Noun]]]] = {
         "topology": ("servers and their roles", "topology:topology"),
         "history": ("recoveries and calls", "history:history"),
         "explain": ("the cause of a finding", "findings:explain"),
-        "preflight": ("would a failover work?", "plan:preflight"),
+        "preflight": ("would a failover work?", "preflight:preflight"),
         "verify": ("are the rows equal?", "verify:verify"),
         "console": ("open the web console", "console:console"),
     },

@@ -23,7 +23,6 @@ from services.shared.mysql.inspection import (
     LOG_FILTERS,
     ORIGINS,
     PERSISTED,
-    USERS,
     VARIABLES,
     queries,
     select_hosts,
@@ -82,8 +81,7 @@ class Inspector:
             probed = await asyncio.gather(*(self._probe(instance.key) for instance in self._app.instances(cluster)))
             instances = [probe for probe in probed if probe is not None]
             answering = [instance for instance in instances if _answers(instance)]
-            users = {user for instance in answering for user in _replication_users(instance)}
-            servers = await asyncio.gather(*(self._read(instance, users) for instance in answering))
+            servers = await asyncio.gather(*map(self._read, answering))
             return pb.InspectResponse(
                 cluster=cluster_to_proto(self._app.cluster(cluster)),
                 servers=servers,
@@ -98,10 +96,10 @@ class Inspector:
         except InstanceUnknown:
             return None
 
-    async def _read(self, instance: Instance, users: set[str]) -> pb.Inspection:
+    async def _read(self, instance: Instance) -> pb.Inspection:
         assert instance.flavor is not None
         dialect = Dialect.for_server(instance.flavor, instance.version)
-        asked = queries(dialect, users)
+        asked = queries(dialect)
         try:
             answers = await self._queries.ask(instance.key, asked)
             probes = Account(name=_text(answers.rows.get(ACCOUNT), "account"), grants=_grants(answers.rows.get(GRANTS)))
@@ -115,7 +113,6 @@ class Inspector:
             persisted=_pairs(answers.rows.get(PERSISTED), "name", "value"),
             probes=probes,
             recoveries=recoveries,
-            replication_users=_granted(answers.rows.get(USERS)),
             exempt_accounts=_accounts(answers.rows.get(EXEMPT)),
             auth_plugins=[
                 pb.Inspection.AuthPlugin(**asdict(AuthPlugin.of(row))) for row in answers.rows.get(AUTH_PLUGINS, ())
@@ -144,12 +141,6 @@ def _answers(instance: Instance) -> bool:
     return instance.reading.succeeded and instance.flavor is not None and bool(instance.version)
 
 
-def _replication_users(instance: Instance) -> list[str]:
-    return [
-        channel.settings.user for channel in instance.channels if channel.settings is not None and channel.settings.user
-    ]
-
-
 def _text(rows: Rows | None, column: str) -> str:
     return str(rows[0][column]) if rows else ""
 
@@ -172,16 +163,6 @@ def _variables(answers: Answers) -> dict[str, str] | None:
     columns = ((name.lower(), value) for row in answers.rows.get(LOG_FILTERS, ()) for name, value in row.items())
     filters = {name: str(value) for name, value in columns if name in LOG_FILTER_OPTIONS and value}
     return variables and variables | filters
-
-
-def _granted(rows: Rows | None) -> dict[str, bool] | None:
-    if rows is None:
-        return None
-    granted: dict[str, bool] = {}
-    for row in rows:
-        user = str(row["user"])
-        granted[user] = granted.get(user, False) or str(row["granted"]) == "Y"
-    return granted
 
 
 def _gaps(answers: Answers) -> dict[str, str]:

@@ -1,27 +1,23 @@
-"""What a recovery would do, and `primacy preflight`: what would break or delay it.
+"""What a recovery would do.
 
 For a topology in a file, `python -m services.recovery.offline` makes the plan.
 """
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Final
 
-import typer
 from google.protobuf import json_format
-from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
 from services.ctl.arguments import parse_endpoint, parse_instance
-from services.ctl.client import ANALYSIS, RECOVERY, Suite
-from services.ctl.commands.findings import complete_advice
+from services.ctl.client import RECOVERY, Suite
 from services.ctl.commands.recoveries import RecoveryOrPlan
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
 from services.ctl.program import end_as, run_program
-from services.ctl.session import CommandSession, command
-from services.ctl.text import enum_word
-from services.ctl.views.plan import DEATHS, plan_lines, preflight_lines, would_break
+from services.ctl.session import CommandSession
+from services.ctl.views.plan import DEATHS, plan_lines
 from services.ctl.views.registry import why_held_back
 
 _OFFLINE: Final = "services.recovery.offline"
@@ -72,30 +68,3 @@ def show_offline_plan(
         plan = json_format.Parse(done.stdout, recovery_pb2.Plan())
         session.show(lambda: plan_lines(plan, full=full), {"plan": plan})
     end_as(done, _EXITS)
-
-
-@command(timeout="30s")
-async def preflight(
-    session: CommandSession[analysis_pb2.PreflightResponse],
-    cluster: Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, alias or any member.")],
-) -> Exit:
-    """Show what would break or delay a failover of a cluster, why it matters, and how to fix it.
-
-    Reads every server now, but changes nothing. Exit code 5 if something would break a failover, or could not be
-    checked.
-    """
-    request = analysis_pb2.PreflightRequest(cluster=cluster)
-    response = await session.suite.first(ANALYSIS.call(lambda stub: stub.Preflight, request))
-    await _complete_remedies(session.suite, response)
-    session.show(lambda: preflight_lines(response), response)
-    return Exit.WRONG if would_break(response) else Exit.OK
-
-
-async def _complete_remedies(suite: Suite, report: analysis_pb2.PreflightResponse) -> None:
-    """Add the advice of recovery to the problems of a report that need neither statements nor work by hand."""
-    kinds = {enum_word(analysis_pb2.FindingKind, kind): kind for kind in analysis_pb2.FindingKind.values()}
-    entries = [entry for entry in report.advice if entry.check in kinds and not (entry.statements or entry.remedy)]
-    findings = [analysis_pb2.Finding(instance=entry.instance, kind=kinds[entry.check]) for entry in entries]
-    await complete_advice(suite, findings)
-    for entry, finding in zip(entries, findings, strict=True):
-        entry.remedy = finding.advice.text

@@ -34,6 +34,7 @@ from services.ctl.text import (
     warn,
 )
 from services.ctl.views.findings import finding_name
+from services.shared.mysql.settable import SETTABLE
 from services.shared.topology.convert import key_from_proto
 
 _VERDICTS: Final[Mapping[int, Mood]] = {
@@ -326,12 +327,60 @@ def would_break(response: analysis_pb2.PreflightResponse) -> bool:
     return bool(response.unread) or not response.read or analysis_pb2.ADVICE_SEVERITY_CRITICAL in severities
 
 
-def preflight_lines(response: analysis_pb2.PreflightResponse) -> list[Line]:
-    """Return the problems, the failed checks, and a summary."""
-    advice = [text for advice in response.advice for text in _advice(advice)]
+def preflight_lines(response: analysis_pb2.PreflightResponse, *, brief: bool = False) -> list[Line]:
+    """Return the problems, the failed checks, and a summary; `brief`: without notes, and what the option file fixes."""
+    note = analysis_pb2.ADVICE_SEVERITY_NOTE
+    shown = (advice for advice in response.advice if not (brief and (advice.in_option_file or advice.severity == note)))
+    advice = [text for advice in shown for text in _advice(advice)]
     undecided = [text for check in response.undecided for text in _undecided(check)]
     unread = [line(bad("unread"), " ", strong(endpoint_text(endpoint)), "  no data") for endpoint in response.unread]
     return [*advice, *undecided, *unread, _sum(response)]
+
+
+def apply_hint(report: analysis_pb2.PreflightResponse, cluster: str) -> list[Line]:
+    has_work = report.advice and (report.fixes or report.option_file)
+    return [line(f"To correct the settings: primacy preflight {cluster} --apply")] if has_work else []
+
+
+def fix_lines(plan: recovery_pb2.TopologyChange, report: analysis_pb2.PreflightResponse) -> list[Line]:
+    """Return the planned fixes of a preflight and their price. Servers with the same statements share them."""
+    servers: dict[tuple[str, ...], list[str]] = {}
+    for step in plan.steps:
+        servers.setdefault(tuple(step.statements), []).append(endpoint_text(step.instance))
+    changes = (section(f"on {', '.join(names)}", _statements(statements)) for statements, names in servers.items())
+    fixes = [report.fixes[step.instance] for step in plan.steps]
+    prices = _price_lines(name for fix in fixes for name in fix.variables)
+    if any(fix.channel_timers for fix in fixes):
+        prices.append(line("timers: each replica reconnects once, and commits may wait for that"))
+    if any(fix.super_read_only for fix in fixes):
+        prices.append(line("super_read_only: administrators can no longer write on a replica"))
+    return [
+        *(content for change in changes for content in change),
+        *section("not changed", _left_out_lines(plan)),
+        *section("price", prices),
+    ]
+
+
+def restart_lines(report: analysis_pb2.PreflightResponse, cluster: str) -> list[Line]:
+    """Return the option file with its price, and the restarts that settings need."""
+    roll = line(f"  primacy roll {cluster} -- ssh {{host}} sudo systemctl restart UNIT")
+    if report.option_file:
+        options = (line(f"{name} = {value}") for name, value in sorted(report.option_file.items()))
+        return [
+            *section("Add to the option file of every server, unless it has these lines", [line("[mysqld]"), *options]),
+            *section("price", _price_lines(report.option_file)),
+            line("Then restart the servers, one at a time:"),
+            roll,
+        ]
+    names = ", ".join(map(endpoint_text, report.restarts))
+    return [line(f"Some settings need a restart of {names}:"), roll] if names else []
+
+
+def _price_lines(variables: Iterable[str]) -> list[Line]:
+    by_price: dict[str, list[str]] = {}
+    for name in sorted(SETTABLE.keys() & variables):
+        by_price.setdefault(SETTABLE[name].price, []).append(name)
+    return [line(f"{', '.join(names)}: {price}") for price, names in by_price.items()]
 
 
 def _head(severity: int, endpoint: str, check: str, text: str) -> Line:

@@ -71,6 +71,7 @@ class Profile:
         users: The names that have had sessions; without `has_history`, only those that have one now.
         expire_time: That of its TLS certificate; None = it shows none.
         conflict: Changes whenever its applier may have skipped a transaction; empty = nothing shows that.
+        replicators: The accounts with `REPLICATION SLAVE`.
     """
 
     series: tuple[int, ...]
@@ -81,6 +82,7 @@ class Profile:
     settings: Mapping[str, str]
     expire_time: datetime | None = None
     conflict: str = ""
+    replicators: frozenset[str] = frozenset()
 
 
 def select_profile(dialect: Dialect) -> str:
@@ -115,6 +117,7 @@ def _selects(dialect: Dialect) -> Iterator[str]:
     yield _select(
         "plugin", account, "plugin", rows=f"mysql.user WHERE LENGTH(plugin) > 0 AND NOT ({HAS_ACTIVE_PLUGIN})"
     )
+    yield _select("replicator", account, rows="mysql.user WHERE CAST(Repl_slave_priv AS BINARY) = 'Y'")
     for level, scope, columns in (
         ("USER", literal(EVERYWHERE), "GRANTEE"),
         ("SCHEMA", "CONCAT(TABLE_SCHEMA, '.*')", "GRANTEE, TABLE_SCHEMA"),
@@ -166,6 +169,7 @@ def profile_of(rows: Rows, series: tuple[int, ...]) -> Profile:
         {name: value for name, value, _ in parts["setting"]},
         next((_time_of(text) for text, _, _ in parts["certificate"]), None),
         "".join(mark for mark, _, _ in parts["conflict"]),
+        frozenset(name for name, _, _ in parts["replicator"]),
     )
 
 

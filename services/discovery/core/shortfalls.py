@@ -59,7 +59,7 @@ class ClusterComparison:
         if (reference := results.get(primary.key)) is None:
             return {}
         in_use = self._accounts_in_use(reference, members) if isinstance(reference, Profile) else []
-        shortfalls = {}
+        channel_users, shortfalls = sorted(_channel_users(members)), {}
         for member in (member for member in members if member.key in results):
             own = results[member.key]
             if isinstance(own, str):
@@ -70,7 +70,8 @@ class ClusterComparison:
             elif member.key == primary.key:
                 found = self._remaining(primary, own)
             else:
-                found = [*_of_conflict(member, own), *self._confirmed(member, own, reference, in_use)]
+                differences = [*_differences(own, reference, in_use), *_of_replication(own, reference, channel_users)]
+                found = [*_of_conflict(member, own), *self._confirmed(member, own, reference, differences)]
             shortfalls[member.key] = _bounded([*_of_certificate(own, now), *found])
         return shortfalls
 
@@ -81,7 +82,7 @@ class ClusterComparison:
         default on MariaDB, short sessions leave no trace, so every account that may insert counts too.
         """
         self._users = (self._users | primary.users) & {name.rpartition("@")[0] for name in primary.accounts}
-        of_channels = {channel.settings.user for member in members for channel in member.channels if channel.settings}
+        of_channels = _channel_users(members)
         in_use = []
         for name, account in sorted(primary.accounts.items()):
             user, _, host = name.rpartition("@")
@@ -94,8 +95,10 @@ class ClusterComparison:
                 in_use.append(name)
         return in_use
 
-    def _confirmed(self, replica: Instance, own: Profile, primary: Profile, in_use: Sequence[str]) -> list[Shortfall]:
-        found = {_id(shortfall): shortfall for shortfall in _differences(own, primary, in_use)}
+    def _confirmed(
+        self, replica: Instance, own: Profile, primary: Profile, differences: Iterable[Shortfall]
+    ) -> list[Shortfall]:
+        found = {_id(shortfall): shortfall for shortfall in differences}
         earlier, published = self._first_found.get(replica.key, {}), set(map(_id, replica.shortfalls))
         self._first_found[replica.key] = {which: earlier.get(which, primary.gtid_set) for which in found}
         self.needs_confirmation |= bool(found.keys() - earlier.keys() - published)
@@ -118,6 +121,10 @@ def _of_conflict(replica: Instance, own: Profile) -> Iterator[Shortfall]:
     if own.conflict:
         mark = own.conflict if replica.flavor is Flavor.MYSQL else f"{replica.process}/{own.conflict}"
         yield Shortfall(Lack.EARLIER_CONFLICT, "its applier has had an error", mark)
+
+
+def _channel_users(members: Iterable[Instance]) -> set[str]:
+    return {channel.settings.user for member in members for channel in member.channels if channel.settings}
 
 
 def _id(shortfall: Shortfall) -> _Difference:
@@ -159,6 +166,17 @@ def _differences(own: Profile, primary: Profile, accounts: Iterable[str]) -> Ite
         is_enough = name in LIMITS and (len(value), value) > (len(expected), expected)
         if value != expected and not is_enough and not (name in OF_SERIES and own.series != primary.series):
             yield Shortfall(Lack.SETTING, f"its {name} is {value or 'empty'} instead of {expected or 'empty'}", name)
+
+
+def _of_replication(own: Profile, primary: Profile, users: Iterable[str]) -> Iterator[Shortfall]:
+    for user in users:
+        if _may_replicate(user, primary) and not _may_replicate(user, own):
+            yield Shortfall(Lack.REPLICATION_ACCOUNT, f"the user {user} cannot replicate from it", user)
+
+
+def _may_replicate(user: str, profile: Profile) -> bool:
+    accounts = (profile.accounts.get(name) for name in profile.replicators if name.rpartition("@")[0] == user)
+    return any(account and not (account.state or account.missing_plugin) for account in accounts)
 
 
 def _of_account(name: str, own: Profile, expected: Account) -> Iterator[Shortfall]:

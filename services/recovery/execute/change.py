@@ -6,8 +6,9 @@ from dataclasses import replace
 
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import ExpectSource, Wait, WaitForClients, channel_named
+from services.recovery.core.steps.operations import ExpectSource, SetChannelTimers, Wait, WaitForClients, channel_named
 from services.recovery.execute.client_drain import drain_readers
+from services.recovery.execute.configure import configure
 from services.recovery.execute.interpreter import interpret
 from services.recovery.execute.work import AnyWork, StepFailed, describe
 from services.shared.mysql.errors import ConnectionLost, ServerTimeout
@@ -16,6 +17,8 @@ from services.shared.mysql.errors import ConnectionLost, ServerTimeout
 def change(work: AnyWork) -> StepResult:
     """Run the operations of a step, or of its rollback, in order."""
     step, before = work.command.step, work.session.read_settings(work.read())
+    if step.operations_of(SetChannelTimers):  # That needs the guards of the relay log.
+        return configure(work)
     for wait in step.operations_of(WaitForClients):
         return work.done(drain_readers(work, wait.timeout))
     for expected in step.operations_of(ExpectSource):

@@ -18,7 +18,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.decision.attempts import Attempt, RecoveryFilter
-from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.model.change import ChangeKind, ChangeRequest, ServerFix
 from services.recovery.core.model.recovery import Precondition, RecoveryOptions, RecoverySelection
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.messages.convert import FINDING_KINDS, kind_from_proto, state_from_proto
@@ -123,12 +123,20 @@ def _kind(number: Any, field: str) -> RecoveryKind | None:
     return kind
 
 
+def _fixes(fixes: Mapping[str, Any], field: str) -> dict[InstanceKey, ServerFix]:
+    return {
+        key_from_request(endpoint, field): ServerFix(dict(fix.variables), fix.channel_timers, fix.super_read_only)
+        for endpoint, fix in fixes.items()
+    }
+
+
 _PARSERS: Final[Mapping[str, Parser]] = {
     "owner": lambda text, field: words_from_request(text, field) or current_caller().name,
     "channel": _channel,
     "timeout": _timeout,
     "catch_up_timeout": _catch_up,
     "delay": _delay,
+    "fixes": _fixes,
     "observation_period": _period,
     "kind": _kind,
     "kinds": partial(_known, kind_from_proto),

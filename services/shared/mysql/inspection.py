@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 from services.shared.mysql.auth_plugins import select_auth_plugins
 from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.read_only import exempting_privilege, select_origins
+from services.shared.mysql.settable import SETTABLE
 
 ACCOUNT: Final = "account"
 GRANTS: Final = "grants"
 VARIABLES: Final = "variables"
 ORIGINS: Final = "origins"
 PERSISTED: Final = "persisted"
-USERS: Final = "users"
 LOG_FILTERS: Final = "filters of the binary log"
 AUTH_PLUGINS: Final = "authentication plugins"
 EXEMPT: Final = "accounts exempt from read_only"
@@ -30,12 +30,10 @@ _VARIABLES: Final = (
     "enforce_gtid_consistency",
     "event_scheduler",
     "expire_logs_days",
-    "gtid_mode",
     "gtid_strict_mode",
     "innodb_flush_log_at_trx_commit",
-    "log_bin",
     "log_replica_updates",
-    "log_slave_updates",
+    "max_allowed_packet",
     "max_connections",
     "offline_mode",
     "relay_log_recovery",
@@ -51,12 +49,8 @@ _VARIABLES: Final = (
 )
 
 
-def queries(dialect: Dialect, replication_users: Iterable[str]) -> Mapping[str, str]:
-    """Return the queries for a server, by name of the result.
-
-    Args:
-        replication_users: User names of the replication accounts in the cluster.
-    """
+def queries(dialect: Dialect) -> Mapping[str, str]:
+    """Return the queries for a server, by name of the result."""
     names = ", ".join(map(literal, _VARIABLES))
     asked = {
         VARIABLES: f"SHOW GLOBAL VARIABLES WHERE Variable_name IN ({names}) OR Variable_name LIKE 'rpl_semi_sync_%'",
@@ -70,18 +64,14 @@ def queries(dialect: Dialect, replication_users: Iterable[str]) -> Mapping[str, 
         asked[ORIGINS] = origins
     if dialect.persists_variables:
         asked[PERSISTED] = (
-            "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS value FROM performance_schema.persisted_variables"
-            " WHERE VARIABLE_NAME IN ('read_only', 'super_read_only')"
+            "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS value FROM performance_schema.persisted_variables"  # noqa: S608
+            f" WHERE VARIABLE_NAME IN ({', '.join(map(literal, SETTABLE))})"
         )
     if dialect.mariadb:
         asked[EXEMPT] = (
             "SELECT DISTINCT GRANTEE AS account FROM information_schema.user_privileges"  # noqa: S608
             f" WHERE PRIVILEGE_TYPE = {literal(exempting_privilege(dialect))} ORDER BY GRANTEE"
         )
-    users = sorted(filter(None, replication_users))
-    if users:
-        listed = ", ".join(map(literal, users))
-        asked[USERS] = f"SELECT User AS user, Repl_slave_priv AS granted FROM mysql.user WHERE User IN ({listed})"  # noqa: S608
     return asked
 
 

@@ -85,7 +85,7 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _O: "Relocate RelocateReplicas Repoint MoveUp MakeCoPrimary TakeSiblings Detach Reattach "
         "StartReplication StopReplication RestartReplication ResetReplica SkipTransaction ChangeDelay SetReadOnly "
         "SetGtidPositioning InjectEmpty SetSemiSync PurgeBinaryLogs KillQuery TakeSource RegroupReplicas "
-        "EnableClusterGtid",
+        "EnableClusterGtid ConfigureServers",
     },
     "primacy.consensus.v1.GroupService": {
         _V: "GetStatus WatchLeader",

@@ -6,11 +6,13 @@ Health, findings, preflights, the choice, the switchover and the routers read it
 from __future__ import annotations
 
 import enum
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final, NamedTuple
 
+from services.shared.mysql.extra_transactions import why_cannot_catch_up
 from services.shared.topology.channel import REASONABLE_LAG, ReplicationChannel, ThreadState
 from services.shared.topology.data_age import DownPrimary, age_by
 from services.shared.topology.drift import Drifts, Use, drift_text, handling_of
@@ -33,7 +35,7 @@ class Grade(enum.IntEnum):
 
 
 class Flaw(enum.Enum):
-    """The reasons that the reading of a replica and its record show, without a comparison."""
+    """The reasons that the probes and the record show."""
 
     UNREACHABLE = "unreachable"
     NO_GTID = "no-gtid"
@@ -42,6 +44,8 @@ class Flaw(enum.Enum):
     NO_SOURCE = "no-source"
     BANNED = "banned"
     NO_LOG = "no-log"
+    SERVER_ID = "server-id"
+    PURGED = "purged"
     ERRANT = "errant"
     DRIFT = "drift"
     STOPPED = "stopped"
@@ -87,6 +91,8 @@ EFFECTS: Final[Mapping[Flaw | Lack, Effect]] = {
     Flaw.NO_LOG: Effect(
         Grade.LAST_RESORT, work="restart {server} with log_bin and log_slave_updates in its option file"
     ),
+    Flaw.SERVER_ID: Effect(Grade.LAST_RESORT),
+    Flaw.PURGED: Effect(Grade.LAST_RESORT),
     Flaw.ERRANT: Effect(Grade.LAST_RESORT),
     Flaw.DRIFT: Effect(Grade.LAST_RESORT),
     Flaw.STOPPED: Effect(Grade.LAST_RESORT),
@@ -97,6 +103,7 @@ EFFECTS: Final[Mapping[Flaw | Lack, Effect]] = {
     Lack.PASSWORD: Effect(Grade.LAST_RESORT, Harm.ACCESS_DENIED, _COPY),
     Lack.GRANTS: Effect(Grade.LAST_RESORT, Harm.ACCESS_DENIED, _COPY),
     Lack.PLUGIN: Effect(Grade.LAST_RESORT, Harm.ACCESS_DENIED, "load the plugin of {subject} on {server}"),
+    Lack.REPLICATION_ACCOUNT: Effect(Grade.LAST_RESORT),
     Lack.SETTING: Effect(Grade.LAST_RESORT, Harm.OTHER_BEHAVIOUR, "give {subject} the same value on all servers"),
     Lack.CERTIFICATE_EXPIRED: Effect(Grade.LAST_RESORT, Harm.UNTRUSTED, _RENEW),
     Lack.CERTIFICATE_EXPIRES: Effect(Grade.READY, work=_RENEW),
@@ -165,6 +172,33 @@ class Verdict:
         return f"it lags by {age.total_seconds():.0f} s" if age > max_lag else ""
 
 
+class Peers:
+    """The servers of a cluster that respond, for the reasons that take a second reading."""
+
+    def __init__(self, servers: Iterable[Instance]) -> None:
+        self._by_key = {server.key: server for server in servers if not server.reading.has_failed}
+        self._by_id = defaultdict[int, list[Instance]](list)
+        for server in self._by_key.values():
+            self._by_id[server.server_id].append(server)
+
+    def why_id_unusable(self, replica: Instance) -> str:
+        if replica.key not in self._by_key:
+            return ""
+        if not replica.server_id:
+            return "its server_id is 0"
+        twins = (server.key for server in self._by_id[replica.server_id] if server.key != replica.key)
+        return next((f"it has the server_id of {twin}" for twin in twins), "")
+
+    def why_log_missing(self, replica: Instance) -> str:
+        """Return why its source cannot send what it lacks. A source keeps the logs that a connected replica reads."""
+        for channel in replica.channels_in_use if replica.key in self._by_key else ():
+            source = self._by_key.get(channel.source)
+            is_disconnected = channel.gtid_positioning and channel.io_state is not ThreadState.ON
+            if is_disconnected and source is not None and (reason := why_cannot_catch_up(replica, source)):
+                return reason
+        return ""
+
+
 def verdict_on(
     replica: Instance,
     *,
@@ -173,6 +207,7 @@ def verdict_on(
     channel: ReplicationChannel | None = None,
     drifts: Drifts | None = None,
     ban: str = "",
+    peers: Peers | None = None,
 ) -> Verdict:
     """Return the verdict on a replica.
 
@@ -182,6 +217,7 @@ def verdict_on(
         channel: The only channel that counts; None: all do.
         drifts: Its drift, if more is known than discovery has taken from the record.
         ban: Why the policy or the record of its cluster excludes it.
+        peers: None: it is not compared with them. A failover needs that only for its next source.
     """
     channels = replica.channels_in_use if channel is None else (channel,)
     drifts = replica.drift if drifts is None else drifts
@@ -193,6 +229,8 @@ def verdict_on(
         Flaw.NO_SOURCE: not replica.sources and "it has no source",
         Flaw.BANNED: ban or _own_ban(replica, drifts),
         Flaw.NO_LOG: why_without_log(replica),
+        Flaw.SERVER_ID: peers and peers.why_id_unusable(replica),
+        Flaw.PURGED: peers and peers.why_log_missing(replica),
         Flaw.ERRANT: replica.errant_gtid_set and "it has errant transactions",
         Flaw.DRIFT: handling_of(drifts).promoted is Use.LAST and drift_text(drifts),
         Flaw.STOPPED: not all(channel.replicating for channel in channels) and "it does not replicate",

@@ -15,6 +15,7 @@ class Lack(enum.Enum):
     PASSWORD = "password"  # noqa: S105
     GRANTS = "grants"
     PLUGIN = "plugin"
+    REPLICATION_ACCOUNT = "replication-account"
     SETTING = "setting"
     CERTIFICATE_EXPIRED = "certificate-expired"
     CERTIFICATE_EXPIRES = "certificate-expires"

@@ -97,7 +97,7 @@ async def test_every_command_asks_for_what_it_says(capsys: pytest.CaptureFixture
             assert (request.reason, request.request_id) == ("a test", REQUEST)
             assert "@" in request.owner
             assert {name: field(request, name) for name in fields} == fields
-    assert {method for _, method, _ in COMMANDS} == set(methods) - {"EnableClusterGtid"}  # It names a cluster.
+    assert {method for _, method, _ in COMMANDS} == set(methods) - {"EnableClusterGtid", "ConfigureServers"}
     assert "relocate a:3306 below b:3306: planned" in capsys.readouterr().out
 
 

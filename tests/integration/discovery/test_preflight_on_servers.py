@@ -103,11 +103,11 @@ NAMED = {
         "net-timeout",
         "parallel-workers",
         "event-scheduler",
-        "max-connections",
+        "not-ready",
         "several-writable",
         "recovery-grants",
     },
-    "r2": {"gtid-positioning", "replica-not-receiving"},
+    "r2": {"no-gtid", "replica-not-receiving"},
 }
 NAMED_TOO = {
     Flavor.MYSQL: {

@@ -138,7 +138,7 @@ def discovered(server: LabInstance) -> Instance:
     assert isinstance(found.outcome, Instance), found.outcome
     assert not found.gaps
     connection = MysqlConnection.connect(key_of(server), settings)
-    for asked in queries(Dialect.for_server(server.flavor, server.version), ["repl"]).values():
+    for asked in queries(Dialect.for_server(server.flavor, server.version)).values():
         connection.query(asked)
     connection.quit()
     return replace(found.outcome, cluster_id=CLUSTER, data_center=server.data_center)

@@ -9,17 +9,19 @@ from pathlib import Path
 import pytest
 from primacy.recovery.v1 import health_pb2 as pb
 
-from lab import Lab
+from lab import Lab, LabInstance
 from lab.errors import MissingPrerequisite
 from lab.eventually import eventually
-from lab.nodes.certificates import Authority
+from lab.nodes.certificates import Authority, Certificate
 from lab.nodes.operator import named_shop, suite_of
 from lab.nodes.suite import Suite
+from lab.replication import execute_unlogged
 from lab.small_disk import fill, small_disk
 from services.shared.runtime.nodes import Service
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.support.http import fetch
+from tests.support.recovery.lab_world import insert
 
 pytestmark = pytest.mark.timeout(300)
 
@@ -103,3 +105,52 @@ async def test_replica_with_a_full_disk_gets_no_readers_and_is_not_tried(tmp_pat
                     return (await node.health()).clusters[0].primary == b.endpoint
 
                 await eventually(is_promoted, within=60)
+
+
+@pytest.mark.mysql
+async def test_expired_certificates_are_named_before_and_after_a_strict_failover(lab: Lab, tmp_path: Path) -> None:
+    authority = Authority(tmp_path / "tls")
+    valid = authority.issue("valid")
+    fleet = await lab.deploy("p -> a b", semi_sync=True)
+
+    async def load(certificate: Certificate, *servers: LabInstance) -> None:
+        for server in servers:
+            files = f"ssl_ca = '{certificate.ca}', ssl_cert = '{certificate.cert}', ssl_key = '{certificate.key}'"
+            await server.execute(f"SET GLOBAL {files}", "ALTER INSTANCE RELOAD TLS")
+
+    await load(valid, *fleet)
+    verifying = f"SOURCE_SSL = 1, SOURCE_SSL_CA = '{valid.ca}', SOURCE_SSL_VERIFY_SERVER_CERT = 1"
+    for replica in fleet.replicas:
+        await replica.execute("STOP REPLICA", f"CHANGE REPLICATION SOURCE TO {verifying}", "START REPLICA")
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await operator.run("policy set shop --durability strict --reason test", within_s=90)
+        await expect(suite, pb.VERDICT_WARNING, "certificate expires at")
+        await load(authority.issue("brief", valid_for=timedelta(seconds=15)), *fleet)  # MySQL loads no expired one.
+        await expect(suite, pb.VERDICT_WARNING, "No replica is ready")
+
+        fleet["p"].kill()
+        cluster = await expect(suite, pb.VERDICT_CRITICAL, "certificate expired at")
+        assert "renew the TLS certificate" in cluster.story.action
+        await load(valid, *fleet.replicas)
+        await insert(next(server for server in fleet if server.endpoint == cluster.primary), 1)
+
+
+@pytest.mark.mariadb
+async def test_purged_logs_and_a_locked_replication_account_are_reasons(lab: Lab, tmp_path: Path) -> None:
+    p, r = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await execute_unlogged(r, f"ALTER USER {fleet.credentials.replication.user} ACCOUNT LOCK")
+        assert "replication-account: " in await operator.run("preflight shop", code=5)
+        await r.execute("STOP SLAVE")
+        await insert(p, 1)
+
+        async def is_purged() -> bool:
+            await p.execute("FLUSH BINARY LOGS", "PURGE BINARY LOGS BEFORE NOW()")
+            return "purged: " in await operator.run("preflight shop", code=5)
+
+        await eventually(is_purged, within=60)
+        await suite.caught_up()
+        (verdict,) = (await expect(suite, pb.VERDICT_WARNING)).replicas
+        assert {reason.code for reason in verdict.reasons} >= {"purged", "replication-account"}

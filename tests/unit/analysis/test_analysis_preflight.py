@@ -21,6 +21,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, ReadingGap
 from services.shared.topology.server import Flavor, SemiSync
+from services.shared.topology.shortfall import Lack, Shortfall
 from services.shared.topology.snapshot import Cluster
 
 NOW: Final = datetime(2026, 1, 31, tzinfo=UTC)
@@ -134,7 +135,6 @@ def server(key: InstanceKey, flavor: Flavor) -> PreflightReading:
         persisted={} if replica else {"super_read_only": "ON"},
         probes=account,
         recoveries=account,
-        replication_users={"repl": True},
     )
 
 
@@ -236,7 +236,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
 @pytest.mark.parametrize(
     ("flavor", "key", "change", "check", "severity", "statements"),
     [
-        pytest.param(MY, R1, variables(log_bin="OFF"), "log-bin", CRITICAL, (), id="no binary log"),
+        pytest.param(MY, R1, instance(log_bin=False), "no-log", CRITICAL, (), id="no binary log"),
         pytest.param(
             MY,
             R1,
@@ -249,20 +249,18 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
         pytest.param(
             MY,
             R1,
-            variables(log_replica_updates="OFF"),
-            "log-replica-updates",
+            instance(log_replica_updates=False),
+            "no-log",
             CRITICAL,
             ("SET PERSIST_ONLY log_replica_updates = ON",),
             id="replicated transactions are not logged",
         ),
-        pytest.param(
-            MARIA, R1, variables(log_slave_updates="OFF"), "log-replica-updates", CRITICAL, (), id="nor on MariaDB"
-        ),
+        pytest.param(MARIA, R1, instance(log_replica_updates=False), "no-log", CRITICAL, (), id="nor on MariaDB"),
         pytest.param(
             MY,
             R1,
-            variables(gtid_mode="OFF_PERMISSIVE"),
-            "gtid-mode",
+            instance(gtid_mode="OFF_PERMISSIVE"),
+            "no-gtid",
             CRITICAL,
             (),
             id="GTIDs half on",
@@ -377,7 +375,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             MY,
             R1,
             channels(gtid_positioning=False),
-            "gtid-positioning",
+            "no-gtid",
             CRITICAL,
             (
                 "STOP REPLICA FOR CHANNEL ''",
@@ -452,7 +450,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             id="relay log",
         ),
         pytest.param(
-            MY, R1, variables(offline_mode="ON"), "offline-mode", CRITICAL, persist("offline_mode", "OFF"), id="offline"
+            MY, R1, variables(offline_mode="ON"), "offline-mode", NOTE, persist("offline_mode", "OFF"), id="offline"
         ),
         pytest.param(
             MARIA,
@@ -466,9 +464,9 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
         pytest.param(
             MY,
             R1,
-            variables(max_connections="100"),
-            "max-connections",
-            WARNING,
+            instance(shortfalls=(Shortfall(Lack.SETTING, "it is lower", "max_connections"),)),
+            "not-ready",
+            CRITICAL,
             persist("max_connections", 500),
             id="connections",
         ),
@@ -604,7 +602,15 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
             ),
             id="probes of one replica see too little",
         ),
-        pytest.param(MY, R1, reading(replication_users={}), "replication-accounts", CRITICAL, (), id="no account"),
+        pytest.param(
+            MY,
+            R1,
+            instance(shortfalls=(Shortfall(Lack.REPLICATION_ACCOUNT, "no repl"),)),
+            "replication-account",
+            CRITICAL,
+            (),
+            id="no account",
+        ),
     ],
 )
 def test_what_is_wrong_is_named_with_what_fixes_it(
@@ -661,14 +667,12 @@ def test_a_cluster_without_semi_sync_proves_nothing() -> None:
 @pytest.mark.parametrize(
     ("change", "checks"),
     [
-        pytest.param(
-            reading(variables=None), {"log-bin", "gtid-mode", "sync-binlog", "relay-log-recovery"}, id="variables"
-        ),
+        pytest.param(reading(variables=None), {"sync-binlog", "relay-log-recovery"}, id="variables"),
         pytest.param(reading(recoveries=Account()), {"recovery-grants"}, id="grants"),
         pytest.param(
             grants("GRANT USAGE ON *.* TO x", "GRANT `r`@`%` TO x"), {"recovery-grants", "probe-grants"}, id="a role"
         ),
-        pytest.param(reading(replication_users=None), {"replication-accounts"}, id="accounts"),
+        pytest.param(instance(shortfalls=(Shortfall(Lack.NOT_CHECKED, "denied"),)), {"not-ready"}, id="accounts"),
         pytest.param(reading(origins={"read_only": "DYNAMIC"}), {"read-only-at-start"}, id="set by hand"),
         pytest.param(channels(heartbeat_period=None), {"heartbeat-period"}, id="heartbeat"),
         pytest.param(
@@ -691,23 +695,21 @@ def test_what_was_not_read_is_said_to_be_unknown_and_never_fine(change: Change, 
 
 
 def test_the_worst_comes_first() -> None:
-    changed = {R2: variables(log_bin="OFF"), P: variables(sync_binlog="0"), R1: variables(replica_parallel_workers="0")}
+    changed = {R2: instance(log_bin=False), P: variables(sync_binlog="0"), R1: variables(replica_parallel_workers="0")}
     found = looked_at(MY, changed)
     assert [each.severity for each in found.advice] == sorted((each.severity for each in found.advice), reverse=True)
 
 
 @pytest.mark.parametrize("flavor", list(Flavor))
 def test_queries_only_read(flavor: Flavor) -> None:
-    asked = queries(Dialect.for_server(flavor, VERSIONS[flavor]), ("repl",))
+    asked = queries(Dialect.for_server(flavor, VERSIONS[flavor]))
     assert {sql.split()[0] for sql in asked.values()} == {"SHOW", "SELECT"}
 
 
 def test_queries_leave_out_what_a_version_has_not() -> None:
-    assert "origins" not in queries(Dialect.for_server(MY, "5.7.44"), ())
-    assert "variables_info" in queries(Dialect.for_server(MY, "8.0.11"), ())["origins"]
-    assert "SYSTEM_VARIABLES" in queries(Dialect.for_server(MARIA, "10.6.1"), ())["origins"]
-    assert "users" not in queries(Dialect.for_server(MY, "8.4.0"), ("",))
-    assert "users" in queries(Dialect.for_server(MY, "8.4.0"), ("back\\slash",))
+    assert "origins" not in queries(Dialect.for_server(MY, "5.7.44"))
+    assert "variables_info" in queries(Dialect.for_server(MY, "8.0.11"))["origins"]
+    assert "SYSTEM_VARIABLES" in queries(Dialect.for_server(MARIA, "10.6.1"))["origins"]
 
 
 def test_missing_account_for_a_former_primary_is_said_where_no_other_server_shows_one() -> None:
@@ -728,3 +730,15 @@ def test_unsupported_series_is_named() -> None:
 def test_server_without_a_site_is_named_if_others_have_one() -> None:
     report = looked_at(MY, {P: instance(data_center="dc1"), R2: instance(data_center="dc2")})
     assert said(report, "site") == [("r1", WARNING, ())]
+
+
+def test_notes_and_ordered_changes_are_not_applied() -> None:
+    change = variables(sync_binlog="0", binlog_expire_logs_seconds="0", binlog_format="MIXED", offline_mode="ON")
+    assert looked_at(MY, {R1: change}).fixes[str(R1)].variables == {"sync_binlog": "1"}
+    report = looked_at(MARIA, {R1: change})
+    assert (dict(report.fixes), dict(report.option_file)) == ({}, {"sync_binlog": "1"})
+
+
+def test_another_persisted_variable_does_not_make_a_server_start_read_only() -> None:
+    report = looked_at(MY, {P: reading(persisted={"sync_binlog": "1"})})
+    assert report.fixes[str(P)].variables == {"read_only": "ON", "super_read_only": "ON"}

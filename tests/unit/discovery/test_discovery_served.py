@@ -12,7 +12,6 @@ from typing import Any
 import grpc
 import pytest
 from google.protobuf import timestamp_pb2
-from primacy.analysis.v1 import analysis_pb2
 from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2_grpc
 from primacy.topology.v1 import topology_pb2
@@ -139,12 +138,11 @@ async def test_preflight_of_servers_that_tell_nothing_finds_nothing_fine(served:
     found = report(*inspection_from_proto(inspection, ClusterContext(utc_now())))
     assert [key_from_proto(each).host for each in found.read] == ["p", "r1"]
     assert [key_from_proto(each).host for each in found.unread] == ["r2"]
-    critical = [each for each in found.undecided if each.severity == analysis_pb2.ADVICE_SEVERITY_CRITICAL]
-    assert {(key_from_proto(each.instance).host, each.check) for each in critical} >= {
-        ("p", "log-bin"),
+    assert {(key_from_proto(each.instance).host, each.check) for each in found.undecided} >= {
+        ("p", "sync-binlog"),
         ("r1", "recovery-grants"),
     }
-    assert {each.reason for each in critical if each.check == "log-bin"} == {
+    assert {each.reason for each in found.undecided if each.check == "sync-binlog"} == {
         "variables could not be read: denied (1227)"
     }
     assert set(served.queries.asked) == {P.key, R1.key}

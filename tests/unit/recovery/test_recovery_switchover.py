@@ -478,7 +478,7 @@ def test_without_gtid_whatever_fails_before_the_promotion_is_put_back(
         pytest.param({"lag": timedelta(seconds=15)}, "the catch-up timeout (10 s)", id="longer than it is waited for"),
         pytest.param({"sql_delay": timedelta(hours=1)}, "a delayed replica", id="delayed"),
         pytest.param({"sql_state": ThreadState.OFF}, "does not replicate", id="stands still"),
-        pytest.param({"gtid_positioning": True, "gtid_mode": "ON"}, "as other replicas do", id="by GTID"),
+        pytest.param({"gtid_positioning": True, "gtid_mode": "ON"}, "does not use GTID", id="by GTID"),
     ],
 )
 def test_without_gtid_every_replica_has_to_get_where_the_old_primary_stops(of_b: dict[str, Any], says: str) -> None:

@@ -8,31 +8,27 @@ from typing import Final
 
 from services.analysis.core.checks.model import Fault, Impact, Problem, Subject, Undecided, Verdict
 from services.analysis.core.checks.variables import (
-    Setting,
     Wanted,
     among,
     is_number,
     is_on,
     set_variable,
     unlocked,
+    wrong_variable,
 )
 from services.shared.mysql.inspection import LOG_FILTER_OPTIONS, LOG_FILTERS, VARIABLES
 
 _DAY_S: Final = 86_400
 
 
-def _on_for_gtids(name: str) -> Callable[[Subject], Verdict]:
-    """Return a rule about a variable that must change on all members together, and after a check of the workload."""
-
-    def judge(subject: Subject) -> Verdict:
-        if subject.dialect.mariadb:
-            return None
-        if subject.server.variables is None:
-            return subject.unread(VARIABLES)
-        _, value = subject.variable(name) or (name, "OFF")
-        return None if is_on(value) else Fault(f"{name} = {value}", remedy=subject.enable_gtids)
-
-    return judge
+def _gtid_consistency(subject: Subject) -> Verdict:
+    """It must change on all members together, and after a check of the workload."""
+    if subject.dialect.mariadb:
+        return None
+    if subject.server.variables is None:
+        return subject.unread(VARIABLES)
+    value = subject.server.variables.get("enforce_gtid_consistency", "OFF")
+    return None if is_on(value) else Fault(f"enforce_gtid_consistency = {value}", remedy=subject.enable_gtids)
 
 
 def _kept_for(fine: Callable[[int], bool], words: str) -> Callable[[Subject], Verdict]:
@@ -48,8 +44,7 @@ def _kept_for(fine: Callable[[int], bool], words: str) -> Callable[[Subject], Ve
         in_days = name == "expire_logs_days"
         if fine(int(value) * (_DAY_S if in_days else 1)):
             return None
-        fix = set_variable(subject.dialect, name, "7" if in_days else str(7 * _DAY_S))
-        return Fault(f"{name} = {value}: {words}", *fix)
+        return wrong_variable(subject, f"{name} = {value}: {words}", name, "7" if in_days else str(7 * _DAY_S))
 
     return judge
 
@@ -64,28 +59,10 @@ def _log_filters(subject: Subject) -> Verdict:
 
 BINARY_LOG_RULES: Final = (
     Problem(
-        "log-bin",
-        Impact.BREAKS,
-        "no server can replicate from one without a binary log: it cannot be promoted",
-        Wanted(("log_bin",), is_on, "binlog", Setting.FILE),
-    ),
-    Problem(
-        "log-replica-updates",
-        Impact.BREAKS,
-        "its binary log lacks replicated transactions, so no server could replicate from it: it cannot be promoted",
-        Wanted(("log_replica_updates", "log_slave_updates"), is_on, "ON", Setting.RESTART),
-    ),
-    Problem(
-        "gtid-mode",
-        Impact.BREAKS,
-        "without GTIDs a replica cannot find its position on another source",
-        _on_for_gtids("gtid_mode"),
-    ),
-    Problem(
         "enforce-gtid-consistency",
         Impact.SLOWS,
         "statements that are unsafe with GTIDs are accepted, and break replicas or the change to GTIDs",
-        _on_for_gtids("enforce_gtid_consistency"),
+        _gtid_consistency,
     ),
     Problem(
         "gtid-strict-mode",

@@ -14,7 +14,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.analysis.core.checks import binary_log, channels, losses, outages, servers, upstreams, weaknesses
+from services.analysis.core.checks import binary_log, channels, losses, outages, servers, upstreams, verdict, weaknesses
 from services.analysis.core.checks.model import Problem
 from services.analysis.core.kinds import NOTICES, VERDICTS, Claim, Severity
 from services.shared.topology.findings import FindingKind
@@ -69,7 +69,7 @@ _CHECKED: Final[Mapping[FindingKind, Problem]] = {
     _N.DURABILITY_REDUCED: replace(_WARNING, contradicts=Claim.DURABLE, check=outages.less_durable).slows(
         "transactions that it commits now may be lost in a failover"
     ),
-    _N.GTID_INCOMPLETE: replace(_BEHIND, check=weaknesses.gtid_incomplete),
+    _N.GTID_INCOMPLETE: replace(_BEHIND, check=weaknesses.gtid_incomplete).slows("a failover may lose replicas"),
     _N.SEVERAL_WRITABLE: replace(
         _RESTART, contradicts=Claim.WRITABLE, check=weaknesses.several_writable, statements=servers.set_read_only
     ).breaks("writes to it exist only there: it cannot be promoted, or these writes are lost"),
@@ -105,6 +105,7 @@ PROBLEMS: Final[Mapping[FindingKind, Problem]] = {
 # Semi-synchronous replication first: while commits are blocked, a GRANT on the primary does not complete either.
 CATALOGUE: Final = (
     *binary_log.SEMI_SYNC_RULES,
+    *verdict.VERDICT_RULES,
     *servers.IDENTITY_RULES,
     *servers.ACCOUNT_RULES,
     *binary_log.BINARY_LOG_RULES,

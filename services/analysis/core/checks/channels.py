@@ -36,7 +36,9 @@ def _each_channel(in_words: InWords, unread: InWords) -> Callable[[Subject], Ver
         wrong = [(channel, words) for channel in channels if (words := in_words(channel))]
         if wrong:
             fix = [text for channel, _ in wrong for text in _with_timers(subject, channel)]
-            return Fault("; ".join(f"{_named(channel)}{words}" for channel, words in wrong), tuple(fix))
+            return Fault(
+                "; ".join(f"{_named(channel)}{words}" for channel, words in wrong), tuple(fix), channel_timers=True
+            )
         missing = [words for channel in channels if (words := unread(channel))]
         return Undecided(subject.gap("connections") or "; ".join(missing)) if missing else None
 
@@ -93,26 +95,9 @@ def _net_timeout_and_heartbeat(subject: Subject) -> Verdict:
         return None
     statements, remedy = set_variable(subject.dialect, name, "10")
     problem = f"{name} = {value} s, and heartbeats come every {max(periods).total_seconds():g} s"
-    return Fault(problem, statements, "; ".join(filter(None, ("then the timers of the channel", remedy))))
-
-
-def _positioning(subject: Subject) -> Verdict:
-    wrong = [channel for channel in subject.channels if not channel.gtid_positioning]
-    if not wrong:
-        return None
-    dialect = subject.dialect
-    option = "MASTER_USE_GTID = slave_pos" if dialect.mariadb else f"{dialect.source_word}_AUTO_POSITION = 1"
-    statements = [
-        text
-        for channel in wrong
-        for text in (
-            str(dialect.stop_replica(channel.name)),
-            *change(dialect, channel, [option])[1:2],
-            str(dialect.start_replica(channel.name)),
-        )
-    ]
-    problem = "; ".join(f"it reads from {channel.source} by file and position" for channel in wrong)
-    return Fault(problem, () if subject.instance.allows_anonymous else tuple(statements), subject.enable_gtids)
+    return Fault(
+        problem, statements, "; ".join(filter(None, ("then the timers of the channel", remedy))), variables={name: "10"}
+    )
 
 
 def _filters(subject: Subject) -> Verdict:
@@ -159,12 +144,6 @@ def _delay(subject: Subject) -> Verdict:
 
 CHANNEL_RULES: Final = (
     Problem(
-        "gtid-positioning",
-        Impact.BREAKS,
-        "a failover loses it, unless it is promoted or at exactly the position of the new primary",
-        _positioning,
-    ),
-    Problem(
         "left-over-channel",
         Impact.SLOWS,
         "after a restart it replicates from its former source again",
@@ -203,7 +182,6 @@ CHANNEL_RULES: Final = (
             ("replica_net_timeout", "slave_net_timeout"),
             is_number(lambda value: 0 < value <= 60),
             "10",
-            where=is_replica,
         ),
     ),
     Problem(
@@ -224,9 +202,9 @@ def _applies_in_parallel(subject: Subject) -> bool:
     return subject.is_replica and (subject.server.variables is None or workers is None or workers > 1)
 
 
-def _replica_of_mysql(subject: Subject) -> bool:
+def _is_mysql(subject: Subject) -> bool:
     # With GTIDs, MariaDB discards the relay log at the start and fetches the events again.
-    return subject.is_replica and not subject.dialect.mariadb
+    return subject.instance.group is None and not subject.dialect.mariadb
 
 
 def _event_scheduler(subject: Subject) -> Verdict:
@@ -243,23 +221,11 @@ def _event_scheduler(subject: Subject) -> Verdict:
     return Fault(f"event_scheduler = {here}, at the primary {there}", statements, remedy)
 
 
-def _max_connections(subject: Subject) -> Verdict:
-    if not subject.is_replica or subject.primary is None:
-        return None
-    if subject.server.variables is None or subject.primary.variables is None:
-        return subject.unread(VARIABLES)
-    name = "max_connections"
-    here, there = subject.server.variables.get(name, ""), subject.primary.variables.get(name, "")
-    if not here.isdigit() or not there.isdigit() or int(here) >= int(there):
-        return None
-    return Fault(f"{name} = {here}, at the primary {there}", *set_variable(subject.dialect, name, there))
-
-
 APPLIER_RULES: Final = (
     Problem(
         "offline-mode",
-        Impact.BREAKS,
-        "it accepts no connections from applications",
+        Impact.NOTE,
+        "it accepts no connections from applications; a promotion ends that",
         Wanted(("offline_mode",), is_off, "OFF"),
     ),
     Problem(
@@ -285,18 +251,12 @@ APPLIER_RULES: Final = (
         "relay-log-recovery",
         Impact.SLOWS,
         "after a crash its relay log may be corrupt, and it does not resume replication automatically",
-        Wanted(("relay_log_recovery",), is_on, "ON", Setting.RESTART, _replica_of_mysql),
+        Wanted(("relay_log_recovery",), is_on, "ON", Setting.RESTART, _is_mysql),
     ),
     Problem(
         "event-scheduler",
         Impact.NOTE,
         "after a failover, scheduled events may start or stop running",
         _event_scheduler,
-    ),
-    Problem(
-        "max-connections",
-        Impact.SLOWS,
-        "it accepts fewer connections than the primary that it may replace: applications are rejected after a failover",
-        _max_connections,
     ),
 )

@@ -18,6 +18,7 @@ from services.shared.mysql.dialect import Dialect
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.readiness import Peers, Reason, verdict_on
 
 
 class Impact(enum.IntEnum):
@@ -56,7 +57,6 @@ class PreflightReading:
             or not supported.
         probes: The account of the probes.
         recoveries: The account of recoveries.
-        replication_users: For each user name, whether an account with this name may replicate; None = not read.
         exempt_accounts: MariaDB: the accounts that `read_only` does not bind, as `user@host`; None = not read.
         auth_plugins: The plugins that its accounts use; None = not read.
         gaps: The reasons for values that were not read, by name.
@@ -68,7 +68,6 @@ class PreflightReading:
     persisted: Mapping[str, str] | None = None
     probes: Account = field(default_factory=Account)
     recoveries: Account = field(default_factory=Account)
-    replication_users: Mapping[str, bool] | None = None
     exempt_accounts: tuple[str, ...] | None = None
     auth_plugins: tuple[AuthPlugin, ...] | None = None
     gaps: Mapping[str, str] = field(default_factory=dict)
@@ -101,19 +100,27 @@ class Fault:
     Attributes:
         statements: The statements that solve it on that server, in order; empty = no statement does.
         severity: The severity, if it differs from that of the rule.
+        variables: The values that solve it, by name.
+        needs_restart: They take effect only then.
+        channel_timers, super_read_only: As in `ServerFix`.
     """
 
     problem: str
     statements: tuple[str, ...] = ()
     remedy: str = ""
     severity: Impact | None = None
+    variables: Mapping[str, str] = field(default_factory=dict)
+    needs_restart: bool = False
+    channel_timers: bool = False
+    super_read_only: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Undecided:
-    """A value that a rule needs could not be read; contains the reason."""
+    """A value that a rule needs could not be read; contains the reason, and values that would end the doubt."""
 
     why: str
+    variables: Mapping[str, str] = field(default_factory=dict)
 
 
 Verdict = Fault | Undecided | None
@@ -122,11 +129,12 @@ Verdict = Fault | Undecided | None
 
 @dataclass(frozen=True, slots=True)
 class Subject:
-    """A server, and the cluster around it."""
+    """A server, the cluster around it, and the reasons of the verdict on it."""
 
     server: PreflightReading
     cluster: ClusterReading
     dialect: Dialect
+    reasons: Sequence[Reason]
 
     @property
     def never_promote(self) -> str:
@@ -139,14 +147,17 @@ class Subject:
         return f"`primacy cluster enable-gtid {self.cluster.primary or self.instance.key}`"
 
     @classmethod
-    def of(cls, server: PreflightReading, cluster: ClusterReading) -> Self:
+    def of(cls, server: PreflightReading, cluster: ClusterReading, peers: Peers) -> Self:
         """Return the subject for a server that was read.
 
         Raises:
             ValueError: Its version is invalid.
         """
-        assert server.instance.flavor is not None
-        return cls(server, cluster, Dialect.for_server(server.instance.flavor, server.instance.version))
+        instance = server.instance
+        assert instance.flavor is not None
+        flavor = next((other.instance.flavor for other in cluster.servers if other.key == cluster.primary), None)
+        verdict = verdict_on(instance, flavor=flavor, peers=peers)
+        return cls(server, cluster, Dialect.for_server(instance.flavor, instance.version), verdict.reasons)
 
     @property
     def instance(self) -> Instance:

@@ -8,16 +8,19 @@ from typing import Final
 from primacy.analysis.v1 import analysis_pb2 as pb
 
 from services.analysis.core.checks.catalogue import CATALOGUE
-from services.analysis.core.checks.model import ClusterReading, Fault, Problem, Subject, Undecided, Verdict
+from services.analysis.core.checks.model import ClusterReading, Fault, Impact, Problem, Subject, Undecided, Verdict
 from services.analysis.core.view import ClusterView
+from services.shared.mysql.settable import SETTABLE
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.readiness import Peers
 
 RULES: Final = tuple(problem for problem in CATALOGUE if problem.impact)
 
 
 def report(cluster: ClusterReading, view: ClusterView) -> pb.PreflightResponse:
     """Return the report for a cluster: by impact, then by endpoint, then in the order of the catalogue."""
-    subjects = {server.key: Subject.of(server, cluster) for server in cluster.servers}
+    peers = Peers(server.instance for server in cluster.servers)
+    subjects = {server.key: Subject.of(server, cluster, peers) for server in cluster.servers}
     response = pb.PreflightResponse(
         read=map(str, subjects),
         unread=[str(key) for key in view.instances if key not in subjects],
@@ -25,8 +28,11 @@ def report(cluster: ClusterReading, view: ClusterView) -> pb.PreflightResponse:
     )
     for problem in RULES:
         for key, verdict in _verdicts(problem, subjects, view):
+            if verdict is not None and key in subjects and problem.impact is not Impact.NOTE:
+                _add_fix(response, subjects[key], verdict)
             match verdict:
                 case Fault():
+                    is_in_file = verdict.variables and all(name in response.option_file for name in verdict.variables)
                     response.advice.add(
                         severity=verdict.severity or problem.impact,
                         instance=str(key),
@@ -35,6 +41,7 @@ def report(cluster: ClusterReading, view: ClusterView) -> pb.PreflightResponse:
                         reason=problem.effect,
                         statements=verdict.statements,
                         remedy=verdict.remedy,
+                        in_option_file=bool(is_in_file) and problem.impact is Impact.SLOWS,
                     )
                 case Undecided(why):
                     response.undecided.add(severity=problem.impact, instance=str(key), check=problem.code, reason=why)
@@ -42,7 +49,23 @@ def report(cluster: ClusterReading, view: ClusterView) -> pb.PreflightResponse:
                     pass
     response.advice.sort(key=_worst_first)
     response.undecided.sort(key=_worst_first)
+    response.restarts[:] = sorted(set(response.restarts))
     return response
+
+
+def _add_fix(response: pb.PreflightResponse, subject: Subject, verdict: Fault | Undecided) -> None:
+    endpoint, persists = str(subject.server.key), subject.dialect.persists_variables
+    if variables := {name: value for name, value in verdict.variables.items() if name in SETTABLE}:
+        # A mere `SET GLOBAL` would hide the problem until the next restart.
+        (response.fixes[endpoint].variables if persists else response.option_file).update(variables)
+    if isinstance(verdict, Undecided):
+        return
+    if verdict.needs_restart and persists:
+        response.restarts.append(endpoint)
+    if verdict.channel_timers:
+        response.fixes[endpoint].channel_timers = True
+    if verdict.super_read_only:
+        response.fixes[endpoint].super_read_only = True
 
 
 def _verdicts(

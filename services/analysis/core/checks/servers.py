@@ -27,7 +27,7 @@ from services.analysis.core.checks.variables import (
     unlogged,
 )
 from services.shared.mysql.auth_plugins import NATIVE_PASSWORD, TO_CACHING_SHA2, missing_plugins, plugin_remedy
-from services.shared.mysql.inspection import AUTH_PLUGINS, EXEMPT, GRANTS, ORIGINS, USERS
+from services.shared.mysql.inspection import AUTH_PLUGINS, EXEMPT, GRANTS, ORIGINS
 from services.shared.mysql.privileges import (
     READER_TASKS,
     RECOVERY_TASKS,
@@ -37,40 +37,11 @@ from services.shared.mysql.privileges import (
     missing_privileges,
 )
 from services.shared.mysql.read_only import exempting_privilege, is_set_by_hand
-from services.shared.topology.readiness import reasons_of, text_of
-from services.shared.topology.shortfall import Lack
 
 _SUPPORTED: Final = {False: ((8, 0), (8, 4), (9, 7)), True: ((10, 11), (11, 8))}
 """The series of MySQL, and of MariaDB."""
+_READ_ONLY: Final = ("read_only", "super_read_only")
 _COMPILED: Final = ("compiled", "compile-time")
-
-
-def _server_id(subject: Subject) -> Verdict:
-    number = subject.instance.server_id
-    same = [
-        str(other.key)
-        for other in subject.cluster.servers
-        if other is not subject.server and other.instance.server_id == number
-    ]
-    if not number:
-        return Fault("server_id = 0", *_other_id(subject))
-    # Change neither the primary nor all servers with the same id.
-    if not same or subject.is_primary:
-        return None
-    return Fault(f"server_id = {number}, as has {', '.join(same)}", *_other_id(subject))
-
-
-def _other_id(subject: Subject) -> tuple[tuple[str, ...], str]:
-    ids = [server.instance.server_id for server in subject.cluster.servers]
-    place = [server.key for server in subject.cluster.servers].index(subject.server.key)
-    statements, remedy = set_variable(subject.dialect, "server_id", str(max(ids) + 1 + place))
-    dialect, channels = subject.dialect, subject.instance.channels
-    again = [
-        str(statement(channel.name))
-        for channel in channels
-        for statement in (dialect.stop_replica, dialect.start_replica)
-    ]
-    return (*statements, *again), remedy
 
 
 def _super_read_only(subject: Subject) -> Verdict:
@@ -80,7 +51,7 @@ def _super_read_only(subject: Subject) -> Verdict:
     if instance.read_only is None:
         return Undecided("read_only was not read")
     if instance.read_only and instance.super_read_only is False:
-        return Fault("super_read_only = OFF on a replica", set_read_only(subject))
+        return Fault("super_read_only = OFF on a replica", set_read_only(subject), super_read_only=True)
     return None
 
 
@@ -92,25 +63,27 @@ def _read_only_at_start(subject: Subject) -> Verdict:
     """Every server should start read-only, whatever its role: a failover may have happened while it was down."""
     if subject.instance.group is not None or not (subject.dialect.mariadb or subject.dialect.persists_variables):
         return None
-    starts = _starts_read_only(subject)
+    names = _READ_ONLY[:1] if subject.dialect.mariadb else _READ_ONLY
+    starts, variables = _starts_read_only(subject), dict.fromkeys(names, "ON")
     if starts is None:
         return Undecided(
             subject.server.gaps.get(ORIGINS)
-            or "read_only was set while the server ran, and it does not report the content of its option file"
+            or "read_only was set while the server ran, and it does not report the content of its option file",
+            variables,
         )
     if starts:
         return None
-    names = ("read_only",) if subject.dialect.mariadb else ("read_only", "super_read_only")
     remedies = [set_variable(subject.dialect, name, "ON", Setting.RESTART) for name in names]
     statements = tuple(text for texts, _ in remedies for text in texts)
-    return Fault("it starts with read_only = OFF", statements, "" if statements else remedies[0][1])
+    return Fault(
+        "it starts with read_only = OFF", statements, "" if statements else remedies[0][1], variables=variables
+    )
 
 
 def _starts_read_only(subject: Subject) -> bool | None:
     """Return whether a server starts read-only; None = unknown."""
-    persisted = subject.server.persisted or {}
-    if persisted:
-        return any(map(is_on, persisted.values()))
+    if persisted := [value for name, value in (subject.server.persisted or {}).items() if name in _READ_ONLY]:
+        return any(map(is_on, persisted))
     origin = None if subject.server.origins is None else subject.server.origins.get("read_only")
     if origin is None or is_set_by_hand(origin):
         return None
@@ -142,13 +115,6 @@ def _supported(subject: Subject) -> Verdict:
     return Fault(f"it runs {instance.version}", remedy=f"upgrade to {series}; until then, try a switchover")
 
 
-def _flavors(subject: Subject) -> Verdict:
-    primary = subject.primary
-    if primary is None or primary.instance.flavor is subject.instance.flavor:
-        return None
-    return Fault("its flavor differs from that of the primary", remedy=subject.never_promote)
-
-
 def errant_unknown(subject: Subject) -> Verdict:
     why = subject.instance.errant_gtid_unknown_reason
     return Undecided(why) if why and subject.is_replica else None
@@ -173,12 +139,6 @@ def _site(subject: Subject) -> Verdict:
 IDENTITY_RULES: Final = (
     Problem("no-replica", Impact.BREAKS, "no server can take over", _alone),
     Problem(
-        "server-id",
-        Impact.BREAKS,
-        "a replica skips events with its own server id, and a source treats two replicas with the same id as one",
-        _server_id,
-    ),
-    Problem(
         "super-read-only",
         Impact.SLOWS,
         "writes of administrators exist only there: it cannot be promoted, or these writes are lost",
@@ -198,7 +158,6 @@ IDENTITY_RULES: Final = (
     ),
     Problem("site", Impact.SLOWS, "it counts neither as in the site of the primary, nor as in another one", _site),
     Problem("version-unsupported", Impact.NOTE, "failovers are not tested with this series", _supported),
-    Problem("flavor", Impact.BREAKS, "its GTIDs cannot be compared: it cannot be promoted", _flavors),
     Problem(
         "report-host",
         Impact.NOTE,
@@ -260,29 +219,6 @@ def _ungranted(
     ):
         return Fault(problem, (), "the statement for the primary is replicated and solves it here, too")
     return Fault(problem, unlogged(subject, grant))
-
-
-def _replication_accounts(subject: Subject) -> Verdict:
-    """The server that is promoted must accept the replication accounts of all other servers."""
-    users = {
-        channel.settings.user
-        for server in subject.cluster.servers
-        for channel in server.instance.channels
-        if channel.settings is not None and channel.settings.user
-    }
-    if not users:
-        return None
-    known = subject.server.replication_users
-    if known is None:
-        return subject.unread(USERS)
-    lacking = sorted(user for user in users if not known.get(user))
-    if not lacking:
-        return None
-    words = [f"{user} {'may not replicate' if user in known else 'does not exist'}" for user in lacking]
-    return Fault(
-        f"accounts that replicas use to connect: {'; '.join(words)}",
-        remedy="create the account, or grant it REPLICATION SLAVE ON *.*, on the primary; the change is replicated",
-    )
 
 
 def _auth_plugins(subject: Subject) -> Verdict:
@@ -349,17 +285,7 @@ def _unfenced_accounts(subject: Subject) -> Verdict:
     )
 
 
-def _not_ready(subject: Subject) -> Verdict:
-    """The other reasons of the verdict on a replica have rules with statements."""
-    reasons = sorted(reasons_of(subject.instance.shortfalls), key=lambda reason: -reason.effect.harm)
-    if faults := [reason for reason in reasons if reason.effect.work]:
-        impact = Impact.BREAKS if faults[0].effect.harm else Impact.NOTE
-        return Fault(text_of(faults), remedy=faults[0].work_on(subject.instance), severity=impact)
-    return next((Undecided(reason.text) for reason in reasons if reason.kind is Lack.NOT_CHECKED), None)
-
-
 ACCOUNT_RULES: Final = (
-    Problem("not-ready", Impact.BREAKS, "as the primary, it would not serve applications as before", _not_ready),
     Problem(
         "unfenced-accounts",
         Impact.SLOWS,
@@ -385,15 +311,9 @@ ACCOUNT_RULES: Final = (
         _tag_grant,
     ),
     Problem(
-        "replication-accounts",
-        Impact.BREAKS,
-        "if this server is promoted, the others cannot connect to it as replicas",
-        _replication_accounts,
-    ),
-    Problem(
         "auth-plugin",
-        Impact.BREAKS,
-        "if this server is promoted, these accounts cannot log in: neither replicas nor applications",
+        Impact.SLOWS,
+        "if this server is promoted, these accounts cannot log in; it is not ready if one of them is in use",
         _auth_plugins,
     ),
     Problem(

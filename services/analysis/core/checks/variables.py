@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from services.analysis.core.checks.model import Fault, Subject, Verdict
 from services.shared.mysql.change_source import change_channel
@@ -36,6 +36,15 @@ def set_variable(
             return (f"SET PERSIST_ONLY {name} = {value}",), "then restart the server"
         case _:
             return (), f"{in_file}, then restart the server"
+
+
+def wrong_variable(subject: Subject, problem: str, name: str, value: str, how: Setting = Setting.DYNAMIC) -> Fault:
+    """Return a problem that a value solves."""
+    needs_restart = how is Setting.RESTART
+    if needs_restart and (subject.server.persisted or {}).get(name) == value:
+        return Fault(problem, remedy=f"restart the server, which has {value} persisted", needs_restart=True)
+    statements, remedy = set_variable(subject.dialect, name, value, how)
+    return Fault(problem, statements, remedy, variables={name: value}, needs_restart=needs_restart)
 
 
 def unlocked(subject: Subject, *statements: str) -> tuple[str, ...]:
@@ -111,10 +120,10 @@ class Wanted:
         if variable is None or self.fine(variable[1]):
             return None
         name, value = variable
-        statements, remedy = set_variable(subject.dialect, name, self.value, self.how)
-        if self.stopped and statements:
-            statements = with_stopped_appliers(subject, *statements)
-        return Fault(f"{name} = {value or chr(39) * 2}", statements, remedy)
+        fault = wrong_variable(subject, f"{name} = {value or chr(39) * 2}", name, self.value, self.how)
+        if self.stopped and fault.statements:
+            return replace(fault, statements=with_stopped_appliers(subject, *fault.statements))
+        return fault
 
 
 def is_on(value: str) -> bool:

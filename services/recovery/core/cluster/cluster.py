@@ -32,7 +32,7 @@ from services.shared.topology.drift import Drifts, Handling, Use, drift_text, ha
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, match_process
-from services.shared.topology.readiness import Verdict, verdict_on
+from services.shared.topology.readiness import Peers, Verdict, verdict_on
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.snapshot import TopologySnapshot
 
@@ -331,7 +331,11 @@ class Cluster:
         record = self._record_of(replica)
         if record is not None and any(is_held_back(record, replica, channel) for channel in replica.channels):
             ban = ban or STOPPED
-        return verdict_on(replica, by_gtid=by_gtid, flavor=primary.flavor, drifts=drifts, ban=ban)
+        return verdict_on(replica, by_gtid=by_gtid, flavor=primary.flavor, drifts=drifts, ban=ban, peers=self._peers)
+
+    @cached_property
+    def _peers(self) -> Peers:
+        return Peers(self.servers)
 
     # Durability: what the registry remembers, and what recoveries have done since.
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import enum
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from datetime import timedelta
 
 from services.recovery.core.model.step import Step
@@ -39,6 +40,7 @@ class ChangeKind(enum.Enum):
     PURGE_BINARY_LOGS = "purge_binary_logs"
     KILL_QUERY = "kill_query"
     DRAIN_CLIENTS = "drain_clients"
+    CONFIGURE_SERVERS = "configure_servers"
 
 
 class ChangeRefusal(enum.Enum):
@@ -92,6 +94,15 @@ class LeftOut:
 
 
 @dataclass(frozen=True, slots=True)
+class ServerFix:
+    """Changes that a preflight asks for; fields as in `topology.proto`."""
+
+    variables: Mapping[str, str] = field(default_factory=dict)
+    channel_timers: bool = False
+    super_read_only: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class ChangeRequest:
     """A requested change; fields as in the request of its kind in `change.proto`, others are ignored.
 
@@ -120,6 +131,7 @@ class ChangeRequest:
     observation_period: timedelta = timedelta(minutes=1)
     check_only: bool = False
     ignore_other_replicas: bool = False
+    fixes: Mapping[InstanceKey, ServerFix] = field(default_factory=dict)
     expected_epoch: int | None = None
     request_id: str = ""
     owner: str = ""

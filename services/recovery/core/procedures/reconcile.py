@@ -155,7 +155,7 @@ def _steps(situation: Situation) -> Iterator[Step]:
         if server.key not in surplus or has_enough or must_wait or not primary.semi_sync.source_enabled:
             yield _replica_step(server, goal)
     if durability is not None:
-        yield from (_timers_step(server) for server, _ in replicas)
+        yield from (timers_step(server) for server, _ in replicas)
     has_reconnected = any(step.operations_of(StopReplica) for step in situation.steps)
     if has_enough and primary.semi_sync.source_enabled and has_reconnected and primary.writable:
         yield release_step(primary)
@@ -205,7 +205,12 @@ def _replica_step(replica: Instance, goal: SetSemiSync) -> Step:
     return _step(replica, purpose, *operations)
 
 
-def _timers_step(replica: Instance) -> Step:
+def timers_step(replica: Instance, *, always: bool = False) -> Step:
+    """Return the step that shortens the timers of a channel; it has no operations if that is needless or unsafe now.
+
+    Args:
+        always: Also if they are short, for the number of attempts.
+    """
     purpose, channel, mariadb = "notice a lost connection soon", replica.channels[0], dialect_of(replica).mariadb
     current = {
         "heartbeat_period": channel.heartbeat_period,
@@ -213,7 +218,7 @@ def _timers_step(replica: Instance) -> Step:
         "net_timeout": replica.settings.replica_net_timeout if replica.settings else None,
     }
     short = {name: value for name, value in current.items() if value and value <= getattr(_TIMERS, name)}
-    is_done = all(value is None or name in short for name, value in current.items())
+    is_done = not always and all(value is None or name in short for name, value in current.items())
     has_backlog = mariadb and (channel.sql_delay or (channel.lag or timedelta()) > _TIMERS.heartbeat_period)
     if is_done or has_backlog or len(replica.channels) > 1 or not channel.replicating or channel.runs_until:
         return _step(replica, purpose)

@@ -18,13 +18,11 @@ from services.recovery.core.candidates.choice import Choice, choose, explain
 from services.recovery.core.candidates.eligibility import (
     loss_refusal,
     policy_refusal,
-    why_banned,
-    why_broken,
     why_no_source,
 )
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
-from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal, Refusal
+from services.recovery.core.cluster.situation import Situation, silence
+from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.failover import why_no_primary
@@ -61,17 +59,19 @@ from services.recovery.core.steps.demote import demote_step
 from services.recovery.core.steps.operations import WaitForClients
 from services.recovery.core.steps.preflight import PreflightResult, preflight_steps
 from services.recovery.core.steps.promote import PromoteResult
-from services.shared.mysql.gtid import GtidSet, abbreviated, parse_gtid_set
+from services.shared.mysql.gtid import GtidSet, parse_gtid_set
 from services.shared.topology.drift import drift_text, why_loss_hidden
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.readiness import text_of, verdict_on
+from services.shared.topology.readiness import Flaw, text_of
 
 NO_LOSS = Loss(
     LossState.PROVEN_NONE,
     "",
     "the primary is made read-only first, and is replaced only by a replica with all its transactions",
 )
+_LIMITED_BY_POLICY: Final = frozenset({Flaw.LAGS, Flaw.DELAYED, Flaw.DRIFT})
+"""Reasons of the verdict that a target may have, as far as the policy or the request allows."""
 _HELD_AFTER_DRAIN: Final = timedelta(seconds=5)
 """How much longer clients wait for the new primary. It covers an election, and the default of `write_block`."""
 
@@ -309,34 +309,25 @@ def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...]
 
 
 def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> RefusedPlan | None:
-    banned = why_banned(target, situation.cluster)
-    if standby := situation.cluster.standby_of(target.key):
+    cluster, positions = situation.cluster, _all_by_position(choice, target)
+    if standby := cluster.standby_of(target.key):
         return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} belongs to a standby: name it, with --to {standby}"
-    if banned is not None:
-        return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} is never promoted: {banned[1]}"
-    if target.key in situation.cluster.drained:
+    if target.key in cluster.drained:
         return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} is drained"
-    positions = _all_by_position(choice, target)
-    broken = why_broken(target, situation.failed, None if positions else choice.replica_set.flavor)
-    if broken is not None:
-        mixed = broken[0] is Refusal.NO_GTID and by_position(target, situation.failed) and choice.replica_set.by_gtid
-        remedy = ", as other replicas do" if mixed else ""
-        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {broken[1]}{remedy}"
-    no_source = why_no_source(target)
-    if no_source is not None and (positions or len(situation.replicas) > 1):
-        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {no_source[1]}"
-    if not target.replicating or target.key in choice.replica_set.stopped:
-        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: it does not replicate"
-    mismatch = _why_other_source(situation, target)
-    if mismatch:
+    errant = None if positions else _surplus(situation, choice, target)  # Discovery's comparison may be older.
+    as_read = replace(target, reading=replace(target.reading, outdated=False), errant_gtid_set=str(errant or ""))
+    verdict = cluster.verdict_on(as_read, situation.primary, by_gtid=not positions)
+    accepted = _LIMITED_BY_POLICY | (set() if positions or len(situation.replicas) > 1 else {Flaw.NO_LOG})
+    if flaws := [reason for reason in verdict.objections if reason.kind in set(Flaw) - accepted]:
+        refusal = PlanRefusal.SUCCESSOR_BANNED if cluster.banned(target) else PlanRefusal.SUCCESSOR_NOT_PROMOTABLE
+        reason = f"it {silence(target)}" if verdict.has(Flaw.UNREACHABLE) else text_of(flaws)
+        return refusal, f"{target.key} cannot be promoted: {reason}"
+    if mismatch := _why_other_source(situation, target):
         return PlanRefusal.SUCCESSOR_SOURCE_MISMATCH, mismatch
     if reason := _why_drift_would_spread(situation, target):
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
-    if not positions and (surplus := _surplus(situation, choice, target)):
-        reason = f"it has errant transactions ({abbreviated(str(surplus))})"
-        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
-    if not situation.force and (harms := verdict_on(target).harms):
-        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} is not ready, because {text_of(harms)}"
+    if verdict.harms and not situation.force:
+        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} is not ready, because {text_of(verdict.harms)}"
     policy, loss = situation.policy, _loss(situation, target)
     if forbidden := policy_refusal(target, situation.primary, situation.failed, policy) or loss_refusal(loss, policy):
         return PlanRefusal.VETO, f"{target.key} would be promoted, but {forbidden[1]}"
@@ -362,7 +353,8 @@ def _surplus(situation: Situation, choice: Choice, target: Instance) -> GtidSet 
 
     The check after the block would find them too, but by then the logins have passed them on to other replicas.
     """
-    errant = choice.replica_set.holdings[target.key].errant
+    holding = choice.replica_set.holdings.get(target.key)
+    errant = None if holding is None else holding.errant
     if errant is None or target.key in situation.primary.sources:  # The primary receives those of its co-primary.
         return None
     return without(errant, executed(situation.primary))

@@ -285,6 +285,16 @@ class PersistOptions(Operation, frozen=True):
         return tuple(f"SET PERSIST_ONLY {name} = {value}" for name, value in self.options.items())
 
 
+class PersistVariable(Operation, frozen=True):
+    """MySQL: sets a variable now, and for the next start."""
+
+    name: str
+    value: str
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (dialect.set_lasting(self.name, self.value),)
+
+
 class SetGtidConsistency(Operation, frozen=True):
     """MySQL: accepts, warns of (`WARN`) or rejects (`ON`) statements that are unsafe with GTIDs."""
 

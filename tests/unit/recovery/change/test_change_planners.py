@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from services.recovery.core.cluster.record import MemberRecord, StopCause
-from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest
+from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest, ServerFix
 from services.recovery.core.procedures.changes.context import ChangeContext, QuerySession, ServerDetails
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.steps.operations import ExpectSource
@@ -406,3 +406,18 @@ def test_stopped_replica_is_stopped_again_if_primacy_would_start_it(
     cluster = cluster_of(ALIVE, server, record=replace(record, members=(*record.members, member)))
     plan = plan_change(ChangeContext(cluster, ChangeRequest(K.STOP_REPLICATION, server.key, nicely=True)))
     assert [statement for step in plan.steps for statement in step.statements] == statements
+
+
+@pytest.mark.parametrize("variables", [{"init_connect": "1"}, {"read_only": "OFF"}, {"sync_binlog": "1, x = 1"}])
+def test_only_what_a_preflight_asks_for_is_persisted(variables: dict[str, str]) -> None:
+    assert planned(K.CONFIGURE_SERVERS, running(), fixes={key("a"): ServerFix(variables)}).refusal is R.UNSUPPORTED
+
+
+def test_fixes_do_not_reach_another_cluster() -> None:
+    other, fixes = replace(running(), cluster_id="other"), {key("a"): ServerFix({"sync_binlog": "1"})}
+    assert planned(K.CONFIGURE_SERVERS, other, of="p", fixes=fixes).refusal is R.UNSUPPORTED
+
+
+def test_fixes_start_no_stopped_channel_and_do_not_close_the_primary() -> None:
+    fixes = {key("a"): ServerFix(channel_timers=True), key("p"): ServerFix({"read_only": "ON"}, super_read_only=True)}
+    assert sent(planned(K.CONFIGURE_SERVERS, stopped(), fixes=fixes)) == ["SET PERSIST_ONLY read_only = ON"]

@@ -14,7 +14,7 @@ from typing import Final
 
 from services.recovery.core.model.change import ChangeKind, ChangePlan, Refused
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
-from services.recovery.core.procedures.changes import enable_gtid, new_source, replication, server_changes
+from services.recovery.core.procedures.changes import configure, enable_gtid, new_source, replication, server_changes
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 
@@ -47,6 +47,7 @@ _PLANNERS: Final[Mapping[ChangeKind, Callable[[ChangeContext], ChangePlan]]] = {
     ChangeKind.PURGE_BINARY_LOGS: server_changes.plan_purge,
     ChangeKind.KILL_QUERY: server_changes.plan_kill,
     ChangeKind.DRAIN_CLIENTS: server_changes.plan_drain_clients,
+    ChangeKind.CONFIGURE_SERVERS: configure.plan_configure,
 }
 
 

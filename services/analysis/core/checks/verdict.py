@@ -1,0 +1,97 @@
+"""The rules of a preflight that list reasons of the verdict on a server. They judge nothing, and add the remedies.
+
+The other reasons have findings. The primary has a verdict too, because it is a replica after a failover.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from services.analysis.core.checks.model import Fault, Impact, Problem, Subject, Undecided, Verdict
+from services.analysis.core.checks.variables import Setting, set_variable, wrong_variable
+from services.shared.mysql.change_source import change_channel
+from services.shared.topology.readiness import Flaw, Reason, text_of
+from services.shared.topology.shortfall import Lack
+
+
+def _listing(kind: Flaw | Lack, effect: str, remedy: Callable[[Subject, str], Verdict] | str) -> Problem:
+    def judge(subject: Subject) -> Verdict:
+        if not (text := text_of(reason for reason in subject.reasons if reason.kind is kind)):
+            return None
+        return Fault(text, remedy=remedy) if isinstance(remedy, str) else remedy(subject, text)
+
+    return Problem(kind.value, Impact.BREAKS, effect, judge)
+
+
+def _enable_log(subject: Subject, problem: str) -> Fault:
+    if not subject.instance.log_bin:
+        return wrong_variable(subject, problem, "log_bin", "binlog", Setting.FILE)
+    name, _ = subject.variable("log_replica_updates") or ("log_slave_updates", "")
+    return wrong_variable(subject, problem, name, "ON", Setting.RESTART)
+
+
+def _enable_gtids(subject: Subject, problem: str) -> Fault:
+    dialect, statements = subject.dialect, list[str]()
+    if subject.primary is not None and subject.primary.instance.flavor is not dialect.flavor:
+        return Fault(problem, remedy=subject.never_promote)
+    option = "MASTER_USE_GTID = slave_pos" if dialect.mariadb else f"{dialect.source_word}_AUTO_POSITION = 1"
+    for channel in subject.channels:
+        if not (channel.gtid_positioning or subject.instance.allows_anonymous):
+            stop, start = dialect.stop_replica(channel.name), dialect.start_replica(channel.name)
+            statements += str(stop), change_channel(dialect, channel.name, option), str(start)
+    return Fault(problem, tuple(statements), subject.enable_gtids)
+
+
+def _change_id(subject: Subject, problem: str) -> Verdict:
+    if subject.is_primary and subject.instance.server_id:  # Its twin changes instead.
+        return None
+    dialect, servers = subject.dialect, subject.cluster.servers
+    number = max(server.instance.server_id for server in servers) + 1 + servers.index(subject.server)
+    statements, remedy = set_variable(dialect, "server_id", str(number))
+    restart = (dialect.stop_replica, dialect.start_replica)
+    restarts = (str(statement(channel.name)) for channel in subject.instance.channels for statement in restart)
+    return Fault(problem, (*statements, *restarts), remedy)
+
+
+def _shortfalls(subject: Subject) -> Verdict:
+    reasons = [reason for reason in subject.reasons if isinstance(reason.kind, Lack) and reason.effect.work]
+    if not reasons:
+        return next((Undecided(reason.text) for reason in subject.reasons if reason.kind is Lack.NOT_CHECKED), None)
+    variables = {reason.subject: value for reason in reasons if (value := _value_of_primary(subject, reason))}
+    return Fault(
+        text_of(reasons),
+        tuple(sql for name, value in variables.items() for sql in set_variable(subject.dialect, name, value)[0]),
+        reasons[0].work_on(subject.instance),
+        None if reasons[0].effect.harm else Impact.NOTE,
+        variables,
+    )
+
+
+def _value_of_primary(subject: Subject, reason: Reason) -> str:
+    """Return the value of a limit in which a replica falls short; empty for any other reason."""
+    if reason.kind is not Lack.SETTING or subject.primary is None or subject.is_primary:
+        return ""
+    return (subject.primary.variables or {}).get(reason.subject, "")
+
+
+VERDICT_RULES: Final = (
+    _listing(
+        Flaw.SERVER_ID,
+        "a replica skips events with its own server id, and a source treats two replicas with the same id as one",
+        _change_id,
+    ),
+    _listing(Flaw.NO_LOG, "no server could fetch from it what it has replicated", _enable_log),
+    _listing(
+        Flaw.NO_GTID,
+        "a failover loses it, unless it is promoted or at exactly the position of the new primary",
+        _enable_gtids,
+    ),
+    _listing(Flaw.PURGED, "it cannot catch up", "rebuild it, unless its relay log has these transactions"),
+    _listing(
+        Lack.REPLICATION_ACCOUNT,
+        "if this server is promoted, the others cannot connect to it as replicas",
+        "give it that account as the primary has it, with its plugin and REPLICATION SLAVE; use sql_log_bin = 0",
+    ),
+    Problem("not-ready", Impact.BREAKS, "as the primary, it would not serve applications as before", _shortfalls),
+)

@@ -1,0 +1,113 @@
+"""`primacy preflight`: what would break or delay a failover, and the changes that correct it."""
+
+from __future__ import annotations
+
+import signal
+import sys
+from typing import Annotated
+
+import typer
+from primacy.analysis.v1 import analysis_pb2
+from primacy.recovery.v1 import recovery_pb2, topology_pb2
+
+from services.ctl.arguments import ReasonOption, parse_request_id
+from services.ctl.client import ANALYSIS, TOPOLOGY, Suite, expected_epoch
+from services.ctl.commands.findings import complete_advice
+from services.ctl.commands.recoveries import follow
+from services.ctl.failure import CtlError, Exit
+from services.ctl.output import OutputFormat
+from services.ctl.session import CommandSession, command, continues, requester
+from services.ctl.text import enum_word, good, line
+from services.ctl.views.plan import apply_hint, fix_lines, preflight_lines, restart_lines, would_break
+
+PreflightSession = CommandSession[analysis_pb2.PreflightResponse]
+
+
+@command(timeout="3m")
+async def preflight(
+    session: PreflightSession,
+    cluster: Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, alias or any member.")],
+    apply: Annotated[bool, typer.Option("--apply", help="Correct the settings of the servers.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="With --apply: do not ask.")] = False,
+    reason: ReasonOption = "",
+) -> Exit:
+    """Show what would break or delay a failover of a cluster, why it matters, and how to fix it.
+
+    Reads every server now. Exit code 5 if something would break a failover, or could not be checked.
+
+    --apply shows its changes and their price, asks, makes them, and lists what is left. It restarts no server. MariaDB
+    cannot persist settings, so it prints one option file for all servers.
+    """
+    if yes and not apply:
+        raise CtlError("--yes needs --apply", Exit.USAGE)
+    report = await _report(session.suite, cluster)
+    if apply and report.fixes:
+        await _apply(session, report, reason, asks=not yes)
+        report = await _report(session.suite, cluster)
+    next_steps = restart_lines if apply else apply_hint
+    session.show(lambda: [*preflight_lines(report, brief=apply), *next_steps(report, cluster)], report)
+    return Exit.WRONG if would_break(report) else Exit.OK
+
+
+async def _report(suite: Suite, cluster: str) -> analysis_pb2.PreflightResponse:
+    request = analysis_pb2.PreflightRequest(cluster=cluster)
+    report = await suite.first(ANALYSIS.call(lambda stub: stub.Preflight, request))
+    await _complete_remedies(suite, report)
+    return report
+
+
+async def _complete_remedies(suite: Suite, report: analysis_pb2.PreflightResponse) -> None:
+    """Add the advice of recovery to the problems of a report that need neither statements nor work by hand."""
+    kinds = {enum_word(analysis_pb2.FindingKind, kind): kind for kind in analysis_pb2.FindingKind.values()}
+    entries = [entry for entry in report.advice if entry.check in kinds and not (entry.statements or entry.remedy)]
+    findings = [analysis_pb2.Finding(instance=entry.instance, kind=kinds[entry.check]) for entry in entries]
+    await complete_advice(suite, findings)
+    for entry, finding in zip(entries, findings, strict=True):
+        entry.remedy = finding.advice.text
+
+
+async def _apply(session: PreflightSession, report: analysis_pb2.PreflightResponse, reason: str, *, asks: bool) -> None:
+    """Make the fixes of a report as one recorded change, or raise `CtlError`."""
+    suite, member = session.suite, min(report.fixes)
+    request = topology_pb2.ConfigureServersRequest(
+        request_id=parse_request_id(""),
+        reason=reason,
+        owner=requester(),
+        validate_only=True,
+        instance=member,
+        fixes=report.fixes,
+        expected_epoch=await expected_epoch(suite, member, None),
+    )
+    call = TOPOLOGY.call(lambda stub: stub.ConfigureServers, request)
+    change: recovery_pb2.TopologyChange = (await suite.leader(call)).change
+    if change.refusal and not change.left_out:
+        raise CtlError(change.refusal_reason, Exit.REFUSED)
+    session.show_progress(*fix_lines(change, report))
+    if not change.steps:
+        return
+    if asks:
+        _confirm(session)
+    request.validate_only = False
+    with continues(f"the change continues if it has started; `primacy history {request.request_id}` shows it"):
+        change = (await suite.leader(call)).change
+        if change.state == change.STATE_RUNNING:  # A repeated request does not wait for its end.
+            async for recovery in follow(suite, request.request_id, own_work=True):
+                change = recovery.change
+    if change.state != change.STATE_SUCCEEDED:
+        raise CtlError(f"{change.error}; see `primacy history {request.request_id}`", Exit.REFUSED)
+    session.show_progress(line(good(f"Done: recovery {request.request_id}")))
+
+
+def _confirm(session: PreflightSession) -> None:
+    if session.output is not OutputFormat.TEXT or not sys.stdin.isatty():
+        raise CtlError("nothing was changed: add --yes, or answer at a terminal", Exit.USAGE)
+    # The handler of asyncio only cancels the task, which would keep waiting for the answer.
+    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        is_confirmed = typer.confirm("Make these changes?", err=True)
+    except typer.Abort:
+        is_confirmed = False
+    finally:
+        signal.signal(signal.SIGINT, handler)
+    if not is_confirmed:
+        raise CtlError("nothing was changed", Exit.REFUSED)
