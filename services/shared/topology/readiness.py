@@ -181,11 +181,9 @@ class Peers:
         for server in self._by_key.values():
             self._by_id[server.server_id].append(server)
 
-    def why_id_unusable(self, replica: Instance) -> str:
-        if replica.key not in self._by_key:
+    def why_id_shared(self, replica: Instance) -> str:
+        if replica.key not in self._by_key or not replica.server_id:
             return ""
-        if not replica.server_id:
-            return "its server_id is 0"
         twins = (server.key for server in self._by_id[replica.server_id] if server.key != replica.key)
         return next((f"it has the server_id of {twin}" for twin in twins), "")
 
@@ -229,7 +227,7 @@ def verdict_on(
         Flaw.NO_SOURCE: not replica.sources and "it has no source",
         Flaw.BANNED: ban or _own_ban(replica, drifts),
         Flaw.NO_LOG: why_without_log(replica),
-        Flaw.SERVER_ID: peers and peers.why_id_unusable(replica),
+        Flaw.SERVER_ID: peers and peers.why_id_shared(replica),
         Flaw.PURGED: peers and peers.why_log_missing(replica),
         Flaw.ERRANT: replica.errant_gtid_set and "it has errant transactions",
         Flaw.DRIFT: handling_of(drifts).promoted is Use.LAST and drift_text(drifts),

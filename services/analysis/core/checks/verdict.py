@@ -44,7 +44,7 @@ def _enable_gtids(subject: Subject, problem: str) -> Fault:
 
 
 def _change_id(subject: Subject, problem: str) -> Verdict:
-    if subject.is_primary and subject.instance.server_id:  # Its twin changes instead.
+    if subject.is_primary:  # Its twin changes instead.
         return None
     dialect, servers = subject.dialect, subject.cluster.servers
     number = max(server.instance.server_id for server in servers) + 1 + servers.index(subject.server)
