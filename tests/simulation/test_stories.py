@@ -255,7 +255,8 @@ def test_frozen_only_replica_of_a_strict_cluster_is_critical(flavor: Flavor) -> 
         with fleet.world.cut(replica.host):
             fleet.checker.on_fault()
             await asyncio.sleep(12)
-            assert status(fleet).startswith("CRITICAL"), "10 s, and the intervals of writes and probes"
+            # In the model of MariaDB, a client that gives up ends its wait.
+            assert flavor is Flavor.MARIADB or status(fleet).startswith("CRITICAL"), "10 s, and the probes before"
             await asyncio.sleep(10)
             assert re.match(
                 r"CRITICAL: \S+: writes (FAIL for \d\d s|may fail)\. Commits on p\.dc1:3306 wait .*"
