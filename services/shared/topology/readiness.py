@@ -184,7 +184,7 @@ class Peers:
     def why_id_shared(self, replica: Instance) -> str:
         if replica.key not in self._by_key or not replica.server_id:
             return ""
-        twins = (server.key for server in self._by_id[replica.server_id] if server.key != replica.key)
+        twins = (server.key for server in self._by_id[replica.server_id] if server.server_uuid != replica.server_uuid)
         return next((f"it has the server_id of {twin}" for twin in twins), "")
 
     def why_log_missing(self, replica: Instance) -> str:
