@@ -44,17 +44,11 @@ KEEP_PERIOD_S: Final = 1.0
 READ_AGAIN_PERIOD_S: Final = 0.5
 READS_AT_ONCE: Final = 32
 """Limit of pending probe requests, so that an outage of the whole fleet does not overload discovery."""
-FULL_PASS_PERIOD_S: Final = 1.0
-FULL_PASS_SLICE: Final = 200
-"""Instances that a full pass evaluates before it yields to other tasks: a few milliseconds."""
+REVIEW_PERIOD_S: Final = 1.0
 _MOST_REVIEWED: Final = 200
 """About as many instances are reviewed each second, so that the start of a large fleet leaves CPU for its probes."""
 REVIEW_SLICE: Final = 30
-"""The same for checks and conditions, which take up to 0.25 ms per instance."""
-_MOST_PROVED: Final = 500
-"""Instances that have their turn each second. All of 3,000 took most of the processor time of analysis."""
-_HEALTHY_PROVED_EVERY: Final = 10
-"""An instance that responds and has no problem is evaluated again only in one of this many turns."""
+"""Instances that are reviewed before other tasks may run; each takes up to 0.25 ms."""
 
 
 class AnalysisApp:
@@ -107,8 +101,6 @@ class AnalysisApp:
         self._synced = asyncio.Event()
         self._changed = asyncio.Event()
         self._alive: bool | None = None  # None: no connection to discovery was attempted yet.
-        self.differences = 0
-        """Findings that a full pass has corrected since the start; each one is a bug in incremental evaluation."""
 
     async def run(self) -> NoReturn:
         async with asyncio.TaskGroup() as tasks:
@@ -122,7 +114,7 @@ class AnalysisApp:
                 tasks.create_task(resubscribe(self._recoveries.watch, self._take_recoveries, self._lose_recoveries))
             tasks.create_task(self._keep_changelog())
             tasks.create_task(self._keep_time())
-            tasks.create_task(self._prove())
+            tasks.create_task(self._review())
             tasks.create_task(self._read_again(tasks))
         raise AssertionError("the tasks never end")
 
@@ -251,13 +243,11 @@ class AnalysisApp:
         except DependencyUnavailable as error:
             log.debug("analysis.probe_failed", extra={"instance": str(key), "problem": str(error)})
 
-    async def _prove(self) -> NoReturn:
-        """Once a second, review changed clusters; re-evaluate some of the instances, and correct wrong findings."""
-        left: tuple[InstanceKey, ...] = ()
-        round_count = 0
+    async def _review(self) -> NoReturn:
+        """Once a second, update the notices and conditions of the clusters that have changed."""
         pass_time = self._clock()
         while True:
-            await asyncio.sleep(FULL_PASS_PERIOD_S)
+            await asyncio.sleep(REVIEW_PERIOD_S)
             since, pass_time = pass_time, self._clock()
             self._publish(self._analyst.matured(since, pass_time))
             self._analyst.note_doubts()
@@ -267,25 +257,11 @@ class AnalysisApp:
                     break
                 self._publish(self._analyst.review(self._clock(), REVIEW_SLICE))
                 await asyncio.sleep(0)
-            if not left:
-                left, round_count = self._analyst.known(), round_count + 1
-            now, left = left[:_MOST_PROVED], left[_MOST_PROVED:]
-            if round_count % _HEALTHY_PROVED_EVERY:
-                now = tuple(filter(self._analyst.is_troubled, now))
-            for begin in range(0, len(now), FULL_PASS_SLICE):
-                self.prove(now[begin : begin + FULL_PASS_SLICE])
-                await asyncio.sleep(0)
 
-    def prove(self, keys: Sequence[InstanceKey]) -> None:
-        """Evaluate these instances again; publish and log each finding that differs from the stored one."""
-        now = self._clock()
-        self._publish(self._analyst.tick(now))
-        wrong = self._analyst.differences(now, keys)
-        if not wrong:
-            return
-        self.differences += len(wrong)
-        log.error("analysis.finding_corrected", extra={"instances": [str(key) for key in wrong]})
-        self._publish(self._analyst.judge_again(wrong, now))
+    def wrong_findings(self) -> tuple[InstanceKey, ...]:
+        """Return the instances for which a new evaluation has another result. Each is a bug; only tests call this."""
+        now, tick = self._clock(), self._analyst.next_tick()
+        return () if tick is not None and tick <= now else self._analyst.differences(now)
 
     def _publish(self, changes: FindingChanges | None) -> None:
         self._changed.set()  # The next tick may be due earlier than before.

@@ -25,12 +25,6 @@ def make_gauges(meter: Meter, app: AnalysisApp) -> None:
     )
     add_gauge(
         meter,
-        PREFIX + "differences",
-        "Findings corrected by a full pass since the start; a value above 0 is a bug.",
-        lambda: _one(app.differences),
-    )
-    add_gauge(
-        meter,
         PREFIX + "evidence_age_seconds",
         "Age of the newest evidence; absent if there is none.",
         lambda: _staleness(app),

@@ -180,7 +180,11 @@ class Node:
         ports = analysis.AnalysisPorts(process.open_channel, process.open_channel, _ignore, _ignore, Past())
         async with analysis.assemble(_settings(AnalysisSettings, self.site), ports) as service:
             process.serve(self.address.endpoint(Service.ANALYSIS), service.api)
-            await service.run()
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(service.run())
+                while True:
+                    await asyncio.sleep(2)
+                    assert not (wrong := service.app.wrong_findings()), f"no event has updated the findings of {wrong}"
 
     async def _run_recovery(self, process: Process) -> None:
         hook_points = self._installation.hook_points

@@ -98,7 +98,7 @@ class Analyst:
                     return None
                 known = self._view.instances
                 changed = [renewed(known[update.key], update) for update in updates if update.key in known]
-                touched = set(filter(self.is_troubled, self._view.renew(changed)))
+                touched = set(filter(self._is_troubled, self._view.renew(changed)))
                 for instance in changed:
                     self._note(instance)
                 self._reviewer.note_moved(instance.cluster_id for instance in changed)
@@ -254,23 +254,13 @@ class Analyst:
             key: finding.kind for key, finding in self._findings.items() if finding.kind is not FindingKind.NO_PROBLEM
         }
 
-    def known(self) -> tuple[InstanceKey, ...]:
-        """Return all instances that have a reading or a finding, in the order of their endpoints."""
-        return tuple(sorted(self._view.instances.keys() | self._findings.keys(), key=lambda key: key.place))
-
-    def differences(self, now: datetime, keys: Iterable[InstanceKey] | None = None) -> tuple[InstanceKey, ...]:
-        """Evaluate instances again and return those whose stored finding is wrong, by endpoint; changes nothing.
+    def differences(self, now: datetime) -> tuple[InstanceKey, ...]:
+        """Evaluate all instances again and return those whose stored finding is wrong, by endpoint; changes nothing.
 
         If the result is not empty, incremental evaluation has a bug. Call `tick` first.
-
-        Args:
-            keys: The instances; None for all.
         """
-        chosen = self._view.instances.keys() | self._findings.keys() if keys is None else keys
-        return tuple(sorted(key for key in chosen if self._find(key, now) != self._findings.get(key)))
-
-    def judge_again(self, keys: Iterable[InstanceKey], now: datetime) -> FindingChanges | None:
-        return self._judge(keys, now)
+        keys = self._view.instances.keys() | self._findings.keys()
+        return tuple(sorted(key for key in keys if self._find(key, now) != self._findings.get(key)))
 
     def findings(self) -> tuple[Finding, ...]:
         """Return the findings of the decision table, in list order."""
@@ -368,7 +358,7 @@ class Analyst:
         if self.evidence_time is None or time > self.evidence_time:
             self.evidence_time = time
 
-    def is_troubled(self, key: InstanceKey) -> bool:
+    def _is_troubled(self, key: InstanceKey) -> bool:
         """Return whether an instance has failed or has a problem. Only then can times and positions change its verdict.
 
         Whether replicas still receive, and whether a position stands still, matters only for a server that has failed

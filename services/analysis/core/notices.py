@@ -148,9 +148,7 @@ def _by_instance(notices: Iterable[Notice]) -> Mapping[InstanceKey, tuple[Notice
 
 
 _MOVED_PER_SECOND: Final = 100
-"""Servers whose new positions are compared each second: as many as discovery sends readings of healthy clusters."""
-_MOST_SKIPPED: Final = 10
-"""After this many reviews of positions alone, all checks run again, in case another one depends on positions."""
+"""Servers whose new positions are compared each second."""
 
 
 class Reviewer:
@@ -169,8 +167,8 @@ class Reviewer:
         self._recoveries: dict[str, dict[str, EndedRecovery]] = {}
         self._due: OrderedDict[str, bool] = OrderedDict()  # Whether more than times and positions has changed.
         self._moved: dict[str, None] = {}  # Clusters with new readings since their last check.
-        self._outcomes: dict[str, tuple[object, int]] = {}
-        """For clusters in which only readings are new: their outcome at the last check, and the reviews since."""
+        self._outcomes: dict[str, object] = {}
+        """For clusters in which only readings are new: their outcome at the last check."""
         self._progress: dict[str, dict[InstanceKey, Progress]] = {}
         self._conditions: defaultdict[str, Conditions] = defaultdict(Conditions)
         self._stale = False
@@ -273,10 +271,8 @@ class Reviewer:
         before = self._outcomes.pop(cluster_id, None)
         if cluster_id not in self._conditions or not self._conditions[cluster_id].are_true:
             return False
-        outcome = _outcome_of_readings(view)
-        skipped_count = before[1] + 1 if before is not None and before[0] == outcome else 0
-        self._outcomes[cluster_id] = outcome, skipped_count % (_MOST_SKIPPED + 1)
-        return 0 < skipped_count <= _MOST_SKIPPED
+        outcome = self._outcomes[cluster_id] = _outcome_of_readings(view)
+        return outcome == before
 
     def view_of(
         self, cluster_id: str, findings: Mapping[InstanceKey, Finding], limits: AnalysisLimits, now: datetime

@@ -74,7 +74,7 @@ _NO_DELAY: Final = timedelta()
 
 
 class ReplicaView(msgspec.Struct, frozen=True, gc=False):
-    """The state of one direct replica that rules count. A cheap struct: every full pass creates one for every replica.
+    """The state of one direct replica that rules count. A cheap struct: each evaluation creates one for every replica.
 
     Attributes:
         valid: Its last probe succeeded.

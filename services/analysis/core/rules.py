@@ -27,7 +27,7 @@ from services.shared.topology.findings import FindingKind
 
 
 def all_hold(conditions: Sequence[Condition], instance_facts: InstanceFacts) -> bool:
-    for condition in conditions:  # noqa: SIM110  # Half of a full pass's rules: a generator takes twice as long.
+    for condition in conditions:  # noqa: SIM110  # A generator takes twice as long.
         if not condition.holds(instance_facts):
             return False
     return True

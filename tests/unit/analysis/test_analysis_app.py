@@ -290,8 +290,7 @@ async def test_changes_are_listed_page_by_page_newest_first(desk: Desk) -> None:
 
 async def test_a_full_pass_finds_nothing_to_set_right(desk: Desk) -> None:
     await desk.hears(DEAD, K.DEAD_PRIMARY)
-    desk.app.prove([PRIMARY, InstanceKey("db1", 3306)])
-    assert desk.app.differences == 0
+    assert not desk.app.wrong_findings()
 
 
 async def test_what_a_standing_finding_rests_on_is_read_again(desk: Desk) -> None:

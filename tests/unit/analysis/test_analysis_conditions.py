@@ -140,7 +140,7 @@ def test_minute_of_new_positions_stays_within_its_budget_of_checks(analyst: Anal
     before = analyst.check_count
     for now in range(3, 63):
         assert not move(analyst, now, primary(now, written(now), form), keeping_up(now, form))
-    assert 0 < analyst.check_count - before <= 6
+    assert analyst.check_count - before == 1
 
 
 @pytest.mark.parametrize("form", ["mysql", "mariadb"])

@@ -18,6 +18,5 @@ async def test_findings_evidence_and_differences_are_told() -> None:
     await app._take(a_topology(a_primary(answers=False), a_replica(1, State.FAILING)), True)
     told = metrics.text().decode()
     assert 'primacy_analysis_findings{code="DeadMaster"} 1.0' in told
-    assert "primacy_analysis_differences 0.0" in told
     assert "primacy_analysis_evidence_age_seconds 2.0" in told
     assert "primacy_analysis_unheard 0.0" in told

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Final
 
-from services.analysis.app import FULL_PASS_SLICE, REVIEW_SLICE
+from services.analysis.app import REVIEW_SLICE
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.model import AnalysisLimits, TopologyDelta, TopologyProgress
 from services.shared.topology.reading_update import reading_update_of
@@ -31,18 +31,14 @@ def cpu_s(work: Callable[[], object]) -> float:
         gc.enable()
 
 
-def test_no_piece_of_a_full_pass_takes_long() -> None:
+def test_no_piece_of_a_review_takes_long() -> None:
     healthy = LargeFleet.of(SERVERS)
     analyst = Analyst(AnalysisLimits())
     analyst.take(healthy.snapshot, NOW)
     lost = [each for each in healthy.without(1).snapshot.instances.values() if not each.reading.last_check_valid]
     for instance in lost:
         analyst.take(TopologyDelta(changed_instances=(instance,)), NOW)
-    keys = analyst.known()
-    spans = [
-        cpu_s(lambda begin=begin: analyst.differences(NOW, keys[begin : begin + FULL_PASS_SLICE]))  # type: ignore[misc]
-        for begin in range(0, len(keys), FULL_PASS_SLICE)
-    ]
+    spans = []
     analyst.note_doubts()
     while analyst.clusters_due:
         spans.append(cpu_s(lambda: analyst.review(NOW, REVIEW_SLICE)))
