@@ -178,7 +178,7 @@ bench: setup default-lab ## Measure: make bench NAME=failover|node|idle|consensu
 	@RUNS=$(RUNS) PROFILE=$(PROFILE) MODE=$(MODE) INSTANCES=$(INSTANCES) $(PYTHON) -m $(if $(BEFORE),benchmarks.checkouts $(NAME),benchmarks.$(NAME))
 
 benchmarks: RUNS = 3
-benchmarks: setup default-lab ## Measure on an idle machine, as root, and write docs/concepts/benchmarks.md [RUNS=3] [BEFORE=commit] [FULL=1]
+benchmarks: setup default-lab ## Measure on an idle machine, as root, and write docs/concepts/benchmarks.md [RUNS=3] [BEFORE=commit] [FULL=1] [SECTIONS=outages,node,fleet]
 	@TMPDIR=$(SCRATCH) RUNS=$(RUNS) $(PYTHON) -m benchmarks.publish
 
 simulate: setup ## Simulate the whole suite with faults: make simulate SEEDS=100 [FROM=0] [DAY=ordinary|rare] [FAMILY=name] [JOBS=2] [REPORTS=dir], or REPLAY=seed [VERBOSE=1], or COMPARE=commit

@@ -102,3 +102,7 @@ class AddressedProber(PymysqlProber):
             result = replace(result, outcome=addressed(result.outcome))
             self.disguise_s += time.thread_time() - began
         return result
+
+    def watch(self, key: InstanceKey, origin: bytes, least: int, patience_s: float, listener: object) -> bool:
+        """Decline, so that each probe is parsed and counted; `benchmarks.fleet` measures the watch."""
+        return False

@@ -14,7 +14,7 @@ servers in four data centres, whose positions move all the time; two clusters ar
 - one data centre vanishes, a quarter of all servers: how long until the primaries that were there are replaced.
 
 `MODE` is a list of what to measure besides the start, all by default: `early`, `cost`, `series`, `commands`, `kill`,
-`center`.
+`center`. With `BUSY=1`, 8 endless loops per core run from the start of the node on.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -40,8 +40,8 @@ from primacy.discovery.v1 import discovery_pb2
 from benchmarks.report import progress, report, report_missing, report_value
 from benchmarks.wire_fleet import CENTER_PATTERN, PORT, layout
 from lab import Fleet, Lab
+from lab.busy import busy_machine
 from lab.eventually import eventually
-from lab.nodes.processes import children_of
 from lab.nodes.suite import Suite, SuiteNode
 from lab.packet_loss import NetworkLoss
 from lab.ports import ports_in_a_row
@@ -56,6 +56,7 @@ _MEASURED: Final = ("discovery", "analysis", "recovery", "consensus")
 _NICE: Final = 5
 _CALL_S: Final = 20.0
 _TOPOLOGY_CALL_S: Final = 60.0
+_SAMPLED_CLUSTERS: Final = 100
 _SUCCESSOR_WITHIN_S: Final = 60.0
 _EARLY_KILL: Final = "early_kill_to_successor_s"
 _CENTER: Final = 2
@@ -137,8 +138,10 @@ async def main() -> None:
 async def measure(instances: int, seconds: float, modes: Sequence[str]) -> None:
     """Measure one size."""
     progress(f"{instances} instances: starting")
-    async with scene(instances) as found:
-        if not await measure_start(found, within_s=max(60.0, instances / 100), with_kill="early" in modes):
+    async with scene(instances) as found, AsyncExitStack() as stack:
+        if os.environ.get("BUSY") == "1":
+            stack.enter_context(busy_machine(600))
+        if not await measure_start(found, within_s=max(60.0, instances / 50), with_kill="early" in modes):
             progress("not all primaries were published: going on all the same")
         if "cost" in modes:
             await measure_cost(found, seconds)
@@ -205,8 +208,6 @@ async def measure_cost(found: Scene, seconds: float) -> None:
     """Measure what a fleet costs in which nothing fails."""
     await asyncio.sleep(float(os.environ.get("REST") or "5"))
     processes = {service.label: process.pid for service, process in found.node.processes.items()}
-    probing = children_of(processes["discovery"], "probe.worker")
-    processes |= {f"probing {number}": pid for number, pid in enumerate(probing, 1)}
     node = set(processes)
     processes["the scripted fleet"] = found.scripted.process.pid
     before, began = {name: _cpu_s(pid) for name, pid in processes.items()}, time.monotonic()
@@ -240,10 +241,14 @@ async def _metrics(source: str) -> str:
 
 
 async def _ages_s(found: Scene) -> list[float]:
-    request = discovery_pb2.GetTopologyRequest()
-    answer = await found.node.discovery.GetTopology(request, timeout=_TOPOLOGY_CALL_S)
-    now = answer.snapshot.snapshot_time.ToNanoseconds() / 1e9  # Receiving 10,000 instances takes a second.
-    return [now - each.reading.last_seen_time.ToNanoseconds() / 1e9 for each in answer.snapshot.instances]
+    """Return the ages of the last responses in a sample of clusters; discovery parses them on request."""
+    cluster_ids, ages_s = sorted(await found.primaries()), list[float]()
+    for cluster_id in cluster_ids[:_SAMPLED_CLUSTERS]:
+        request = discovery_pb2.GetTopologyRequest(cluster=cluster_id)
+        snapshot = (await found.node.discovery.GetTopology(request, timeout=_TOPOLOGY_CALL_S)).snapshot
+        now_ns = snapshot.snapshot_time.ToNanoseconds()
+        ages_s += ((now_ns - server.reading.last_seen_time.ToNanoseconds()) / 1e9 for server in snapshot.instances)
+    return ages_s
 
 
 async def measure_commands(found: Scene, when: str) -> None:

@@ -2,7 +2,8 @@
 
 The output of all runs is kept in `results.jsonl`, from which `make docs` generates the page. Nothing is written unless
 every benchmark of this checkout succeeds. `RUNS` is the number of failovers per case, `BEFORE` a commit whose outages,
-nodes and large fleets are measured in turn, and `FULL=1` adds the benchmarks that take long.
+nodes and large fleets are measured in turn, and `FULL=1` adds the benchmarks that take long. `SECTIONS=fleet,node`
+measures only those of these three, and keeps all other figures.
 """
 
 from __future__ import annotations
@@ -76,8 +77,17 @@ def main() -> None:
         "busy_percent": round(psutil.cpu_percent(interval=1)),
     }
     inherited = {name: value for name, value in os.environ.items() if name not in _SELECTING}
+    chosen = [section for section in os.environ.get("SECTIONS", "").split(",") if section]
+    if not set(chosen) <= set(_COMPARED):
+        raise SystemExit(f"SECTIONS may name only {', '.join(_COMPARED)}")
     lines: list[object] = [machine]
+    if chosen:
+        earlier = map(json.loads, RESULTS.read_text(encoding="utf-8").splitlines())
+        lines = [line for line in earlier if line.get("of", line["section"]) not in chosen]
+        lines += (machine | {"of": section} for section in chosen)
     for section, module, variables in _FULL if is_full else _QUICK:
+        if chosen and section not in chosen:
+            continue
         start_s = time.monotonic()
         figures = measured(module, inherited | variables, before if section in _COMPARED else "")
         lines += ({"section": section, **line} for line in figures)

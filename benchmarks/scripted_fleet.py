@@ -71,6 +71,13 @@ class ScriptedProber:
         outcome = replace(self.answers[key], gtid_read_time=times[2])
         return ProbeResult(key, depth, outcome, *times)
 
+    def watch(self, key: InstanceKey, origin: bytes, least: int, patience_s: float, listener: object) -> bool:
+        """Decline: values have no bytes to compare."""
+        return False
+
+    def kept(self, key: InstanceKey) -> list[ProbeResult]:
+        return []
+
     def prioritize(self, key: InstanceKey, slot: Slot) -> None:
         """Nothing waits here."""
 

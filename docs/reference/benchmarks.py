@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -67,17 +67,24 @@ _FURTHER: Final = {
 def benchmarks_page() -> str:
     """Return the page; a section without results names the command that measures it."""
     lines = [json.loads(line) for line in RESULTS.read_text(encoding="utf-8").splitlines()]
-    (machine,) = _where(lines, section="machine")
+    (machine,) = _where(lines, section="machine", of=None)
+
+    def compared(section: str, paragraphs: Callable[[Sequence[Line], str], Iterable[str]]) -> Iterable[str]:
+        (run,) = _where(lines, section="machine", of=section) or [machine]
+        yield from paragraphs(_where(lines, section=section), run["before"])
+        if run is not machine:
+            yield f"These figures are from a separate run, of commit {run['commit']} on {run['date']}."
+
     blocks = (
         *_introduction(machine),
-        *_outages(_where(lines, section="outages"), machine["before"]),
+        *compared("outages", _outages),
         *_round_trips(_where(lines, section="round_trips")),
         *_paths(_where(lines, section="paths")),
         *_agent(_where(lines, section="agent")),
         *_planned(_where(lines, section="planned")),
-        *_nodes(_where(lines, section="node"), machine["before"]),
+        *compared("node", _nodes),
         *_idle(_where(lines, section="idle")),
-        *_fleet(_where(lines, section="fleet"), machine["before"]),
+        *compared("fleet", _fleet),
         "## Further benchmarks",
         "Each prints one JSON object per metric. Its module in `benchmarks/` describes its variables.",
         _table(("`make bench NAME=…`", "measures"), ((f"`{name}`", subject) for name, subject in _FURTHER.items())),

@@ -252,6 +252,8 @@ class AnalysisApp:
             self._publish(self._analyst.matured(since, pass_time))
             self._analyst.note_doubts()
             self._analyst.note_time(pass_time, connected=bool(self._alive))
+            if self._source.is_partial:  # Recovery shows no conditions yet, and unread clusters are unprotected.
+                continue
             for _ in range(_MOST_REVIEWED // REVIEW_SLICE):  # Further clusters wait for the next pass.
                 if not self._analyst.clusters_due:
                     break
@@ -404,6 +406,7 @@ class AnalysisApp:
         if not cluster:
             raise InvalidField("cluster", "is required: the id of a cluster, or its exact alias")
         await self._synced.wait()
+        self._require_synced()
         cluster_id = self._cluster_id(cluster)
         inspection = await self._source.inspect(cluster_id)
         return report(*inspection_from_proto(inspection, self._analyst.context_of(cluster_id, self._clock())))
@@ -424,7 +427,7 @@ class AnalysisApp:
                 raise InvalidField("cluster", f"is the alias of {len(several)} clusters; give the id: {several}")
 
     def _require_synced(self) -> None:
-        if not self._analyst.synced:
+        if not self._analyst.synced or self._source.is_partial:
             raise DependencyUnavailable("discovery", "it has not sent a topology yet")
 
 

@@ -49,6 +49,11 @@ class DiscoveryClient:
         self._silence = longest_silence
         self._follower = TopologyFollower()
 
+    @property
+    def is_partial(self) -> bool:
+        """Whether the events so far lack clusters that discovery has not read yet."""
+        return self._follower.is_partial
+
     async def read(self, key: InstanceKey) -> None:
         """Request a probe of an instance now; the result arrives in the stream."""
         try:

@@ -20,6 +20,10 @@ class TopologySource(Protocol):
     async def inspect(self, cluster_id: str) -> discovery_pb2.InspectResponse:
         """Read the servers of a cluster now, with their variables and accounts."""
 
+    @property
+    def is_partial(self) -> bool:
+        """Whether the events so far lack clusters that discovery has not read yet."""
+
     async def read(self, key: InstanceKey) -> None:
         """Request a probe of an instance now; the result arrives in the stream."""
 

@@ -17,7 +17,6 @@ from services.discovery.ports import Prober
 from services.discovery.probe.operator_queries import OperatorQueries
 from services.discovery.probe.prober import PymysqlProber
 from services.discovery.probe.profiles import MysqlProfiles
-from services.discovery.probe.worker_prober import WorkerProber
 from services.discovery.resolver import SystemResolver
 from services.discovery.settings import DiscoverySettings
 from services.discovery.store import SqlStore, StoreWriter
@@ -62,8 +61,7 @@ async def serve(
     writes = OperatorQueries(connection, settings.query_pool_size)
 
     def open_prober(on_signal: OnSignal) -> Prober:
-        local = PymysqlProber(probing, settings.pool_sizes, clock, on_signal)
-        return WorkerProber(local, clock, on_signal, settings.probe_processes)
+        return PymysqlProber(probing, settings.pool_sizes, clock, on_signal)
 
     resolver, resolver_of_callers = SystemResolver(settings.name_timeout), SystemResolver(settings.name_timeout)
     ports = DiscoveryPorts(

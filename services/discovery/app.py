@@ -119,15 +119,22 @@ class DiscoveryApp:
         """Whether all instances reachable from the stored ones and the seeds have been probed since the start."""
         return self._ready.is_set()
 
-    async def wait_ready(self) -> None:
-        """Wait until `ready`: before that, stored readings would appear as current ones."""
-        await self._ready.wait()
+    async def wait_ready(self, cluster_id: str = "") -> None:
+        """Wait until `ready`, unless this cluster has been read: stored readings would appear as current ones."""
+        if (shown := self._publisher.shown) is None or cluster_id not in shown.cluster_ids:
+            await self._ready.wait()
 
-    async def wait_ready_for(self, seconds: float) -> None:
-        """Wait until `ready`, but at most `seconds`."""
+    async def wait_ready_for(self, seconds: float, *, in_part: bool) -> bool:
+        """Wait at most `seconds` until `ready`, or `in_part` until any cluster has been read; return whether it is."""
+        event = self._publisher.has_shown if in_part else self._ready
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                await self._ready.wait()
+                await event.wait()
+        return event.is_set()
+
+    def is_partial(self, revision: int) -> bool:
+        """Return whether the topology lacks clusters at a revision, because they had not been read yet."""
+        return self._publisher.is_partial(revision)
 
     @property
     def serving(self) -> bool:
@@ -142,7 +149,11 @@ class DiscoveryApp:
         before = {
             entry.cluster_id: clusters[entry.cluster_id].epoch for entry in entries if entry.cluster_id in clusters
         }
-        self._publisher.publish(self._topology.set_directory(entries, self._clock.utc_now()), urgent=True)
+        are_first = self._poller.watch.is_on and all(
+            self._topology.is_healthy(entry.cluster_id) and not before.get(entry.cluster_id) for entry in entries
+        )
+        delta = self._topology.set_directory(entries, self._clock.utc_now())
+        self._publisher.publish(delta, urgent=True, routine=are_first)
         for entry in entries:
             for member in entry.forgotten:
                 self._poller.end_membership(member)
@@ -273,6 +284,7 @@ class DiscoveryApp:
         Raises:
             InstanceUnknown: It is not known.
         """
+        self._poller.watch.parse((self.known_under(key),))
         try:
             return self._topology.instances[self.known_under(key)]
         except KeyError:
@@ -281,11 +293,15 @@ class DiscoveryApp:
     def instances(self, cluster: str = "", *, wanted: InstanceFilter | None = None) -> list[Instance]:
         """Return the instances of one cluster (id or exact alias) or of all (empty), in the order of their endpoints.
 
+        Kept responses are parsed only for one cluster: for 10,000 servers, that would take seconds.
+
         Raises:
             ClusterUnknown, AmbiguousCluster: No such cluster, or several.
         """
         by_key = self._topology.instances
         keys = self._topology.members(self._cluster_id(cluster)) if cluster else by_key.keys()
+        if cluster:
+            self._poller.watch.parse(keys)
         instances = (by_key[key] for key in sorted(keys, key=_PLACE))
         return [
             instance
@@ -331,13 +347,17 @@ class DiscoveryApp:
         Raises:
             ClusterUnknown: No such cluster.
         """
+        instances = self.instances(cluster)
         self._publisher.flush()
         chosen = [self._cluster_id(cluster)] if cluster else list(self._topology.clusters)
+        if (shown := self._publisher.shown) is not None:
+            chosen = [cluster_id for cluster_id in chosen if cluster_id in shown.cluster_ids]
+            instances = [instance for instance in instances if instance.key in shown.keys]
         return TopologySnapshot(
             revision=self._publisher.revision,
             snapshot_time=self._clock.utc_now(),
             clusters={cluster_id: self._topology.clusters[cluster_id] for cluster_id in chosen},
-            instances={instance.key: instance for instance in self.instances(cluster)},
+            instances={instance.key: instance for instance in instances},
         )
 
     def watch(self, after_revision: int) -> AbstractContextManager[Watcher[Revised]]:

@@ -1,7 +1,11 @@
 """The main loop of discovery: probes due instances, applies the results, adds reported endpoints, and detects suspects.
 
 After each probe, in this order: the next probe is scheduled, the result is applied to the topology, changes are
-published, reported endpoints are added, and bursts start on new suspects.
+published, reported endpoints are added, and bursts start on new suspects. Routine probes of calm clusters take
+a shorter way: see `watch.py`.
+
+A sign of a failure needs several iterations of the event loop to reach analysis, so routine work must keep them short.
+While the loop runs late, fewer routine probes run at a time; full probes and turns of calm clusters are put off.
 """
 
 from __future__ import annotations
@@ -13,13 +17,15 @@ import math
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final
 
 from services.discovery.background_tasks import Classifier, WriteProber, guarded
 from services.discovery.confirmation_probes import ConfirmationProbes
+from services.discovery.core.baseline import Response
 from services.discovery.core.change import is_urgent
 from services.discovery.core.endpoints import is_from
+from services.discovery.core.first_round import FirstRound
 from services.discovery.core.freshness import unseen_since
 from services.discovery.core.frontier import Frontier, IgnoreFilters
 from services.discovery.core.identity import why_foreign
@@ -34,6 +40,7 @@ from services.discovery.core.model import (
 from services.discovery.core.result_merger import ResultMerger
 from services.discovery.core.schedule import (
     DEAD_POLL_FIRST_NS,
+    LONGEST_STRETCH,
     NoSlot,
     Pace,
     Pool,
@@ -51,6 +58,7 @@ from services.discovery.ports import Clock, Prober
 from services.discovery.probe_calls import ProbeCalls, log_refused, not_understood
 from services.discovery.publisher import Publisher
 from services.discovery.settings import DiscoverySettings
+from services.discovery.watch import Watch
 from services.shared.runtime.system import random_fraction
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -64,9 +72,16 @@ log = logging.getLogger(__name__)
 TOGETHER_NS: Final = 20_000_000
 """Instances that are due within this interval are probed together, because a wake-up costs as much as a probe."""
 _NS: Final = 1_000_000_000
+LEAST_ROUTINE: Final = 8
 MOST_ROUTINE: Final = 128
-"""Maximum number of simultaneous routine probes of replicas. If this node is overloaded, the others wait in the
-schedule: otherwise thousands of results would wait for the event loop, and with them each sign of a failure."""
+"""Limits of the number of simultaneous routine probes that are parsed. It is halved whenever the loop runs late."""
+_LATE_NS: Final = 20_000_000
+MOST_DUE: Final = 48
+"""Maximum number of due primaries, and of due replicas, that one iteration of the event loop handles."""
+_FAILOVER_NS, _FAILOVER_EVERY_NS = _NS, 5 * _NS
+"""For how long work that can be put off leaves the processor to the failover of a suspect primary, and how often."""
+_FEW_UNREAD: Final = 32
+"""With no more first probes left than this, clients wait for the whole topology."""
 EXPIRE_S: Final = 1.0
 """Interval between checks for outdated readings."""
 
@@ -110,13 +125,19 @@ class Poller:
         )
         self._probe_calls = ProbeCalls(settings, clock, self._note_long, self._note_slow, self._note_hanging)
         self._running: dict[InstanceKey, asyncio.Task[ProbeResult | None]] = {}
-        self._routine: set[InstanceKey] = set()  # Those that count towards `MOST_ROUTINE`.
+        self._routine: set[InstanceKey] = set()  # Those that count towards `_most_routine`.
+        self._most_routine = 4 * LEAST_ROUTINE
+        self._waiting: dict[InstanceKey, None] = {}  # Due replicas beyond that number, the longest waiting first.
+        self._failover_ns = -_FAILOVER_EVERY_NS  # When work was last put off for a suspect primary.
+        self.watch = publishing.calm = Watch(
+            settings, clock, topology, self._merger, publishing, self._note_unchanged, self._continue_watched
+        )
         self._repeated: set[InstanceKey] = set()  # Instances that are probed again when their running probe ends.
         self._without_place: set[InstanceKey] = set()  # Instances whose last probe found no slot, which is logged once.
         self._wake = asyncio.Event()
         self._wake_ns: int | None = None  # Boot time of the next planned wake-up.
         wanted = {*settings.seed_keys, *self._topology.instances}
-        self._first_round = {key for key in wanted if not self._frontier.is_filtered(key)}
+        self._first_round = FirstRound(topology, (key for key in wanted if not self._frontier.is_filtered(key)))
         self._ready = ready
         self._started = asyncio.Event()
         self._tasks: asyncio.TaskGroup | None = None
@@ -125,14 +146,14 @@ class Poller:
 
     async def run(self, prober: Prober) -> None:
         """Probe the fleet until cancelled."""
-        self._prober = prober
+        self._prober = self.watch.prober = prober
         async with asyncio.TaskGroup() as tasks:
             self._tasks = tasks
             self._bursts.start(tasks)
             self._started.set()
-            now_ns = self._clock.boottime_ns()
-            for key in sorted(self._first_round):
-                self._add(key, now_ns)
+            for key in self._first_round.unread:
+                self._frontier.add(key)
+            self._first_round.begin()
             self._check_ready()
             tasks.create_task(self._age())
             try:
@@ -145,26 +166,73 @@ class Poller:
         while True:
             self._wake.clear()
             now_ns = self._clock.boottime_ns()
-            for key in self._schedule.take_due(now_ns, self._room):
-                if key not in self._first_round and self._frontier.is_given_up(key):
-                    self._drop_unseen(key)
-                else:
-                    self.probe(key, self._probe_calls.routine_depth(key, now_ns))
-            next_ns = self._schedule.next_due_ns(room=self._room > 0)
-            self._wake_ns = None if next_ns is None else next_ns + TOGETHER_NS
-            wait_s = None if self._wake_ns is None else (self._wake_ns - self._clock.boottime_ns()) / _NS
+            is_late = self._wake_ns is not None and now_ns - self._wake_ns > _LATE_NS
+            most = self._most_routine // 2 if is_late else self._most_routine + 1
+            self._most_routine = min(max(most, LEAST_ROUTINE), MOST_ROUTINE)
+            for key in self._schedule.take_due(now_ns, MOST_DUE):
+                self._start_due(key, now_ns)
+            self._start_waiting(now_ns)
+            next_ns, now_ns = self._schedule.next_due_ns(), self._clock.boottime_ns()
+            self._wake_ns = None if next_ns is None else max(next_ns + TOGETHER_NS, now_ns)
             with suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
+                async with asyncio.timeout(None if self._wake_ns is None else (self._wake_ns - now_ns) / _NS):
                     await self._wake.wait()
+
+    def _start_due(self, key: InstanceKey, now_ns: int) -> None:
+        if key in self._first_round.unread:
+            self._first_round.put_ahead(key)
+        elif self._frontier.is_given_up(key):
+            self._drop_unseen(key)
+        elif not self.watch.is_probing(key):
+            depth, is_primary = self._probe_calls.routine_depth(key, now_ns), self._schedule.is_primary(key)
+            is_busy = self._room <= len(self._waiting) or self._is_failing_over or not self._ready.is_set()
+            may_watch = depth is ProbeDepth.ROUTINE or (is_busy and self._probe_calls.may_put_off_full(key, now_ns))
+            if may_watch and key not in self._running and self.watch.send(key):
+                return
+            if is_primary or key in self.failures or self._room > len(self._waiting):
+                self.probe(key, depth)
+            else:
+                self._waiting[key] = None
+
+    def _start_waiting(self, now_ns: int) -> None:
+        """Start first probes and routine ones in turn, as far as there is room."""
+        while self._room > 0 and self._has_waiting:
+            if self._has_first_probe and (key := self._first_round.take()) in self._first_round.unread:
+                self._routine.add(key)
+                self.probe(key, ProbeDepth.FULL)
+            if self._waiting:
+                key = next(iter(self._waiting))
+                self.probe(key, self._probe_calls.routine_depth(key, now_ns))
+
+    @property
+    def _has_waiting(self) -> bool:
+        return bool(self._waiting) or self._has_first_probe
+
+    @property
+    def _has_first_probe(self) -> bool:
+        return self._first_round.has_next and not self._is_failing_over
+
+    @property
+    def _is_overloaded(self) -> bool:
+        return self.watch.is_on and self._most_routine < 2 * LEAST_ROUTINE
+
+    @property
+    def _is_failing_over(self) -> bool:
+        return self._clock.boottime_ns() < self._failover_ns + _FAILOVER_NS
 
     async def _age(self) -> None:
         poll_s = self._settings.poll.total_seconds()
         ticks = math.ceil(poll_s / EXPIRE_S)
         for tick in itertools.count(1):
             await asyncio.sleep(poll_s / ticks)
-            if self._ready.is_set():
-                expired = self._topology.expire_readings(self._clock.utc_now(), self._pause)
+            if self._publisher.has_shown.is_set():
+                expired = self._topology.expire_readings(self._clock.utc_now(), self._pause, self._first_round.unread)
                 self._publisher.publish(expired, urgent=True)
+            if self._ready.is_set() and not self._is_failing_over:
+                self.watch.take_turn(poll_s / ticks * min(self._most_routine / (4 * LEAST_ROUTINE), 1))
+            self.watch.primary_period = self._settings.poll * (
+                self._schedule.stretch if self._ready.is_set() else LONGEST_STRETCH
+            )
             if tick % ticks == 0:
                 self._update_all()
 
@@ -196,7 +264,7 @@ class Poller:
         """Return the status of the prober; before `run`, it has no pools."""
         return Status(
             ready=self._ready.is_set(),
-            pending_count=len(self._first_round),
+            pending_count=len(self._first_round.unread),
             instance_count=len(self._topology.instances),
             pools=tuple(self._prober.pools()) if self._prober is not None else (),
             trying=tuple(sorted(self._frontier.trying)),
@@ -226,13 +294,16 @@ class Poller:
 
     @property
     def _room(self) -> int:
-        """Number of routine probes of replicas that may start now; before the service is ready, nothing is urgent."""
-        return (MOST_ROUTINE if self._ready.is_set() else 4 * MOST_ROUTINE) - len(self._routine)
+        """Number of routine probes that may start now."""
+        return self._most_routine - len(self._routine)
 
     def _wake_if_due(self) -> None:
-        """Wake the loop if an instance is due before its next planned wake-up."""
-        next_ns = self._schedule.next_due_ns(room=self._room > 0)
-        if next_ns is not None and (self._wake_ns is None or next_ns < self._wake_ns - TOGETHER_NS):
+        """Wake the loop if a waiting probe can start, or an instance is due before its next planned wake-up."""
+        next_ns = self._schedule.next_due_ns()
+        is_due = next_ns is not None and (self._wake_ns is None or next_ns < self._wake_ns - TOGETHER_NS)
+        if not self._wake.is_set() and (is_due or (self._has_waiting and self._room > 0)):
+            now_ns = self._clock.boottime_ns()
+            self._wake_ns = min(self._wake_ns or now_ns, now_ns)
             self._wake.set()
 
     def _drop_unseen(self, key: InstanceKey) -> None:
@@ -240,6 +311,8 @@ class Poller:
             self._publisher.publish(self._merger.forget(key, self._clock.utc_now()), urgent=True)
         self._frontier.drop(key)
         self._schedule.remove(key)
+        self._waiting.pop(key, None)
+        self.watch.forget(key)
         self._probe_calls.forget(key)
         self._without_place.discard(key)
         self._bursts.forget(key)
@@ -281,7 +354,7 @@ class Poller:
         for endpoint in (key, *others):
             self._frontier.forget(endpoint, now_ns + int(3 * self._settings.poll.total_seconds() * _NS))
             self._drop_unseen(endpoint)
-            self._first_round.discard(endpoint)
+            self._first_round.unread.discard(endpoint)
         self._check_ready()
 
     def end_membership(self, member: ForgottenMember) -> None:
@@ -314,8 +387,12 @@ class Poller:
     def _probe_at(self, key: InstanceKey, depth: ProbeDepth, slot: Slot) -> asyncio.Task[ProbeResult | None]:
         assert self._tasks is not None
         assert self._prober is not None
+        self._waiting.pop(key, None)
         running = self._running.get(key)
         if running is None:
+            if self.watch.is_probing(key):  # That is the running probe.
+                depth = ProbeDepth.ROUTINE
+            self.watch.hand_over(key)
             if slot.pool is Pool.ROUTINE:
                 self._routine.add(key)
             running = self._tasks.create_task(self._probe_once(self._prober, key, depth, slot))
@@ -324,8 +401,20 @@ class Poller:
             self._prober.prioritize(key, slot)
         return running
 
+    def _continue_watched(self, key: InstanceKey) -> None:
+        """Let a running probe of the watch continue as one that is parsed."""
+        if self.watch.is_probing(key) and not self._is_stopping:
+            self.probe(key, ProbeDepth.ROUTINE)
+
+    def _note_request(self, key: InstanceKey) -> None:
+        """Prepare for a probe whose result a client waits for."""
+        if (known := self._topology.instances.get(key)) is not None:
+            self.watch.wake(known.cluster_id)
+        self._continue_watched(key)
+
     async def probe_again(self, key: InstanceKey) -> None:
         """Run a full probe of an instance that starts after the call."""
+        self._note_request(key)
         running = self._running.get(key)
         if running is not None:
             await asyncio.wait((running,))
@@ -339,6 +428,7 @@ class Poller:
         if self._tasks is None or self._is_stopping:
             return
         for key in sorted(keys):
+            self._note_request(key)
             if key in self._running:
                 self._repeated.add(key)
             else:
@@ -367,8 +457,7 @@ class Poller:
         except Exception:  # One unexpected result must not stop the probes of all other instances.
             log.exception("discovery.result_failed", extra={"instance": str(key)})
         finally:
-            self._first_round.discard(key)
-            self._check_ready()
+            self._note_read(key)
             self._wake_if_due()
         if is_repeated and self.is_followed(key):
             self.probe_soon([key])
@@ -395,6 +484,10 @@ class Poller:
 
     def suspect(self, key: InstanceKey, cause: SuspicionCause) -> None:
         """Start a burst on an instance, its sources and its replicas, unless one is running."""
+        now_ns = self._clock.boottime_ns()
+        may_fail_over = self.watch.is_on and cause is not SuspicionCause.SLOW and self._schedule.is_primary(key)
+        if may_fail_over and now_ns >= self._failover_ns + _FAILOVER_EVERY_NS:
+            self._failover_ns = now_ns
         self._bursts.suspect(key, cause)
 
     def _note_suspicion(self, key: InstanceKey, suspicion: Suspicion) -> None:
@@ -430,7 +523,8 @@ class Poller:
                 self._publisher.publish(delta, urgent=bool(delta.changed))
                 return
             urgent = not delta.is_quiet and is_urgent(old, self._topology.instances[key])
-            self._publisher.publish(delta, urgent=urgent)
+            is_delayed = any(channel.sql_delay for channel in self._topology.instances[key].channels)
+            self._publisher.publish(delta, urgent=urgent, routine=is_delayed and not urgent)  # Its lag always varies.
             self._follow(self._topology.instances[key], result)
             self._bursts.note(result)
             for task in self._background_tasks:
@@ -493,7 +587,7 @@ class Poller:
         # Beside a rival, the recorded primary may be read-only and look like no primary, while clients write there.
         primary |= (known := self._topology.instances.get(key)) is not None and known.role is Role.PRIMARY
         if answered and not primary:
-            self._schedule.note_begin(key, result.started_ns)
+            self._schedule.note_begin(key, result.started_ns, is_overloaded=self._is_overloaded)
         is_silent = isinstance(outcome, ProbeFailure) and outcome.kind in NO_RESPONSE
         awaited = is_silent and not primary and last is not None and last.role is not None
         timeout = self._topology.failure_timeout(key) if primary else None
@@ -508,6 +602,17 @@ class Poller:
         )
         self._wake_if_due()
 
+    def _note_unchanged(self, key: InstanceKey, response: Response) -> None:
+        self._last_probe_ns, primary = response.finished_ns, self._schedule.is_primary(key)
+        if not primary:
+            self._schedule.note_begin(key, response.started_ns, is_overloaded=self._is_overloaded)
+        timeout = self._topology.failure_timeout(key) if primary else None
+        # Without jitter: probes that were sent together stay together, and share a wake-up.
+        self._schedule.after_probe(
+            key, response.finished_ns, answered=True, chance=0.5, primary=primary, failure_timeout=timeout
+        )
+        self._wake_if_due()
+
     def _should_track(self, result: ProbeResult) -> bool:
         """Return whether an endpoint becomes known: it responded, is a seed, or is the source of a replica."""
         key = result.key
@@ -519,13 +624,29 @@ class Poller:
         for key in self._frontier.ahead(instance, result.finished_ns):
             self._add(key, result.finished_ns)
             if not self._ready.is_set():
-                self._first_round.add(key)
+                self._first_round.unread.add(key)
+        self._update_unread(instance, result.finish_time)
+
+    def _update_unread(self, instance: Instance, now: datetime) -> None:
         unread = self._frontier.unread(instance, self.failures)
         if unread != instance.unread_endpoints:
-            self._publisher.publish(self._topology.note_unread(instance.key, unread, result.finish_time), urgent=False)
+            self._publisher.publish(self._topology.note_unread(instance.key, unread, now), urgent=False)
+
+    def _note_read(self, key: InstanceKey) -> None:
+        """Record the end of a probe; during a long first round, show its cluster to clients if it is complete."""
+        self._first_round.unread.discard(key)
+        shown, server = self._publisher.shown, self._topology.instances.get(key)
+        is_new = shown is not None and key not in shown.keys
+        is_long = self._publisher.has_shown.is_set() or len(self._first_round.unread) > _FEW_UNREAD
+        if is_new and is_long and server is not None and self._first_round.has_read(server.cluster_id):
+            for member in sorted(self._topology.members(server.cluster_id)):
+                if (instance := self._topology.instances[member]).unread_endpoints and instance.reading.succeeded:
+                    self._update_unread(instance, self._clock.utc_now())
+            self._publisher.show(server.cluster_id)
+        self._check_ready()
 
     def _check_ready(self) -> None:
-        if not self._first_round and not self._ready.is_set():
+        if not self._first_round.unread and not self._ready.is_set():
             self._schedule.note_started(self._clock.boottime_ns())
             self._wake_if_due()
-            self._ready.set()
+            self._publisher.show_all()

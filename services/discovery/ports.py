@@ -8,6 +8,7 @@ from typing import Protocol
 
 from primacy.discovery.v1.discovery_pb2 import ResolveResponse
 
+from services.discovery.core.baseline import Response
 from services.discovery.core.history import HistoryEvent, HistoryQuery
 from services.discovery.core.model import Answers, PoolState, ProbeDepth, ProbeResult
 from services.discovery.core.naming import LookupResult
@@ -27,6 +28,16 @@ class Clock(Protocol):
         """Return the wall time in UTC."""
 
 
+class WatchListener(Protocol):
+    """Takes the outcome of `Prober.watch`."""
+
+    def note_unchanged(self, key: InstanceKey, response: Response, newest: int) -> None:
+        """Take a response that was kept; see `Baseline.newest`."""
+
+    def note_other(self, key: InstanceKey, *, has_changed: bool) -> None:
+        """Take a probe that `Prober.probe` must continue: its response is a change, or else is late or missing."""
+
+
 class Prober(Protocol):
     """Probes servers, each over one persistent connection that is watched between probes."""
 
@@ -44,6 +55,15 @@ class Prober(Protocol):
         Raises:
             NoSlot: The probe did not start within the `LONGEST_WAIT_S` of its pool.
         """
+
+    def watch(self, key: InstanceKey, origin: bytes, least: int, patience_s: float, listener: WatchListener) -> bool:
+        """Send a routine probe whose response is only compared with a `Baseline`; False: only `probe` can read it.
+
+        A call of `probe` continues such a probe, and returns its result, unless it has ended as unchanged.
+        """
+
+    def kept(self, key: InstanceKey) -> Sequence[ProbeResult]:
+        """Parse the unchanged responses that are kept, oldest first. Call it before `probe`, which drops them."""
 
     def prioritize(self, key: InstanceKey, slot: Slot) -> None:
         """Raise the priority of a waiting probe; a running one is not affected."""

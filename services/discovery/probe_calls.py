@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable
 from typing import Final
 
@@ -56,9 +57,16 @@ class ProbeCalls:
 
     def routine_depth(self, key: InstanceKey, now_ns: int) -> ProbeDepth:
         """Return how much the next routine probe of a server has to read."""
-        last_ns = self._full_ns.get(key)
-        period_ns = max(self._settings.full_probe_period.total_seconds(), len(self._full_ns) / MOST_FULL_PER_S) * 1e9
-        return ProbeDepth.FULL if last_ns is None or now_ns - last_ns >= period_ns else ProbeDepth.ROUTINE
+        return ProbeDepth.ROUTINE if self._full_periods(key, now_ns) < 1 else ProbeDepth.FULL
+
+    def may_put_off_full(self, key: InstanceKey, now_ns: int) -> bool:
+        """Return whether a full probe that is due can wait for a less busy moment: for one more period at most."""
+        return self._full_periods(key, now_ns) < 2
+
+    def _full_periods(self, key: InstanceKey, now_ns: int) -> float:
+        """Return the age of the last full probe of a server, in their periods."""
+        period_s = max(self._settings.full_probe_period.total_seconds(), len(self._full_ns) / MOST_FULL_PER_S)
+        return (now_ns - self._full_ns[key]) / 1e9 / period_s if key in self._full_ns else math.inf
 
     def note(self, result: ProbeResult) -> None:
         """Remember a result; log if a server starts or stops to respond."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager
 from itertools import chain
-from typing import Final
+from typing import Final, Protocol
 
-from services.discovery.core.feed import Feed, Gathered, HeldReadings, Revised, merged
+from services.discovery.core.feed import Feed, Gathered, Revised, ShownPart, merged
 from services.discovery.core.history import Chronicle
 from services.discovery.core.model import Delta, Remembered
 from services.discovery.core.topology import Topology
@@ -17,13 +17,12 @@ from services.discovery.ports import Clock, Store
 from services.shared.runtime.watching import Watcher, Watchers
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.server import Flavor
 
 GATHER_S: Final = 0.2
 """How long non-urgent changes are collected into a batch."""
-READINGS_PER_S: Final = 100
-"""Maximum number of newer readings of healthy clusters that are sent per second. With 10,000 servers, decoding all of
-them would take half of the processor time of analysis and recovery, which need them only when something fails; then the
-readings of the cluster are sent at once."""
+MOST_ALONG: Final = 32
+"""An urgent change takes up to this many collected instances along, to save a message. It overtakes more."""
 PAUSE_S: Final = 0.005
 """Minimum time between two messages to watching clients. The first sign of a failure is sent immediately. A dozen more
 follow within milliseconds, from every affected server, and each message costs more CPU time than its content."""
@@ -38,8 +37,26 @@ WATCHER_LIMIT: Final = 64
 """Maximum number of unread changes of a watching client; then they are merged."""
 
 
+class CalmClusters(Protocol):
+    """Decides when the readings of calm clusters are sent; see `watch.Watch`."""
+
+    def defers(self, cluster_id: str) -> bool: ...
+    def wake(self, cluster_id: str) -> None: ...
+
+
+def needs_every_reading(server: Instance) -> bool:
+    """Return whether the proof that a failover loses nothing compares successive readings of a server."""
+    return server.flavor is Flavor.MARIADB and bool(server.semi_sync.source_enabled) and not server.channels
+
+
 class Publisher:
-    """Distributes changes of the topology."""
+    """Distributes changes of the topology.
+
+    Attributes:
+        calm: None = all readings are sent.
+        shown: What clients may have during the first round; None = it has ended.
+        has_shown: Set with the first such cluster, or at the end of that round.
+    """
 
     def __init__(
         self, topology: Topology, clock: Clock, store: Store, remembered: Remembered, ready: asyncio.Event
@@ -48,7 +65,7 @@ class Publisher:
 
         Args:
             clock: Provides the first revision and the times of events.
-            ready: Set when changes may be sent to clients; until then they are collected.
+            ready: Set by `show_all`.
         """
         self._topology = topology
         self._store = store
@@ -60,8 +77,13 @@ class Publisher:
         self._feed = Feed(int(clock.utc_now().timestamp() * 1e6), FEED_CAPACITY)
         self._watchers: Watchers[Revised] = Watchers(WATCHER_LIMIT, merged)
         self._pending = Gathered()
-        self._held = HeldReadings()
-        self._released_s = 0.0  # Loop time of the last release of held readings.
+        self._outdated: set[InstanceKey] = set()  # The instances whose reading is outdated for clients.
+        self._urgent: set[str] = set()  # The clusters with an urgent change in `_pending`.
+        self._gathered_s: float | None = None  # Loop time at which all of `_pending` is due.
+        self._whole_revision = 0
+        self.calm: CalmClusters | None = None
+        self.shown = None if ready.is_set() else ShownPart()
+        self.has_shown = asyncio.Event()
         self._flush_handle: asyncio.TimerHandle | None = None
         self._flushes_s = deque([-1.0] * BUSY_COUNT, maxlen=BUSY_COUNT)  # Loop times of the last messages.
 
@@ -75,25 +97,79 @@ class Publisher:
         """Revision of the last change that was sent to clients."""
         return self._feed.revision
 
-    def publish(self, delta: Delta, *, urgent: bool) -> None:
-        """Publish a change; an urgent one, or one of clusters, is sent within `PAUSE_S` with all collected changes.
+    def is_partial(self, revision: int) -> bool:
+        """Return whether a client lacks clusters at a revision, because they had not been read yet."""
+        return self.shown is not None or revision < self._whole_revision
+
+    def show(self, cluster_id: str) -> None:
+        """Send a cluster that the first round has read."""
+        assert self.shown is not None
+        members = (self._topology.instances[key] for key in sorted(self._topology.members(cluster_id)))
+        self._pending.add(self.shown.add(self._topology.clusters[cluster_id], members))
+        self._flush_after(soon=False)
+        self.has_shown.set()
+
+    def show_all(self) -> None:
+        """End the first round."""
+        for cluster_id in self._topology.clusters if self.has_shown.is_set() else ():
+            self.show(cluster_id)
+        self.flush()
+        self.shown, self._whole_revision = None, self.revision
+        self.has_shown.set()
+        self._ready.set()
+
+    def publish(self, delta: Delta, *, urgent: bool, routine: bool = False) -> None:
+        """Publish a change; an urgent one, or one of clusters, is sent within `PAUSE_S`, ahead of other clusters.
 
         Changes that only mark readings as outdated or recent can always wait, because the servers have not changed.
-        Newer readings of healthy clusters are held back beyond `READINGS_PER_S`.
+        Newer readings of calm clusters are left out, so that no stream has a queue of them.
+
+        Args:
+            routine: It is no sign of a problem, so it can wait, and its clusters stay calm.
         """
         if not delta:
             return
-        clusters = {instance.cluster_id for instance in chain(delta.changed.values(), delta.renewed.values())}
-        is_quiet = delta.is_quiet
-        can_wait = is_quiet and not delta.changed_clusters and self._held.can_wait(delta)
-        if can_wait and all(map(self._topology.is_healthy, clusters)):
-            self._held.hold(delta)
-        else:
-            self._pending.add(self._held.release(sorted(clusters), self._topology.instances))
-            self._pending.add(delta)
+        self._save(delta, urgent=urgent and not routine)
+        delta = self._without_deferred(delta if self.shown is None else self.shown.of(delta))
+        if not delta:
+            return
+        self._pending.add(delta)
+        is_news = not (routine or delta.is_quiet)
+        if is_news and self.calm is not None:
+            for cluster_id in sorted({delta.changed[key].cluster_id for key in delta.changed.keys() - delta.moved}):
+                self.calm.wake(cluster_id)
+        if soon := is_news and bool(urgent or delta.changed_clusters or delta.removed):
+            self._urgent.update(delta.changed_clusters, (instance.cluster_id for instance in delta.changed.values()))
+        self._flush_after(soon=soon)
+
+    def _without_deferred(self, delta: Delta) -> Delta:
+        deferred = {key for key in delta.moved if self._can_wait(delta.changed[key])}
+        deferred.update(key for key, instance in delta.renewed.items() if self._can_wait(instance))
+        if not deferred:
+            return delta
+        changed = {key: instance for key, instance in delta.changed.items() if key not in deferred}
+        renewed = {key: instance for key, instance in delta.renewed.items() if key not in deferred}
+        moved = delta.moved - deferred
+        return Delta(changed, delta.removed, delta.changed_clusters, delta.removed_clusters, renewed, moved)
+
+    def _can_wait(self, instance: Instance) -> bool:
+        """Return whether a newer reading can wait for its turn. Clients reject an outdated one until it is replaced."""
+        if self.calm is None or instance.key in self._outdated or needs_every_reading(instance):
+            return False
+        return instance.key not in self._pending and self.calm.defers(instance.cluster_id)
+
+    def send_readings(self, keys: Iterable[InstanceKey]) -> None:
+        """Send the times and positions of known instances. One that has failed was sent as a change."""
+        instances = (self._topology.instances[key] for key in sorted(keys))
+        read = {instance.key: instance for instance in instances if _has_responded(instance)}
+        delta = Delta(read, moved=frozenset(read))
+        self._pending.add(delta if self.shown is None else self.shown.of(delta))
+        self._flush_after(soon=False)
+
+    def _save(self, delta: Delta, *, urgent: bool) -> None:
         if kept := self._worth_saving(delta):
             self._store.save(kept, urgent=urgent)
-        if not is_quiet and (events := self._chronicle.note(delta, self._clock.utc_now())):
+        if not delta.is_quiet and (events := self._chronicle.note(delta, self._clock.utc_now())):
             self._store.note(events)
         if delta.removed:
             self._store.remove(delta.removed)
@@ -102,19 +178,19 @@ class Publisher:
             if alias is not None and self._saved_aliases.get(cluster_id) != alias:
                 self._saved_aliases[cluster_id] = alias
                 self._store.save_alias(cluster_id, alias)
-        now_s = asyncio.get_running_loop().time()
-        soon = not is_quiet and (urgent or delta.changed_clusters or delta.removed)
-        pause_s = PAUSE_S if now_s - self._flushes_s[0] > 1 else BUSY_PAUSE_S
-        self._flush_at(self._flushes_s[-1] + pause_s if soon else now_s + GATHER_S, now_s)
 
-    def _flush_at(self, time_s: float, now_s: float) -> None:
-        """Schedule `flush` at a loop time, unless it is already scheduled earlier."""
-        if time_s <= now_s:
-            self.flush()
+    def _flush_after(self, *, soon: bool) -> None:
+        """Schedule a message after the pause between messages, or else after `GATHER_S`, unless one is due earlier."""
+        now_s = asyncio.get_running_loop().time()
+        pause_s = PAUSE_S if now_s - self._flushes_s[0] > 1 else BUSY_PAUSE_S
+        self._gathered_s = self._gathered_s or now_s + GATHER_S
+        time_s = self._flushes_s[-1] + pause_s if soon else self._gathered_s
+        if soon and time_s <= now_s:
+            self._flush_due()
         elif self._flush_handle is None or time_s < self._flush_handle.when():
             if self._flush_handle is not None:
                 self._flush_handle.cancel()
-            self._flush_handle = asyncio.get_running_loop().call_at(time_s, self.flush)
+            self._flush_handle = asyncio.get_running_loop().call_at(time_s, self._flush_due)
 
     def _worth_saving(self, delta: Delta) -> list[Instance]:
         """Return the instances to store: changed ones, and others with an old stored state.
@@ -136,21 +212,27 @@ class Publisher:
             self._saved_ns.pop(key, None)
         return kept
 
+    def _flush_due(self) -> None:
+        if self._urgent and len(self._pending) > MOST_ALONG:
+            self._send(self._pending.take(self._urgent))
+            self._flush_after(soon=False)
+        else:
+            self.flush()
+
     def flush(self) -> None:
-        """Send the collected changes, if the service is ready."""
+        """Send all collected changes."""
+        pending, self._pending, self._gathered_s = self._pending, Gathered(), None
+        self._send(pending.delta())
+
+    def _send(self, gathered: Delta) -> None:
+        self._urgent.clear()
         if self._flush_handle is not None:
             self._flush_handle.cancel()
             self._flush_handle = None
-        now_s = asyncio.get_running_loop().time()
-        if self._held and now_s - self._released_s >= GATHER_S:
-            self._released_s = now_s
-            self._pending.add(self._held.release_oldest(int(READINGS_PER_S * GATHER_S), self._topology.instances))
-        if self._held:
-            self._flush_at(self._released_s + GATHER_S, now_s)
-        if self._ready.is_set() and (gathered := self._pending.delta()):
-            self._pending = Gathered()
-            self._flushes_s.append(now_s)
-            self._held.note_sent(gathered)
+        if gathered:
+            self._flushes_s.append(asyncio.get_running_loop().time())
+            self._outdated.difference_update(gathered.changed, gathered.removed)
+            self._outdated.update(key for key, instance in gathered.changed.items() if instance.reading.outdated)
             self._watchers.publish(self._feed.add(gathered))
 
     def join(self, after_revision: int) -> AbstractContextManager[Watcher[Revised]]:
@@ -167,3 +249,8 @@ class Publisher:
     def end(self) -> None:
         """End all streams."""
         self._watchers.end()
+
+
+def _has_responded(instance: Instance) -> bool:
+    """Return whether its last probe succeeded, and none hangs: a `ReadingUpdate` would hide that."""
+    return instance.reading.succeeded and instance.reading.first_missed_time is None

@@ -70,6 +70,7 @@ MOST_SHARED: Final = 1000
 """Maximum number of instances in a change whose encoded messages are shared by all clients."""
 SNAPSHOT: Final = field_number(pb.GetTopologyResponse, "snapshot")
 WATCHED_SNAPSHOT: Final = field_number(pb.WatchTopologyResponse, "snapshot")
+_PARTIAL: Final = pb.WatchTopologyResponse(partial=True).SerializeToString()
 PROGRESS_S: Final = 0.8
 """Maximum time between two messages of a stream; the API guarantees one per second."""
 
@@ -203,7 +204,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         at_time = fields_from_request(request).get("at_time")
         if at_time is not None:
             return await self._topology_at(at_time, request.cluster)
-        await self._app.wait_ready()
+        await self._app.wait_ready(request.cluster)
         return embedded(SNAPSHOT, await whole_snapshot(self._app.snapshot(request.cluster), self._encoded))
 
     async def _topology_at(self, at_time: datetime, cluster: str) -> pb.GetTopologyResponse:
@@ -214,10 +215,13 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
 
     async def WatchTopology(self, request: pb.WatchTopologyRequest, context: Context) -> AsyncIterator[Any]:
         """Stream a snapshot, then changes."""
-        while request.snapshot_parts and not self._app.ready:
-            yield convert.starting_to_response(self._app.status().pending_count)
-            await self._app.wait_ready_for(PROGRESS_S)
-        await self._app.wait_ready()
+        if request.snapshot_parts:
+            wait_s, in_part = 0.0, request.accept_partial and not (request.cluster or request.after_revision)
+            while not await self._app.wait_ready_for(wait_s, in_part=in_part):
+                yield convert.starting_to_response(self._app.status().pending_count)
+                wait_s = PROGRESS_S
+        else:
+            await self._app.wait_ready()
         cluster_id = self._app.cluster(request.cluster).cluster_id if request.cluster else ""
         revision = request.after_revision
         snapshot = None if revision and not cluster_id else self._app.snapshot(cluster_id)
@@ -225,18 +229,23 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         if snapshot is not None and not revision:
             revision = snapshot.revision
             async for part in self._snapshot_messages(snapshot, request):
-                yield part
+                yield part + self._mark(revision)
         # Changes made while the snapshot was sent follow once, in their current state, so no queue grows for a slow
         # client.
         with self._app.watch(revision) as watcher:
             while True:
                 revised = await _next(watcher)
+                mark = self._mark(revision)
                 if revised is None:
-                    yield convert.progress_to_response(revision, self._app.staleness)
+                    yield convert.progress_to_response(revision, self._app.staleness).SerializeToString() + mark
                     continue
                 revision = revised.revision
                 for message in self._messages(view.revised(revised), request):
-                    yield message
+                    yield message + mark
+
+    def _mark(self, revision: int) -> bytes:
+        """Return the field `partial` for a client that has a revision."""
+        return _PARTIAL if self._app.is_partial(revision) else b""
 
     async def _snapshot_messages(
         self, snapshot: TopologySnapshot, request: pb.WatchTopologyRequest

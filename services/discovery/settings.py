@@ -123,9 +123,8 @@ class DiscoverySettings(MysqlAccess):
     """A server that has not responded for this long is forgotten."""
     probe_timeout: Internal[Duration] = timedelta(milliseconds=1500)
     """Deadline of a routine probe, after which its connection is closed."""
-    probe_processes: Internal[int | None] = None
-    """Number of extra processes that probe servers; 0: discovery probes all of them itself. Default: none for fewer
-    than 2,000 servers; for more, one less than the host has processors, but at least 1 and at most 4."""
+    watch_from: Internal[int] = 200
+    """From this number of servers on, unchanged responses of calm clusters are parsed only on demand."""
     primary_poll: Internal[Duration] = timedelta(seconds=1)
     """Interval between two probes of a server that accepts writes, even if it does not respond, so that a hung or
     returned primary is detected sooner than with `poll`. With more than 300 primaries it grows. It shrinks with a

@@ -200,9 +200,11 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         }
         changed = asyncio.Event()
         session_id = str(new_uuid())
-        holder = LeaseHolder(
-            consensus, session_id, boot_id(), boottime_ns, changed=lambda: app.consider(), able=lambda: feeds.able()
-        )
+
+        def able() -> bool:
+            return feeds.able(has_ready_peer=group.has_ready_peer)
+
+        holder = LeaseHolder(consensus, session_id, boot_id(), boottime_ns, changed=lambda: app.consider(), able=able)
         renewals = AgentRenewals.of(settings.tls_cert_file, consensus.record_certificate)
         agents: AgentServicer = AgentServicer(
             lambda: node,
@@ -258,7 +260,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             lambda leads: holder.note_leadership(leads=leads),
             keys.apply,
         )
-        presence = Presence(consensus, session_id, feeds.able)
+        presence = Presence(consensus, session_id, able)
         logins = ports.logins(node, keys)
         group = GroupWatch(
             settings,

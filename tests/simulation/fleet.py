@@ -63,6 +63,7 @@ class Fleet:
         profile = "lan" if scenario.seed % 10 == 0 and scenario.wan_delay_s < 0.01 else "wan"
         self.installation = Installation(world, seeds, profile, self.checker, self.checker.on_applied)
         self.installation.sites = SITES[-scenario.node_count :]
+        self.installation.is_watched = scenario.is_watched
         self.installation.labels_query = scenario.labels_query
         self.installation.compares = any(
             event.fault in COMPARED or event.fault.action is Action.SKIP_BY_SQL for event in scenario.events

@@ -82,6 +82,7 @@ class Installation:
     members: dict[int, Member] = field(default_factory=dict)
     routers: list[Router] = field(default_factory=list)
     sites: tuple[str, ...] = SITES
+    is_watched: bool = False
     labels_query: str = ""
     compares: bool = False
     hook_points: tuple[str, ...] = ("rebuild",)
@@ -155,6 +156,8 @@ class Node:
         seeds, query = self._installation.seeds, self._installation.labels_query
         pattern = "" if query else r"\.(?P<data_center>dc\d)$"
         settings = _settings(DiscoverySettings, self.site, seeds=seeds, host_pattern=pattern, labels_query=query)
+        if self._installation.is_watched:
+            settings = settings.model_copy(update={"watch_from": 0})
         unused: Any = _Unused()
         ports = discovery.DiscoveryPorts(
             open_channel=process.open_channel,

@@ -8,17 +8,21 @@ from collections.abc import Callable, Sequence
 from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
+from typing import Any
 
 from services.discovery.core import log_order, profile, setbacks
+from services.discovery.core.baseline import Baseline, Response
 from services.discovery.core.commit_progress import CommitProgress
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, ProbeResult
-from services.discovery.core.observe import observe, server_uuid
+from services.discovery.core.observe import ProbeRows, observe, server_uuid
 from services.discovery.core.read_only_writes import ReadOnlyWrites
 from services.discovery.core.schedule import LONG_S, Slot
 from services.discovery.core.semi_sync_waits import SemiSyncWaits
 from services.discovery.core.statements import further_statements, statements_for
+from services.discovery.ports import WatchListener
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, ServerUnreachable
 from services.shared.mysql.replication_status import ContactTimes
+from services.shared.mysql.results import LazyRows
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import has_restarted
@@ -28,6 +32,7 @@ from tests.simulation.model import rows
 from tests.simulation.model.server import Server
 from tests.simulation.model.session import Account, Session, connect
 from tests.simulation.model.world import World
+from tests.support.wire_rows import wire_rows
 
 _FAILURES = {
     ServerUnreachable: FailureKind.UNREACHABLE,
@@ -45,11 +50,13 @@ class ModelProber:
         self._on_signal = on_signal
         self._sessions: dict[InstanceKey, Session] = {}
         self._readers: dict[InstanceKey, _Reader] = {}
+        self._watching: dict[InstanceKey, asyncio.Task[None]] = {}
 
     async def probe(
         self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: Slot, on_long: Callable[[], None]
     ) -> ProbeResult:
         world, started_s = self._world, self._world.loop.played_s
+        self._stop_watching(key)
         timer = asyncio.get_running_loop().call_later(LONG_S, on_long)
         outcome: Instance | ProbeFailure
         try:
@@ -86,6 +93,40 @@ class ModelProber:
             self._signal(key, server)
         return instance
 
+    def watch(self, key: InstanceKey, origin: bytes, least: int, patience_s: float, listener: WatchListener) -> bool:
+        """Compare a response with the real `Baseline`. Unlike the real prober, `probe` reads a changed one again."""
+        world, session = self._world, self._sessions.get(key)
+        if session is None or not session.is_open or session.server.stalled:
+            return False
+        reader = self._readers[key]
+        if (baseline := reader.baseline_for(session.server, origin)) is None:
+            return False
+
+        async def compare() -> None:
+            started_ns = int(world.loop.played_s * 1e9)
+            try:
+                async with asyncio.timeout(patience_s):
+                    results = await session.read(lambda: reader.routine_results(session.server), 2 * patience_s)
+            except (MysqlError, TimeoutError):
+                listener.note_other(key, has_changed=False)
+                return
+            response = Response(results, started_ns, int(world.loop.played_s * 1e9), world.time_of(world.now_s))
+            if baseline.keep(response, least):
+                listener.note_unchanged(key, response, baseline.newest)
+            else:
+                listener.note_other(key, has_changed=True)
+
+        self._watching[key] = asyncio.create_task(compare())
+        return True
+
+    def _stop_watching(self, key: InstanceKey) -> None:
+        if (task := self._watching.pop(key, None)) is not None and not task.cancel():
+            task.result()
+
+    def kept(self, key: InstanceKey) -> list[ProbeResult]:
+        reader = self._readers[key]
+        return list(map(reader.parse, reader.baseline.take())) if reader.baseline else []
+
     def _signal(self, key: InstanceKey, server: Server) -> None:
         if self._world.is_open(self._host, server.host):
             delay_s = self._world.delay_s(server.host, self._host)
@@ -98,6 +139,7 @@ class ModelProber:
         return ()
 
     def forget(self, key: InstanceKey) -> None:
+        self._stop_watching(key)
         self._readers.pop(key, None)
         if (session := self._sessions.pop(key, None)) is not None:
             session.close()
@@ -135,6 +177,41 @@ class _Reader:
         self._writes = ReadOnlyWrites()
         self._commits = CommitProgress()
         self._semi_sync_waits = SemiSyncWaits()
+        self._results = ProbeRows({})
+        self._routine: list[str] = []
+        self.baseline: Baseline | None = None
+
+    def baseline_for(self, server: Server, origin: bytes) -> Baseline | None:
+        if self.baseline is None:
+            self._routine = list(statements_for(server.release.dialect, ProbeDepth.ROUTINE, self._last, fresh=False))
+            if any(getattr(self._results, name) is None for name in self._routine):
+                return None
+            self.baseline = Baseline(
+                self._last, self._sent(self._results), origin, stands_still=self._commits.stands_still
+            )
+        return self.baseline if self.baseline.origin == origin else None
+
+    def routine_results(self, server: Server) -> dict[str, LazyRows]:
+        waiting = [{"Command": "Query", "Time": 60, "State": "update"}] if rows.wait_cause(server) else []
+        return self._sent(rows.probe_rows(server, self._routine)) | {"commit_waits": wire_rows(waiting)}
+
+    def _sent(self, results: ProbeRows) -> dict[str, LazyRows]:
+        return {
+            name: wire_rows([results.dynamic] if name == "dynamic" else getattr(results, name))
+            for name in self._routine
+        }
+
+    def parse(self, response: Response) -> ProbeResult:
+        last, now, status = self._last, response.finish_time, response.rows.get("status", ())
+        assert last.flavor is not None
+        results: dict[str, Any] = {**response.rows, "dynamic": response.rows["dynamic"][0]}
+        del results["commit_waits"]
+        seen = observe(
+            last, last.flavor, ProbeRows(**results), now, self._contacts if last.mariadb_gtid_state else None
+        )
+        seen = self._semi_sync_waits.observe(self._writes.observe(seen, (), now), status, now)
+        self._last = self._commits.observe(last, seen, None, (), status, now)
+        return ProbeResult(last.key, ProbeDepth.ROUTINE, self._last, response.started_ns, response.finished_ns, now)
 
     def read(self, server: Server, depth: ProbeDepth, is_fresh: bool) -> Instance:
         release, now = server.release, server.world.time_of(server.world.now_s)
@@ -151,6 +228,7 @@ class _Reader:
         if further:
             results = rows.probe_rows(server, [*asked, *further])
             seen = observe(last, release.flavor, results, now, contacts)
+        self._results, self.baseline = results, None
         if is_fresh:
             self._writes = ReadOnlyWrites()
             seen = self._with_state_at_start(server, seen) if has_restarted(last, seen) else seen

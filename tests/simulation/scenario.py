@@ -228,6 +228,7 @@ class Scenario:
         has_bursts: Applications write concurrently and in long transactions just before a fault of the primary.
         outlasts_repairs: A fault without a length ends only when primacy owes no repair.
         node_count: 3, or 1 in dc3; a round then costs a third.
+        is_watched: Discovery treats calm clusters as it does in a large fleet.
         has_failover_hook: The nodes call a hook after each failover.
         has_careless_hook: The rebuild hook starts MariaDB with only `read_only`. No seed draws it: that breaks the
             contract of the hook, and the first write of a privileged client fails the rebuild.
@@ -255,6 +256,7 @@ class Scenario:
     standby_site: str = ""
     import_channel: str = ""
     node_count: int = 3
+    is_watched: bool = False
     has_bursts: bool = False
     outlasts_repairs: bool = False
     has_known_routers: bool = False

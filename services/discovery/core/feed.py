@@ -8,9 +8,8 @@ instance, regardless of the number of changes.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import chain
 from typing import Generic, TypeVar
 
 from services.discovery.core.model import Delta
@@ -136,6 +135,9 @@ class Gathered:
         self._changed_clusters: dict[str, Cluster] = {}
         self._removed_clusters: set[str] = set()
 
+    def __contains__(self, key: InstanceKey) -> bool:
+        return key in self._changed
+
     def add(self, delta: Delta) -> None:
         """Add a change; the cost depends only on its size, not on the changes merged so far."""
         for key in delta.removed:
@@ -157,6 +159,22 @@ class Gathered:
         self._changed_clusters.update(delta.changed_clusters)
         self._removed_clusters.difference_update(delta.changed_clusters)
 
+    def __len__(self) -> int:
+        return len(self._changed) + len(self._renewed)
+
+    def take(self, cluster_ids: Collection[str]) -> Delta:
+        """Return the changes of some clusters, and all removals; only the rest stays."""
+        changed = {key: server for key, server in self._changed.items() if server.cluster_id in cluster_ids}
+        renewed = {key: server for key, server in self._renewed.items() if server.cluster_id in cluster_ids}
+        clusters = {
+            name: self._changed_clusters.pop(name) for name in sorted(self._changed_clusters.keys() & cluster_ids)
+        }
+        moved = frozenset(self._moved.intersection(changed))
+        taken = Delta(changed, frozenset(self._removed), clusters, frozenset(self._removed_clusters), renewed, moved)
+        self.add(Delta(removed=frozenset((*changed, *renewed))))
+        self._removed, self._removed_clusters = set(), set()
+        return taken
+
     def delta(self) -> Delta:
         """Return the merged change."""
         return Delta(
@@ -169,58 +187,35 @@ class Gathered:
         )
 
 
-class HeldReadings:
-    """Newer readings of healthy clusters that have not been sent yet; they differ only in times and positions.
-
-    All readings of a cluster are sent together, so that clients compare positions of about the same time.
-    """
+class ShownPart:
+    """The clusters that clients have while the first round runs: those that were read completely."""
 
     def __init__(self) -> None:
-        self._moved: dict[str, dict[InstanceKey, bool]] = {}  # By cluster, the longest waiting first.
-        self._outdated: set[InstanceKey] = set()  # The instances whose reading is outdated for clients.
+        self.cluster_ids: set[str] = set()
+        self.keys: set[InstanceKey] = set()
 
-    def __bool__(self) -> bool:
-        return bool(self._moved)
+    def add(self, cluster: Cluster, members: Iterable[Instance]) -> Delta:
+        """Show a cluster; return what clients lack of it."""
+        new = {member.key: member for member in members if member.key not in self.keys}
+        clusters = {} if cluster.cluster_id in self.cluster_ids else {cluster.cluster_id: cluster}
+        self.keys.update(new)
+        self.cluster_ids.update(clusters)
+        return Delta(new, changed_clusters=clusters)
 
-    def note_sent(self, delta: Delta) -> None:
-        """Record which readings clients now consider as outdated."""
-        self._outdated.difference_update(delta.changed, delta.removed)
-        self._outdated.update(key for key, instance in delta.changed.items() if instance.reading.outdated)
-
-    def can_wait(self, delta: Delta) -> bool:
-        """Return whether clients do not wait for a quiet change: they reject an outdated reading until a newer one."""
-        return not any(
-            key in self._outdated and not instance.reading.outdated for key, instance in delta.changed.items()
-        )
-
-    def hold(self, delta: Delta) -> None:
-        """Hold the readings of a quiet change."""
-        for key, instance in chain(delta.changed.items(), delta.renewed.items()):
-            held = self._moved.setdefault(instance.cluster_id, {})
-            held[key] = key in delta.moved or held.get(key, False)
-
-    def release(self, cluster_ids: Iterable[str], instances: Mapping[InstanceKey, Instance]) -> Delta:
-        """Return the current state of the instances of these clusters with newer readings, and hold them no longer."""
-        held = {key: moved for cluster_id in cluster_ids for key, moved in self._moved.pop(cluster_id, {}).items()}
-        known = {key: instances[key] for key in held if key in instances}
-        # One that was forgotten or has failed since then was sent as a change.
-        read = {key: instance for key, instance in known.items() if instance.reading.succeeded}
-        moved = frozenset(key for key in read if held[key])
+    def of(self, delta: Delta) -> Delta:
+        """Return the part of a change for clients. An instance that moves to a cluster that they lack is removed."""
+        left = (key for key, instance in delta.changed.items() if instance.cluster_id not in self.cluster_ids)
+        removed, ended = delta.removed.union(left) & self.keys, delta.removed_clusters & self.cluster_ids
+        self.keys -= removed
+        self.cluster_ids -= ended
         return Delta(
-            {key: read[key] for key in read if held[key]},
-            renewed={key: read[key] for key in read if not held[key]},
-            moved=moved,
+            {key: instance for key, instance in delta.changed.items() if key in self.keys},
+            removed,
+            {name: cluster for name, cluster in delta.changed_clusters.items() if name in self.cluster_ids},
+            ended,
+            {key: instance for key, instance in delta.renewed.items() if key in self.keys},
+            delta.moved & self.keys,
         )
-
-    def release_oldest(self, count: int, instances: Mapping[InstanceKey, Instance]) -> Delta:
-        """Release the clusters that have waited longest, until they have this many instances."""
-        due = []
-        for cluster_id, held in self._moved.items():
-            if count <= 0:
-                break
-            due.append(cluster_id)
-            count -= len(held)
-        return self.release(due, instances)
 
 
 class ClusterSubscription:

@@ -6,7 +6,7 @@ all three times to the same value, so `last_checked <= last_seen` shows the last
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -83,22 +83,6 @@ def _not_before(now: datetime, earlier: datetime | None) -> datetime:
 
 def _after(now: datetime, earlier: datetime | None) -> datetime:
     return now if earlier is None else max(now, earlier + _TICK)
-
-
-def outdated_since(
-    instances: Iterable[Instance], now: datetime, limits: Limits, pause: Callable[[InstanceKey], timedelta]
-) -> Iterator[Instance]:
-    """Yield the instances with a valid reading that is older than their probe interval (at least `poll`) plus grace.
-
-    `instances` begin with the oldest reading, because a check of 10,000 instances each second takes 5 % of a core.
-    """
-    oldest = now - limits.poll - limits.grace
-    for instance in instances:
-        seen = instance.reading.last_seen_time
-        if seen is not None and seen >= oldest:
-            return
-        if instance.reading.last_check_valid and (seen is None or seen < now - pause(instance.key) - limits.grace):
-            yield instance
 
 
 def unseen_since(instances: Iterable[Instance], time: datetime) -> Iterator[InstanceKey]:

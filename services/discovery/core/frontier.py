@@ -53,9 +53,10 @@ def is_referred_to(topology: Topology, key: InstanceKey) -> bool:
 
 def why_not_in_topology(topology: Topology, probed: Instance) -> str:
     """Return why a server does not belong to the topology; empty = it does."""
-    published = topology.missing_primaries().get(probed.key, probed.server_uuid)
-    if published != probed.server_uuid and not is_referred_to(topology, probed.key):
-        return f"server {probed.server_uuid} responds here, where {published} was published as a primary"
+    if not is_referred_to(topology, probed.key):
+        published = topology.missing_primaries().get(probed.key, probed.server_uuid)
+        if published != probed.server_uuid:
+            return f"server {probed.server_uuid} responds here, where {published} was published as a primary"
     known = topology.named_by(probed.key)
     reports = [(one, report) for one in known for report in one.replica_reports if report.key == probed.key]
     in_group = any(member.key == probed.key for one in known if one.group is not None for member in one.group.members)
@@ -398,8 +399,8 @@ class Frontier:
         """
         endpoints = {instance.key, *instance.other_endpoints}
         asked_for = not (endpoints.isdisjoint(self._seeds) and endpoints.isdisjoint(self._known_first))
-        published = instance.key in self._topology.published_endpoints
-        if asked_for or published or len(self._topology.members(instance.cluster_id)) > 1:
+        has_others = len(self._topology.members(instance.cluster_id)) > 1
+        if asked_for or has_others or instance.key in self._topology.published_endpoints:
             return True
         return bool(self._topology.replicas(instance.key))  # It is in another cluster while its group is not known.
 

@@ -56,6 +56,7 @@ class ProbeResult(Value, frozen=True):
         finished_ns: Boot time at its end; the values were read before it.
         gaps: Values that could not be read although the server responds.
         peer: The remote address of the connection; empty = unknown, or no connection.
+        late_ns: How much of its duration this node has caused itself, such as by a lack of processor time.
     """
 
     key: InstanceKey
@@ -66,11 +67,17 @@ class ProbeResult(Value, frozen=True):
     finish_time: datetime
     gaps: tuple[ReadingGap, ...] = ()
     peer: str = ""
+    late_ns: int = 0
 
     @property
     def latency(self) -> timedelta:
         """The duration of the probe."""
         return timedelta(0, 0, (self.finished_ns - self.started_ns) // 1000)
+
+    @property
+    def server_latency(self) -> timedelta:
+        """The part of that which is evidence about the server."""
+        return timedelta(0, 0, max(self.finished_ns - self.started_ns - self.late_ns, 0) // 1000)
 
 
 @dataclass(frozen=True, slots=True)

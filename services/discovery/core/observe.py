@@ -23,7 +23,6 @@ from services.shared.mysql.replication_status import (
     with_failed_workers,
     with_heartbeats,
     with_mysql_settings,
-    with_positions,
     with_status_settings,
 )
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
@@ -273,7 +272,6 @@ class ProbeRows(Value, frozen=True):
         failed_workers: Rows of `SELECT_FAILED_WORKERS`.
         group_members: Rows of `SELECT_GROUP_MEMBERS`.
         wsrep: Rows of `SELECT_WSREP`.
-        positions: In place of `replication`, if only positions have changed in it.
     """
 
     dynamic: Row
@@ -296,7 +294,6 @@ class ProbeRows(Value, frozen=True):
     failed_workers: Rows | None = None
     group_members: Rows | None = None
     wsrep: Rows | None = None
-    positions: Rows | None = None
 
 
 def observe(
@@ -406,8 +403,6 @@ def _channels(
             channels = _with_settings(channels, rows, flavor)
         else:
             channels = _with_kept(channels, previous.channels)
-    elif rows.positions is not None:
-        channels = with_positions(channels, rows.positions)
     if rows.failed_workers is not None:
         channels = with_failed_workers(channels, rows.failed_workers)
     if rows.heartbeats is not None:

@@ -19,6 +19,7 @@ import heapq
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
+from itertools import islice
 from typing import Final
 
 from services.discovery.core.model import PoolState, ProbeFailure
@@ -98,6 +99,10 @@ class Schedule:
         """Return the planned interval between the last and the next probe of an instance; 0 before the first."""
         return self._pause_ns.get(key, 0)
 
+    def is_primary(self, key: InstanceKey) -> bool:
+        """Return whether an instance has the interval of a primary."""
+        return key in self._primaries
+
     def note_started(self, now_ns: int) -> None:
         """End the long intervals of the start, once all instances have been probed."""
         self._starting = False
@@ -105,14 +110,17 @@ class Schedule:
             if due_ns - now_ns > self._pace.poll_ns:
                 self.at(key, now_ns + int((due_ns - now_ns) / LONGEST_STRETCH))
 
-    def note_begin(self, key: InstanceKey, begin_ns: int) -> None:
+    def note_begin(self, key: InstanceKey, begin_ns: int, *, is_overloaded: bool = False) -> None:
         """Record the start of a probe of a healthy replica, before `after_probe`; late ones increase `stretch`.
 
         The first probes do not count: at the start, all instances are due at once.
+
+        Args:
+            is_overloaded: The event loop keeps running late, so the probe counts as late in any case.
         """
         if key not in self._pause_ns:
             return
-        late = begin_ns - self._due_ns.get(key, begin_ns) > _LATE_SHARE * self._pace.poll_ns
+        late = is_overloaded or begin_ns - self._due_ns.get(key, begin_ns) > _LATE_SHARE * self._pace.poll_ns
         self._on_time = 0 if late else self._on_time + 1
         fleet = max(len(self._due_ns), _FEW)
         faster = _AT_EASE if self._on_time > fleet // 10 else _FASTER
@@ -182,10 +190,10 @@ class Schedule:
         """Return the due instances, primaries first; call `after_probe`, `at` or `remove` for each of them later.
 
         Args:
-            room: Maximum number of instances that are not primaries; the others remain due.
+            room: Maximum number of primaries, and of other instances; the rest remains due.
         """
         others, primaries = self._heaps
-        due = dict.fromkeys(iter(lambda: self._pop_due(primaries, now_ns), None))
+        due = dict.fromkeys(islice(iter(lambda: self._pop_due(primaries, now_ns), None), room))
         while room > 0 and (key := self._pop_due(others, now_ns)) is not None:
             if key not in due:
                 due[key] = None
@@ -201,10 +209,9 @@ class Schedule:
         next_ns = self._first_ns(heap)
         return heapq.heappop(heap)[1] if next_ns is not None and next_ns <= now_ns else None
 
-    def next_due_ns(self, *, room: bool = True) -> int | None:
-        """Return when the next instance is due, None if there is none; without `room`, only primaries count."""
-        others, primaries = self._heaps
-        other_ns, primary_ns = self._first_ns(others) if room else None, self._first_ns(primaries)
+    def next_due_ns(self) -> int | None:
+        """Return when the next instance is due; None = there is none."""
+        other_ns, primary_ns = map(self._first_ns, self._heaps)
         if other_ns is None or primary_ns is None:
             return primary_ns if other_ns is None else other_ns
         return min(other_ns, primary_ns)

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
-from datetime import datetime, timedelta
-from itertools import islice
+from datetime import UTC, datetime, timedelta
+from itertools import islice, takewhile
 from typing import Final
 
 from services.discovery.core import freshness
@@ -26,7 +26,6 @@ from services.discovery.core.clusters import Clusters
 from services.discovery.core.endpoints import Endpoints
 from services.discovery.core.errant import Comparison
 from services.discovery.core.feed import Gathered
-from services.discovery.core.freshness import outdated_since
 from services.discovery.core.grey_failures import LatencyTrend, after_write, grey_state, is_saturated
 from services.discovery.core.membership import Membership
 from services.discovery.core.model import (
@@ -58,6 +57,7 @@ from services.shared.topology.value import altered
 MOST_EXPIRED: Final = 1000
 """Maximum number of readings that are invalidated at once. After a pause of the process, such as a suspended machine,
 all are outdated, but new probes finish before that many changes could be sent."""
+_NEVER: Final = datetime.min.replace(tzinfo=UTC)
 _NO_TREND: Final = LatencyTrend()
 
 
@@ -93,13 +93,14 @@ class Topology:
         self._left_over = LeftOverChannels(self._graph, self._published)
         self.instances: dict[InstanceKey, Instance] = {}
         self._by_name: dict[str, dict[InstanceKey, None]] = {}  # The instances whose host is no address.
-        self._read: dict[InstanceKey, None] = {}  # The instances that were read, the oldest reading first.
+        self._read: dict[InstanceKey, datetime] = {}  # When each instance last responded, the oldest first.
+        self._expired: set[InstanceKey] = set()  # Those whose last response is outdated, even if it is parsed later.
         self._clusters = Clusters(self._membership, self._annotations, self.instances)
         for instance in remembered.instances:
             self._graph.put(instance)
             self._membership.enter(instance.key, instance.cluster_id)
             self._enter(instance)
-            self._read[instance.key] = None
+            self._read[instance.key] = instance.reading.last_seen_time or _NEVER
             self._annotations.remember(instance)
         self._with_stored_site = {instance.key for instance in remembered.instances if instance.data_center}
         self.endpoints = Endpoints(self.instances, self.named_by)
@@ -125,23 +126,42 @@ class Topology:
 
     def apply(self, result: ProbeResult) -> Delta:
         """Apply the result of a probe; an unknown endpoint becomes known."""
+        if isinstance(result.outcome, Instance):
+            self.note_response(result.key, result.finish_time)
+        return self._apply(result)
+
+    def note_response(self, key: InstanceKey, now: datetime) -> None:
+        """Record that a server has responded, so that its reading does not expire."""
+        self._read.pop(key, None)
+        self._read[key] = now
+        self._expired.discard(key)
+
+    def apply_kept(self, result: ProbeResult) -> Delta:
+        """Apply a result that was parsed some time after `note_response`; it may have expired since."""
+        delta = self._apply(result)
+        if result.key not in self._expired or isinstance(result.outcome, ProbeFailure):
+            return delta
+        changes = Gathered()
+        changes.add(delta)
+        changes.add(self._expire(self.instances[result.key], result.finish_time))
+        return changes.delta()
+
+    def _apply(self, result: ProbeResult) -> Delta:
         key, now = result.key, result.finish_time
         old = self.instances.get(key) or Instance(key)
         if isinstance(result.outcome, ProbeFailure):
             reading = freshness.after_failure(old.reading, now, result.outcome, self._limits, result.latency)
             return self._update(old, now, reading)
         if (continued := with_membership(old, result.outcome)) is not result.outcome:
-            return self.apply(replace(result, outcome=continued))
+            return self._apply(replace(result, outcome=continued))
         self._comparison.note_read(key, result.started_ns, result.finished_ns)
-        self._read.pop(key, None)
-        self._read[key] = None
         same_place = self._peers.get(key) == result.peer
         if not same_place:
             self._peers[key] = result.peer
             self._note_where(key)
         if result.depth is not ProbeDepth.FULL:  # A full probe reads more, possibly over a new connection.
-            self._trends[key] = self._trends.get(key, _NO_TREND).after(result.latency)
-        slow = result.latency > self._limits.slow
+            self._trends[key] = self._trends.get(key, _NO_TREND).after(result.server_latency)
+        slow = result.server_latency > self._limits.slow
         gaps = (*result.gaps, *self._annotations.gaps(key))
         reading = freshness.after_success(old.reading, now, result.latency, slow=slow, gaps=gaps)
         channels = result.outcome.channels
@@ -268,29 +288,34 @@ class Topology:
             changes.add(self.apply_registry(self._annotations.registry, now))
         return changes.delta()
 
-    def expire_readings(self, now: datetime, pause: Callable[[InstanceKey], timedelta]) -> Delta:
+    def expire_readings(
+        self, now: datetime, pause: Callable[[InstanceKey], timedelta], unread: Collection[InstanceKey] = ()
+    ) -> Delta:
         """Invalidate readings that are older than the probe interval plus grace, whatever delays the next probe.
 
         Args:
             pause: Returns the planned interval between the last and the next probe of an instance, which is longer than
                 `poll` while this node is overloaded.
+            unread: Instances that wait for their first probe.
         """
-        changes, aged = Gathered(), []
-        read = (self.instances[key] for key in self._read if key in self.instances)
-        old = outdated_since(read, now, self._limits, pause)
-        for instance in list(islice(old, MOST_EXPIRED)):
-            reading = freshness.outdated(instance.reading)
-            if not instance.steady or not reading.outdated or self._left_over.depend_on(instance):
-                changes.add(self._update(instance, now, reading))
-                continue
-            newer = with_age(instance, outdated=True)
-            self.instances[instance.key] = newer
-            self._graph.renew(newer)
-            aged.append(instance.key)
-        if not aged:
-            return changes.delta()
-        changes.add(delta := self._aged(aged))
-        return delta if len(aged) == len(changes.delta().changed) else changes.delta()
+        grace = self._limits.grace
+        oldest = now - self._limits.poll - grace
+        old = takewhile(lambda read: read[1] < oldest, self._read.items())
+        late = (self.instances.get(key) for key, time in old if key not in unread and time < now - pause(key) - grace)
+        valid = (instance for instance in late if instance is not None and instance.reading.last_check_valid)
+        changes = Gathered()
+        for instance in list(islice(valid, MOST_EXPIRED)):
+            changes.add(self._expire(instance, now))
+        return changes.delta()
+
+    def _expire(self, instance: Instance, now: datetime) -> Delta:
+        self._expired.add(instance.key)
+        reading = freshness.outdated(instance.reading)
+        if not instance.steady or not reading.outdated or self._left_over.depend_on(instance):
+            return self._update(instance, now, reading)
+        newer = self.instances[instance.key] = with_age(instance, outdated=True)
+        self._graph.renew(newer)
+        return self._aged((instance.key,))
 
     def forget(self, key: InstanceKey, now: datetime) -> Delta:
         """Remove an instance."""
@@ -316,6 +341,7 @@ class Topology:
         self._standstills.forget(key)
         self._peers.pop(key, None)
         self._read.pop(key, None)
+        self._expired.discard(key)
         self._elsewhere.discard(key)
         placed = self._membership.place(affected)
         return replace(self._publish(affected, now, touched={*left, *placed}), removed=frozenset({key}))
@@ -419,6 +445,10 @@ class Topology:
     def members(self, cluster_id: str) -> frozenset[InstanceKey]:
         """Return the instances of a cluster; empty for an unknown one."""
         return self._membership.members(cluster_id)
+
+    def record(self, cluster_id: str) -> DirectoryEntry | None:
+        """Return the record of a cluster; None = it has none."""
+        return self._membership.published(cluster_id)
 
     def recorded_cluster(self, server_uuid: str) -> str:
         """Return the cluster whose record has a server; empty = none."""

@@ -11,9 +11,10 @@ from typing import Final
 
 from services.discovery.convert import instance_to_bytes
 from services.discovery.core import observe
+from services.discovery.core.baseline import Baseline, Response
 from services.discovery.core.commit_progress import CommitProgress
 from services.discovery.core.log_order import select_first_events, with_state_before_writes
-from services.discovery.core.model import ProbeDepth, ProbeFailure
+from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.read_only_writes import ReadOnlyWrites
 from services.discovery.core.replica_reports import Row, unnamed_replicas
 from services.discovery.core.semi_sync_waits import SemiSyncWaits
@@ -32,6 +33,7 @@ from services.discovery.core.statements import (
     statements_for,
 )
 from services.discovery.ports import Clock
+from services.discovery.probe_calls import not_understood
 from services.shared.mysql.commit_waits import active, select_disk_activity, select_sessions, wait_cause
 from services.shared.mysql.connect import AnswerPending, ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect, parse_version
@@ -48,8 +50,8 @@ from services.shared.mysql.errors import (
     StatementFailed,
 )
 from services.shared.mysql.read_only import read_only_of
-from services.shared.mysql.replication_status import ContactTimes, differ_only_in_positions
-from services.shared.mysql.results import Columns, LazyRows
+from services.shared.mysql.replication_status import ContactTimes
+from services.shared.mysql.results import Columns, LazyRows, ResultsBroken
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import has_restarted
@@ -92,7 +94,7 @@ _NO_DISK_ACTIVITY: Final[Sequence[Row]] = ({"written": 0, "row_count": 0},)
 _SERVER_SHUTDOWN: Final = 1053
 _MOST_HANGING: Final = 3
 """Maximum number of sessions that probes leave on a server."""
-_KEPT: Final = _COMPARED | {"dynamic", "binary_log", "commit_waits"}
+_KEPT: Final = _COMPARED | {"dynamic", "binary_log", "commit_waits", "heartbeats", "semi_sync", "status"}
 """Results that are cached in parsed form for the next probe; rarely read ones would only use memory."""
 
 
@@ -137,6 +139,7 @@ class Session:
         self._semi_sync_waits = SemiSyncWaits()
         self._begin_time = clock.utc_now()
         self._connection_id = 0
+        self._peer = ""
         self._has_reported_shutdown = False
         self._hanging: list[int] = []  # Sessions of earlier probes that may still run on the server.
         self._gaps: dict[str, ReadingGap] = {}
@@ -145,11 +148,62 @@ class Session:
         self._aborted = False
         self._waits = True
         self._in_one_trip = False
+        self._newest_rows: Mapping[str, LazyRows] = {}  # Of the last response, unless that was a failure.
+        self._watched: Mapping[str, str] = {}  # The statements of `watch`.
+        self.baseline: Baseline | None = None
 
-    def begin(self) -> None:
-        """Announce a reading: `abort` applies to it from now on, even if its thread starts later."""
+    def begin(self, elapsed_s: float = 0.0) -> None:
+        """Announce a reading: `abort` applies to it from now on, even if its thread starts later.
+
+        Args:
+            elapsed_s: The time since `watch` has sent its statements.
+        """
         self._aborted = False
-        self._begin_time = self._clock.utc_now()
+        self._begin_time = self._clock.utc_now() - timedelta(0, elapsed_s)
+        self.baseline, self._newest_rows = None, {}
+
+    def watch(self, origin: bytes) -> bool:
+        """Send a routine probe for `peek`, without waiting; False if the last reading is no `baseline` for it."""
+        if self._connection is None or self._dialect is None or not self._in_one_trip or self._hanging or self._gaps:
+            return False
+        if self.baseline is None:
+            self._watched = self._statements(self._dialect, ProbeDepth.ROUTINE, fresh=False)
+            if not self._watched.keys() - {"commit_waits"} <= self._newest_rows.keys():
+                return False
+            rows = {name: result for name, result in self._newest_rows.items() if name in self._watched}
+            try:
+                self.baseline = Baseline(self._last, rows, origin, stands_still=self._commits.stands_still)
+            except (ResultsBroken, *_MISSHAPEN):
+                return False
+        return self.baseline.origin == origin and self._connection.ask(*self._watched.values())
+
+    def peek(self) -> Mapping[str, LazyRows] | None:
+        """Return the results of `watch` by name; see `MysqlConnection.peek`."""
+        assert self._connection is not None
+        if (results := self._connection.peek(self._columns, list(map(self._newest_rows.get, self._watched)))) is None:
+            return None
+        self._newest_rows = dict(zip(self._watched, results, strict=True))
+        return self._newest_rows
+
+    def discard(self) -> None:
+        """End the probe of `watch`. Otherwise `answer` or `read` continues it."""
+        assert self._connection is not None
+        self._connection.discard()
+
+    def parse(self, response: Response) -> ProbeResult:
+        """Return a response that `baseline` has kept as a result. It is unchanged, so it needs no further statement."""
+        assert self._dialect is not None
+        rows, now, status = response.rows, response.finish_time, response.rows.get("status", ())
+        times = response.started_ns, response.finished_ns, now
+        result = ProbeResult(self.key, ProbeDepth.ROUTINE, self._last, *times, (), self._peer, response.late_ns)
+        try:
+            seen = self._writes.observe(self._observed(self._dialect, rows, now), (), now)
+            seen = self._commits.observe(self._last, seen, None, (), status, now)
+            self._last = self._semi_sync_waits.observe(seen, status, now - result.latency)
+        except (ResultsBroken, *_MISSHAPEN) as error:
+            return altered(result, outcome=not_understood(error))
+        self._rows |= rows
+        return altered(result, outcome=self._last)
 
     def ask(self, depth: ProbeDepth) -> bool:
         """Send the queries of a reading without waiting; False if only `read`, which blocks, can do it.
@@ -190,8 +244,7 @@ class Session:
         """Read the server; blocks. Never raises: errors are returned as the outcome."""
         try:
             instance = self._read(depth)
-            peer = self._connection.peer if self._connection is not None else ""
-            return ServerReading(instance, tuple(self._gaps.values()), peer)
+            return ServerReading(instance, tuple(self._gaps.values()), self._peer)
         except MysqlError as error:
             kind = _NUMBERED_KINDS.get(error.number) or _KINDS.get(type(error), FailureKind.REFUSED)
             is_ending = self._has_reported_shutdown and error.number == errno.ECONNREFUSED
@@ -200,8 +253,7 @@ class Session:
             )
         except _MISSHAPEN as error:
             self.close()
-            problem = f"the response could not be parsed: {type(error).__name__}: {error}"
-            return ServerReading(ProbeFailure(FailureKind.NOT_UNDERSTOOD, 0, problem[:1024]))
+            return ServerReading(not_understood(error))
         finally:
             if self._aborted:
                 self.close()  # Closed here, because the prober may have ended in the meantime.
@@ -241,7 +293,7 @@ class Session:
         self._has_reported_shutdown = False
         if self._connection_id:
             self._hanging = [*self._hanging[:_MOST_HANGING], self._connection_id]
-        self._connection_id = connection.connection_id
+        self._connection_id, self._peer = connection.connection_id, connection.peer
         version = connection.server_version
         try:
             parse_version(version)
@@ -298,7 +350,8 @@ class Session:
         size = sum([len(result.raw) for result in rows.values()])
         if size > _MAX_BYTES // 4 and size - _size_of_sets(seen) > _MAX_BYTES // 4:
             _check_size(seen)
-        self._rows |= {name: result for name, result in rows.items() if name in _KEPT}
+        self._newest_rows = {name: result for name, result in rows.items() if name in _KEPT}
+        self._rows |= self._newest_rows
         self._last = seen
         return seen
 
@@ -356,8 +409,6 @@ class Session:
                     del given[name]
             if not _ABOUT_REPLICAS.isdisjoint(given):
                 given |= {name: rows.get(name, before.get(name)) for name in _ABOUT_REPLICAS}
-            if "replication" in given and differ_only_in_positions(before.get("replication", ()), rows["replication"]):
-                given["positions"] = given.pop("replication")
         probe_rows = observe.ProbeRows(rows["dynamic"][0], static=None if static is None else static[0], **given)
         signs = None if dialect.names_transactions else self._signs
         return observe.observe(self._last, dialect.flavor, probe_rows, now, signs)

@@ -344,7 +344,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
 
     def _assignments(self, stream: _Stream) -> Iterator[tuple[int, pb.Assignment]]:
         state = self._node().state
-        if not state.ready or not state.leadership.leader:  # Its directory may be outdated.
+        if not state.ready_in_part or not state.leadership.leader:  # Its directory may be outdated.
             return
         for port, key in self._keys_of[stream.hosts].items():
             server, host = state.snapshot.instances.get(key), self._hosts.get(key)

@@ -84,6 +84,7 @@ class Feeds:
         self._follower = TopologyFollower()
         self._is_topology_known = False
         """Whether discovery has sent its complete topology: it may be starting, or sending a snapshot."""
+        self._is_topology_partial = False
         self._alive: dict[str, bool] = {}
         """Whether the current call of a stream has received a message; without entry: not tried yet."""
         self._may_read = asyncio.Event()
@@ -149,25 +150,33 @@ class Feeds:
         broken = {name.split()[0] for name in self._streams if not self._alive.get(name)}
         return sorted(broken if self._is_topology_known else {*broken, "discovery"})
 
-    def able(self) -> bool:
-        """Return whether the local member may lead; log if the location of its store prevents this."""
+    def able(self, *, has_ready_peer: bool = False) -> bool:
+        """Return whether the local member may lead; log if the location of its store prevents this.
+
+        Args:
+            has_ready_peer: Another node has read all clusters. Otherwise it is enough to have read some.
+        """
         holder = self._node_state.holder_of_our_store()
         if holder != self._misplaced:
             self._misplaced = holder
             if holder is not None:
                 log.error("recovery.store_is_on_managed_instance", extra={"instance": str(holder)})
-        return self.serving and holder is None
+        serves_in_part = self._is_topology_partial and not has_ready_peer and all(map(self._alive.get, self._streams))
+        return (self.serving or serves_in_part) and holder is None
 
     def _take_topology(self, message: discovery_pb2.WatchTopologyResponse, first: bool) -> None:
         snapshot = self._follower.take(message)
         in_parts = message.WhichOneof("event") == "snapshot_part" and snapshot is None
-        is_known = not in_parts and not message.progress.starting
+        is_known = not in_parts and not message.progress.starting and not message.partial
+        self._is_topology_partial = message.partial and not in_parts
+        if is_known and "some clusters" in self._node_state.synced:
+            self._node_state.synced.add("topology")
         if is_known is not self._is_topology_known:
             self._is_topology_known = is_known
             self._changed()
         match message.WhichOneof("event"):
             case "snapshot" | "snapshot_part" if snapshot is not None:
-                self._node_state.replace_topology(snapshot)
+                self._node_state.replace_topology(snapshot, is_partial=message.partial)
                 _read_ahead(snapshot.instances.values())
             case "delta":
                 delta = message.delta

@@ -153,6 +153,11 @@ class GroupWatch:
         of_peers = (report.routers for report in self._reports.values() if report)
         return any((self._last_haproxies, *of_peers, *(publisher.reports() for publisher in self._publishers)))
 
+    @property
+    def has_ready_peer(self) -> bool:
+        """Whether another node has recent readings of all clusters."""
+        return any(report and report.has_readings for report in self._reports.values())
+
     def responding_peers(self) -> list[node_report_pb2_grpc.NodeReportServiceAsyncStub]:
         return [
             node_report_pb2_grpc.NodeReportServiceStub(self._channel(member.recovery_endpoint))

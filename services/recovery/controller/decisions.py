@@ -94,6 +94,12 @@ class Decisions:
         changed = (key for key in state.snapshot.clusters if self._settled.get(key) != state.version_of(key))
         return list(dict.fromkeys((*sorted(findings, key=lambda key: urgency(findings[key][0])), *changed)))
 
+    def basis_of(self, cluster_id: str) -> object:
+        """Return a value that stays equal while only time can change the decision; None: it has a finding."""
+        if cluster_id in self._findings_by_cluster():
+            return None
+        return self._state.version_of(cluster_id), self._state.renewals[cluster_id], self._node.may_act
+
     def _known_about(self, cluster_id: str, *, durability_differs: bool = False) -> DecisionInput:
         state, policies = self._state, self._node.policies
         running = state.open_record(cluster_id)

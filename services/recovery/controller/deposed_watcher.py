@@ -41,6 +41,8 @@ _AGAIN_S: Final = 0.2
 """Pause between two attempts at a server that refuses connections: it may return within seconds."""
 _REST_S: Final = 1.0
 """Pause after an answer: discovery needs a moment to see that the server is back."""
+_CLUSTERS_PER_ROUND: Final = 100
+"""The pause between two checks of the idle sessions grows with the fleet, because each takes a system call."""
 _ROUND: Final = timedelta(seconds=1)
 """Interval at which the set of idle sessions is updated."""
 
@@ -57,6 +59,7 @@ class DeposedWatcher:
         self._tasks = asyncio.TaskGroup()
         self._standing: dict[tuple[InstanceKey, int], asyncio.Task[None]] = {}
         self._last_check = utc_now()
+        self._token: int | None = None
         self._publications = -1
 
     async def __aenter__(self) -> Self:
@@ -87,9 +90,12 @@ class DeposedWatcher:
         """Keep sessions open at primaries, in case one hangs, and at their replicas, in case one fails."""
         node_state, now = self._state, utc_now()
         changed = node_state.publications != self._publications
-        if not changed and self._last_check <= now < self._last_check + _ROUND:
+        pause = timedelta() if changed else _ROUND
+        if token == self._token and (rounds := len(node_state.primaries) // _CLUSTERS_PER_ROUND):
+            pause = rounds * _ROUND / (4 if changed and not node_state.is_failing_over(now) else 1)
+        if self._last_check <= now < self._last_check + pause:
             return
-        self._publications, self._last_check = node_state.publications, now
+        self._publications, self._last_check, self._token = node_state.publications, now, token
         if token is None:
             self._node.executor.keep_sessions((), 0)
             return

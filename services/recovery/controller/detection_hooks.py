@@ -39,7 +39,7 @@ class DetectionHooks:
 
     def reconcile(self) -> None:
         state, now = self._node.state, utc_now()
-        if not self._hooks or not state.ready:
+        if not self._hooks or not state.ready_in_part:
             return
         leads, led = self._node.may_act, bool(state.leadership.leader)
         detections = self._detections.update(state.findings.values(), state.records.values(), now, leads=leads, led=led)

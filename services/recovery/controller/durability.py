@@ -90,7 +90,7 @@ class DurabilityKeeper:
         async with asyncio.TaskGroup() as tasks:
             while True:
                 await asyncio.sleep(_TICK_S)
-                if self._state.ready and self._node.may_act:
+                if self._state.ready_in_part and self._node.may_act:
                     self._note_changes()
                     for cluster_id in self._due():
                         self._checking.add(cluster_id)
@@ -99,7 +99,11 @@ class DurabilityKeeper:
 
     def _note_changes(self) -> None:
         state = self._state
-        changed = [key for key in state.primaries if self._schedules[key].version != state.version_of(key)]
+        changed = [
+            key
+            for key in state.primaries
+            if self._schedules[key].version != state.version_of(key) and state.is_ready_for(key)
+        ]
         for cluster_id in sorted(changed, key=lambda key: self._schedules[key].compared_s)[:_COMPARED_PER_TICK]:
             schedule, facts = self._schedules[cluster_id], self._facts(state.primaries[cluster_id])
             if facts is not None and facts != schedule.facts:

@@ -15,6 +15,7 @@ from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
+from itertools import islice
 from typing import Final, NoReturn
 
 from services.recovery.controller.decisions import Decisions, urgency
@@ -67,6 +68,8 @@ _BATCH_SIZE: Final = 12
 """How many new clusters are published at the same time. After a start, thousands are due at once."""
 _BATCH_PAUSE_S: Final = 1.0
 """How often that batch is refilled during a failover: a first publication changes every member, in each service."""
+MOST_REPEATED: Final = 8
+"""How many clusters without a finding, a change or a new reading a survey decides again, because time has passed."""
 _SURVEY_PAUSE_S: Final = 0.02
 """During a failover, the pause between two slices of a survey that has only clusters without findings left."""
 
@@ -112,6 +115,8 @@ class RecoveryApp:
         self._retry_s = 0.0
         self._urgent: dict[str, None] = {}
         """Clusters that are decided before the next survey."""
+        self._surveyed: dict[str, tuple[object, list[Wait]]] = {}
+        """The basis and the waits of the last decision about each unsettled cluster, the oldest first."""
         self._noted: dict[str, object] = {}
         self.waits: list[Wait] = []
 
@@ -160,11 +165,11 @@ class RecoveryApp:
     async def _do_urgent_work(self, *, with_retries: bool) -> None:
         """Do what must not wait for a survey; `with_retries`: also decide again about unanswered failures."""
         self._is_crowded = False
-        if not (self._state.ready and self.node.may_act):
+        if not (self._state.ready_in_part and self.node.may_act):
             return
         self._recoveries.check_returned_primaries()
         for record in self._state.open_records():
-            if self._may_begin(record.recovery.cluster_id):
+            if self._state.is_ready_for(record.recovery.cluster_id) and self._may_begin(record.recovery.cluster_id):
                 self._begin(record.recovery.cluster_id, partial(self._recoveries.resume, record))
         if with_retries and monotonic_s() >= self._retry_s and (failures := self._unanswered_failures()):
             self._urgent |= failures
@@ -231,7 +236,9 @@ class RecoveryApp:
 
         No failover is even planned while no slot is free, or while one is being registered: a dry run would delay it.
         """
-        may_act = self._state.ready and self.node.may_act
+        if not self._state.is_ready_for(cluster_id):
+            return []
+        may_act = self.node.may_act
         is_urgent = may_act and self.decisions.has_findings(cluster_id)
         if is_urgent and (not self._may_begin(cluster_id) or self._recoveries.is_registering_failover(cluster_id)):
             self._urgent[cluster_id] = None
@@ -309,15 +316,22 @@ class RecoveryApp:
 
     async def _survey(self) -> None:
         """Decide about every cluster that may need something, and keep what the decisions wait for."""
-        if not self._state.ready:
+        if not self._state.ready_in_part:
             return
         self._deposed_watcher.update()
-        waits = []
-        for cluster_id in self.decisions.unsettled():
+        unsettled = dict.fromkeys(self.decisions.unsettled())
+        self._surveyed = {key: surveyed for key, surveyed in self._surveyed.items() if key in unsettled}
+        in_turn = set(islice(self._surveyed, MOST_REPEATED))
+        for cluster_id in unsettled:
             if self._pace.must_yield:
                 await self._yield_to_failovers(cluster_id)
-            if not self._awaits_publication(cluster_id) or self.decisions.has_findings(cluster_id):
-                waits += self._step(cluster_id)
+            basis, (earlier_basis, _) = self.decisions.basis_of(cluster_id), self._surveyed.get(cluster_id, (None, ()))
+            if basis is None or basis != earlier_basis or cluster_id in in_turn:
+                self._surveyed.pop(cluster_id, None)
+                if not self._awaits_publication(cluster_id) or self.decisions.has_findings(cluster_id):
+                    is_busy = cluster_id in self._recoveries.clusters  # Then the decision is not carried out.
+                    self._surveyed[cluster_id] = None if is_busy else basis, self._step(cluster_id)
+        waits = [wait for _, of_cluster in self._surveyed.values() for wait in of_cluster]
         if self._state.leadership.local:
             self._note_unpublished()
         now = utc_now()
@@ -334,7 +348,7 @@ class RecoveryApp:
         """Let other tasks run between two slices of a survey, which may take seconds; then do what cannot wait."""
         may_pause = not self.decisions.has_findings(next_cluster_id) and self._state.is_failing_over(utc_now())
         await self._pace.yield_to_loop(_SURVEY_PAUSE_S if may_pause else 0.0)
-        if may_pause and self._state.ready:  # The pauses must not delay what that failover needs from a survey.
+        if may_pause and self._state.ready_in_part:  # The pauses must not delay what that failover needs from a survey.
             self._detecting.reconcile()
             self._deposed_watcher.update()
         await self._do_urgent_work(with_retries=True)
@@ -348,7 +362,7 @@ class RecoveryApp:
     @property
     def has_new_clusters(self) -> bool:
         """Whether clusters wait for this node to publish them. They are not protected yet: other work should wait."""
-        return bool(self._new_clusters) and self._state.ready and self.node.may_act
+        return bool(self._new_clusters) and self._state.ready_in_part and self.node.may_act
 
     def _awaits_publication(self, cluster_id: str) -> bool:
         return cluster_id in self._batch or (cluster_id in self._new_clusters and self.has_new_clusters)

@@ -62,6 +62,7 @@ class NodeState:
         changed_times: When each server was last changed by a recovery, was claimed, or got another primary.
         previous_readings: See `Cluster`.
         recovery_events: How often a recovery has begun or ended since this process started, by cluster.
+        renewals: How many readings have had only new times and positions, by cluster.
         unrecorded: The back-offs of servers that are in no record; they end with this process.
         conditions: What analysis reports about each cluster, by ID.
         problem_times: Until when these conditions last showed a problem, or were not known.
@@ -84,6 +85,7 @@ class NodeState:
     changed_times: dict[InstanceKey, datetime] = field(default_factory=dict)
     previous_readings: dict[InstanceKey, Instance] = field(default_factory=dict)
     recovery_events: Counter[str] = field(default_factory=Counter)
+    renewals: Counter[str] = field(default_factory=Counter)
     unrecorded: dict[InstanceKey, MemberRecord] = field(default_factory=dict)
     synced: set[str] = field(default_factory=set)
     on_begin: Callable[[JournalRecord], None] = lambda _: None
@@ -107,6 +109,15 @@ class NodeState:
     def ready(self) -> bool:
         """Whether all data that decisions need was received at least once."""
         return {"topology", "findings", "records", "primaries", "registry"} <= self.synced
+
+    @property
+    def ready_in_part(self) -> bool:
+        """Whether that holds for the clusters in `snapshot`: a starting discovery sends each as soon as it is read."""
+        return self.ready or {"some clusters", "findings", "records", "primaries", "registry"} <= self.synced
+
+    def is_ready_for(self, cluster_id: str) -> bool:
+        """Return whether all data that the decision about a cluster needs was received at least once."""
+        return self.ready or (self.ready_in_part and cluster_id in self.snapshot.clusters)
 
     @property
     def staleness(self) -> timedelta | None:
@@ -196,11 +207,11 @@ class NodeState:
             if before is None or shows_problem(self.primaries.get(cluster_id), before):
                 self.problem_times[cluster_id] = utc_now()
 
-    def replace_topology(self, snapshot: TopologySnapshot) -> None:
+    def replace_topology(self, snapshot: TopologySnapshot, *, is_partial: bool = False) -> None:
         self._topology.replace(snapshot)
         self.previous_readings.clear()
         self._versions[_WHOLE] += 1
-        self.synced.add("topology")
+        self.synced.add("some clusters" if is_partial else "topology")
 
     def change_topology(
         self,
@@ -239,6 +250,7 @@ class NodeState:
         changed = [renewed(instance, newer) for instance, newer in known if instance is not None]
         self._keep_previous_readings(changed)
         self._topology.renew(changed)
+        self.renewals.update(server.cluster_id for server in changed)
         return changed
 
     def _keep_previous_readings(self, newer: Iterable[Instance]) -> None:

@@ -75,6 +75,8 @@ from services.shared.topology.snapshot import TopologySnapshot
 log = logging.getLogger(__name__)
 
 _TICK_S: Final = 0.5
+_LATE_S: Final = 0.05
+"""If a tick is later than this, the rehearsals of a fleet of more than a few clusters wait for the next one."""
 _TURNS_PER_TICK: Final = 8
 _SLICE_S: Final = 0.003
 """Time after which other tasks may run."""
@@ -150,6 +152,7 @@ class HealthMonitor:
         self.clusters: dict[str, pb.ClusterHealth] = {}
         self.assessment_count = self.rehearsal_count = 0
         self._watchers = Watchers[pb.WatchHealthResponse](_MOST_UNREAD)
+        self._is_late = False
         self._refreshing = asyncio.Lock()
         self._shared = _SharedEvidence()
         self._of_group: tuple[Sequence[Condition], Sequence[Condition]] = (), ()
@@ -179,7 +182,9 @@ class HealthMonitor:
         while True:
             await self.refresh(is_requested=False)
             self._watchers.publish(pb.WatchHealthResponse(fleet=self.fleet))
+            due_s = monotonic_s() + _TICK_S
             await asyncio.sleep(_TICK_S)
+            self._is_late = monotonic_s() - due_s > _LATE_S and len(self.clusters) > _TURNS_PER_TICK
 
     async def watch(self) -> AsyncGenerator[pb.WatchHealthResponse, None]:
         """Yield the whole verdict, then its changes. Nothing is sent while the verdict cannot be refreshed."""
@@ -238,7 +243,8 @@ class HealthMonitor:
         state.note_time(self._now())
         topology = self._app.node.policies.topology()
         conditions = self._assess_group(topology)
-        evidence = {cluster_id: self._evidence(cluster) for cluster_id, cluster in topology.clusters.items()}
+        clusters = topology.clusters if "topology" in state.synced else {}  # Until then the verdict is unknown anyway.
+        evidence = {cluster_id: self._evidence(cluster) for cluster_id, cluster in clusters.items()}
         unchanged = {key: last for key, last in self._assessed.items() if last.evidence == evidence.get(key)}
         affected = (cluster_id for cluster_id in evidence if cluster_id not in unchanged)
         due = [key for key in dict.fromkeys((*requested, *self._turns(), *affected)) if key in evidence]
@@ -269,8 +275,8 @@ class HealthMonitor:
             )
 
     def _must_wait(self) -> bool:
-        """Return whether a failover or the first publication of clusters needs the processor."""
-        return self._app.has_new_clusters or self._state.is_failing_over(self._now())
+        """Return whether a failover or the first publication of clusters needs the processor, or it is scarce."""
+        return self._is_late or self._app.has_new_clusters or self._state.is_failing_over(self._now())
 
     def _forget(self, cluster_id: str) -> None:
         for results in (self.clusters, self._assessed, self._rehearsed, self._rejoining, self._lags):

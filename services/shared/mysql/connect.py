@@ -379,6 +379,34 @@ class MysqlConnection:
         """Whether no part of the response to `ask` has arrived."""
         return bool(self._asked) and not self._received
 
+    def peek(self, columns: Columns, before: Sequence[LazyRows | None]) -> list[LazyRows] | None:
+        """Return the response to `ask` without waiting, and leave it for `read_each` or `discard`.
+
+        None: it is an error, which `read_each` will raise, or too long to be read again with each part that arrives.
+
+        Raises:
+            AnswerPending: It is incomplete.
+        """
+        if (current := self._current_socket()) is None:
+            return None
+        reader = ResultReader(sparing(current.recv), columns, self._received)
+        try:
+            return reader.read(self._asked, before)
+        except (BlockingIOError, ssl.SSLWantReadError):
+            if len(reader.received) > RECEIVE_SIZE:
+                return None
+            self._set_low_water_mark(current, 1)
+            raise AnswerPending from None
+        except (StatementRefused, ResultsBroken, *_CLIENT_FAILURES):
+            return None
+        finally:
+            self._received = reader.received
+
+    def discard(self) -> None:
+        """Drop the response that `peek` has returned."""
+        self._lengths[self._asked] = len(self._received)
+        self._asked, self._received = (), b""
+
     def read_each(
         self, columns: Columns, *statements: str, before: Sequence[LazyRows | None] = (), wait: bool = True
     ) -> list[LazyRows]:

@@ -62,18 +62,6 @@ _UUID_LENGTH: Final = 36
 _CENTURY_S: Final = 100 * 365 * 86400
 _IO_STATES: Final = {"yes": ThreadState.ON, "no": ThreadState.OFF, "connecting": ThreadState.CONNECTING}
 _SQL_STATES: Final = {"yes": ThreadState.ON, "no": ThreadState.OFF}
-_WITHOUT_PROGRESS: Final = dict.fromkeys((
-    # Read by `_positions`.
-    "Source_Log_File", "Read_Source_Log_Pos", "Relay_Source_Log_File", "Exec_Source_Log_Pos", "Seconds_Behind_Source",
-    "Master_Log_File", "Read_Master_Log_Pos", "Relay_Master_Log_File", "Exec_Master_Log_Pos", "Seconds_Behind_Master",
-    "SQL_Remaining_Delay", "Retrieved_Gtid_Set", "Gtid_IO_Pos", "Slave_received_heartbeats",
-    # No part of a channel.
-    "Relay_Log_File", "Relay_Log_Pos", "Relay_Log_Space", "Executed_Gtid_Set", "Gtid_Slave_Pos", "Executed_log_entries",
-    "Replica_IO_State", "Replica_SQL_Running_State", "Slave_IO_State", "Slave_SQL_State", "Slave_SQL_Running_State",
-    "Slave_DDL_Groups", "Slave_Non_Transactional_Groups", "Slave_Transactional_Groups",
-    "Master_last_event_time", "Slave_last_event_time", "Master_Slave_time_diff",
-))  # fmt: skip
-"""Blanks the columns of the replication status that change while a channel replicates."""
 _FAILED_ATTEMPT: Final = re.compile(r"(?:This was attempt|\sretries:) (\d{1,20})")
 """In a connection error of MySQL, since 8.0.33 and before."""
 _MOST_ATTEMPTS: Final = re.compile(r"maximum-retries: (\d{1,20})")
@@ -104,20 +92,6 @@ def channels_from_rows(rows: Sequence[Row]) -> tuple[ReplicationChannel, ...]:
     channels = (_channel(row) for row in rows if _renamed(row, "Source_Host") and _number(_renamed(row, "Source_Port")))
     others = (channel for channel in channels if channel.name != RESCUE_CHANNEL)
     return tuple(sorted(others, key=lambda channel: channel.name))
-
-
-def differ_only_in_positions(before: Sequence[Row], after: Sequence[Row]) -> bool:
-    """Return whether two results of the replication status show the same channels, except for positions and lag."""
-    return [{**row, **_WITHOUT_PROGRESS} for row in before] == [{**row, **_WITHOUT_PROGRESS} for row in after]
-
-
-def with_positions(channels: Iterable[ReplicationChannel], rows: Iterable[Row]) -> tuple[ReplicationChannel, ...]:
-    """Return channels at the positions of a newer replication status, for which `differ_only_in_positions` holds.
-
-    As after `channels_from_rows`, their last contact is unknown.
-    """
-    by_name = {_channel_name(row): row for row in rows}
-    return tuple([altered(channel, **_positions(by_name[channel.name])) for channel in channels])
 
 
 def rescue_channel_from_rows(rows: Sequence[Row]) -> ReplicationChannel | None:
@@ -187,8 +161,9 @@ def _channel(row: Row) -> ReplicationChannel:
     using_gtid = _text(row.get("Using_Gtid"))
     io_state = _IO_STATES.get(_text(_renamed(row, "Replica_IO_Running")).lower(), ThreadState.UNKNOWN)
     io_error = _text(row.get("Last_IO_Error"))[:LONGEST_TEXT]
+    lag = _renamed(row, "Seconds_Behind_Source")
     return ReplicationChannel(
-        name=_channel_name(row),
+        name=str(row.get("Channel_Name") or row.get("Connection_name") or ""),
         source=InstanceKey.reported(_text(_renamed(row, "Source_Host")), _number(_renamed(row, "Source_Port"))),
         source_uuid=_text(_renamed(row, "Source_UUID")).lower()[:_UUID_LENGTH],
         source_server_id=_number(row.get("Master_Server_Id")) if using_gtid else 0,
@@ -207,29 +182,13 @@ def _channel(row: Row) -> ReplicationChannel:
         using_gtid=using_gtid,
         heartbeat_period=_period(row.get("Slave_heartbeat_period")),
         tls=_text(_renamed(row, "Source_SSL_Allowed")).lower() == "yes",
-        **_positions(row),
+        lag=None if lag is None else reported_span(int(lag)),
+        remaining_delay=_period(row.get("SQL_Remaining_Delay")),
+        received_gtid_set=_without_space(row.get("Retrieved_Gtid_Set") or row.get("Gtid_IO_Pos")),
+        read_position=_position(_renamed(row, "Source_Log_File"), _renamed(row, "Read_Source_Log_Pos")),
+        executed_position=_position(_renamed(row, "Relay_Source_Log_File"), _renamed(row, "Exec_Source_Log_Pos")),
+        received_heartbeat_count=_count(row.get("Slave_received_heartbeats")),
     )
-
-
-def _channel_name(row: Row) -> str:
-    return str(row.get("Channel_Name") or row.get("Connection_name") or "")
-
-
-def _positions(row: Row) -> dict[str, Any]:
-    """Return the fields of a channel that change while it replicates."""
-    lag = _renamed(row, "Seconds_Behind_Source")
-    return {
-        "lag": None if lag is None else reported_span(int(lag)),
-        "remaining_delay": _period(row.get("SQL_Remaining_Delay")),
-        "received_gtid_set": _without_space(row.get("Retrieved_Gtid_Set") or row.get("Gtid_IO_Pos")),
-        "read_position": _position(_renamed(row, "Source_Log_File"), _renamed(row, "Read_Source_Log_Pos")),
-        "executed_position": _position(_renamed(row, "Relay_Source_Log_File"), _renamed(row, "Exec_Source_Log_Pos")),
-        "received_heartbeat_count": _count(row.get("Slave_received_heartbeats")),
-        "last_heartbeat_time": None,
-        "heartbeat_age": None,
-        "idle_time": None,
-        "between_transactions": False,
-    }
 
 
 def _has_never_started(row: Row) -> bool:

@@ -8,7 +8,7 @@ Resultset"; PyMySQL negotiates the older form with EOF packets.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, overload
 
@@ -121,6 +121,33 @@ class LazyRows(Sequence[Row]):
             packets = _Packets(bytes, self.raw)
             self._rows = [_row(self.columns, packets.next()) for _ in range(self._count)]
         return self._rows
+
+    def split(self, names: Container[str]) -> tuple[bytes, dict[str, bytes]]:
+        """Return the rows as bytes without some columns, and the cells of these in the last row; NULL is empty.
+
+        Raises:
+            ResultsBroken, IndexError: A row is truncated.
+        """
+        raw, at = self.raw, 0
+        rest, cells = [], {}
+        for _ in range(self._count):
+            start = at = at + 4  # The head of a packet has its length and its number.
+            for column in self.columns:
+                if column.name in names:
+                    rest.append(raw[start:at])
+                    if raw[at] < _NULL:
+                        start = at + 1 + raw[at]
+                        cells[column.name] = raw[at + 1 : start]
+                    else:
+                        cell, start = _text(raw, at)
+                        cells[column.name] = cell or b""
+                    at = start
+                elif raw[at] < _NULL:
+                    at += 1 + raw[at]
+                else:
+                    _, at = _text(raw, at)
+            rest.append(raw[start:at])
+        return b"".join(rest), cells
 
     @overload
     def __getitem__(self, index: int) -> Row: ...

@@ -14,9 +14,16 @@ from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 
 class TopologyFollower:
-    """The topology that one reader has received, over all its streams."""
+    """The topology that one reader has received, over all its streams.
+
+    Attributes:
+        is_partial: It lacks clusters that discovery has not read yet. Only the first snapshot may, so that no cluster
+            vanishes during its recovery.
+    """
 
     def __init__(self) -> None:
+        self.is_partial = False
+        self._has_snapshot = False
         self._revision = 0
         self._instances: dict[InstanceKey, Instance] = {}
         self._clusters: dict[str, Cluster] = {}
@@ -29,7 +36,11 @@ class TopologyFollower:
         revision, self._revision = self._revision, 0
         self._instances, self._clusters = {}, {}
         return pb.WatchTopologyRequest(
-            after_revision=revision, separate_readings=True, separate_positions=True, snapshot_parts=True
+            after_revision=revision,
+            separate_readings=True,
+            separate_positions=True,
+            snapshot_parts=True,
+            accept_partial=not self._has_snapshot,
         )
 
     def take(self, message: pb.WatchTopologyResponse) -> TopologySnapshot | None:
@@ -37,6 +48,7 @@ class TopologyFollower:
         kind = message.WhichOneof("event")
         if kind != "snapshot_part":
             self._revision = message.revision or self._revision
+            self.is_partial &= message.partial or message.progress.starting
             return snapshot_from_proto(message.snapshot) if kind == "snapshot" else None
         part = snapshot_from_proto(message.snapshot_part.part)
         newer = map(reading_update_from_proto, message.snapshot_part.readings)
@@ -45,7 +57,7 @@ class TopologyFollower:
         self._clusters |= part.clusters
         if not message.snapshot_part.last:
             return None
-        self._revision = message.revision
+        self._revision, self.is_partial, self._has_snapshot = message.revision, message.partial, True
         whole = replace(part, instances=self._instances, clusters=self._clusters)
         self._instances, self._clusters = {}, {}
         return whole

@@ -100,7 +100,8 @@ async def test_killed_probe_session_is_no_outage(lab: Lab, start_discovery: Star
     async with Watch(discovery) as watch:
         before = watch[fleet["p"].endpoint].reading.last_seen_time
         for row in await fleet["p"].query(
-            "SELECT ID FROM performance_schema.processlist WHERE USER = 'primacy_reader'"
+            "SELECT PROCESSLIST_ID AS ID FROM performance_schema.session_connect_attrs"
+            " WHERE ATTR_VALUE = 'primacy-discovery'"  # The session of a comparison may end before the KILL.
         ):
             await fleet["p"].execute(f"KILL {row['ID']}", account=fleet.credentials.root)
         await eventually(lambda: watch[fleet["p"].endpoint].reading.last_seen_time != before, within=10)

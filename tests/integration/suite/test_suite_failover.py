@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import signal
 from datetime import timedelta
 from pathlib import Path
 
@@ -24,10 +22,8 @@ from lab.nodes.outcome import (
     source_of,
     writable,
 )
-from lab.nodes.processes import children_of
 from lab.nodes.suite import Suite
 from lab.writer import Writer
-from services.shared.runtime.nodes import Service
 from services.shared.runtime.status import parse_error
 
 pytestmark = [pytest.mark.timeout(240)]
@@ -60,23 +56,6 @@ async def test_replica_takes_over_from_a_killed_primary(lab: Lab, tmp_path: Path
         assert {candidate.verdict for candidate in recovery.candidates} >= {recovery_pb2.CANDIDATE_VERDICT_CHOSEN}
         assert all(candidate.reason for candidate in recovery.candidates)
         assert await source_of(fleet["r3"]) == fleet["r2"].endpoint
-
-
-@pytest.mark.mysql
-async def test_primary_that_dies_with_a_probing_process_is_replaced(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
-    settings = {"PRIMACY_DISCOVERY_PROBE_PROCESSES": "2"}
-    async with Suite(fleet, tmp_path, nodes=1, settings=settings) as suite:
-        await suite.settled(fleet)
-        discovery = suite.node(1).processes[Service.DISCOVERY]
-        processes = await eventually(lambda: children_of(discovery.pid, "probe.worker"), within=10)
-        os.kill(processes[0], signal.SIGKILL)
-        await eventually(lambda: "discovery.worker_ended" in discovery.log, within=10)
-        assert await suite.node(1).knows(fleet), "the end of a process is no failure of a server"
-        fleet.primary.kill()
-        await assert_failed_over(suite, fleet, fleet.primary)
-        now = await eventually(lambda: children_of(discovery.pid, "probe.worker"), within=10)
-        assert processes[0] not in now
 
 
 @pytest.mark.quick

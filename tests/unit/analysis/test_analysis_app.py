@@ -39,6 +39,7 @@ class FakeSource:
 
     def __init__(self) -> None:
         self.streams = 0
+        self.is_partial = False
         self.read_keys: list[InstanceKey] = []
         self._events: asyncio.Queue[TopologyEvent | None] = asyncio.Queue()
 

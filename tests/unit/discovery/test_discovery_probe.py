@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
@@ -10,12 +12,14 @@ from datetime import timedelta
 import pytest
 
 from services.discovery.core.model import ProbeDepth, ProbeFailure
+from services.discovery.core.schedule import Pool, Rank, Slot
+from services.discovery.probe.prober import PymysqlProber
 from services.discovery.probe.session import Session
 from services.discovery.settings import DiscoverySettings
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.results import Columns
 from services.shared.runtime import clock
-from services.shared.topology.channel import ApplierWorker, BinlogPosition, ReplicationChannel, ThreadState
+from services.shared.topology.channel import ApplierWorker
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import FailureKind
 from tests.support.mysql_stand_in import Answer, MysqlStandIn, mysql_stand_in
@@ -75,22 +79,6 @@ def test_routine_probe_is_one_round_trip() -> None:
         read(session, ProbeDepth.BURST)
     assert len(server.round_trips) == asked + 2
     assert (again.reported_replicas, again.settings) == (first.reported_replicas, first.settings)
-
-
-def test_channel_is_converted_again_only_if_more_than_its_positions_has_changed() -> None:
-    answers = Server()
-    row = {"Source_Host": "p", "Source_Port": "3306", "Channel_Name": "", "Source_Log_File": "b.000001"}
-
-    def channel_at(position: int, io_running: str) -> ReplicationChannel:
-        newer = {"Read_Source_Log_Pos": str(position), "Replica_IO_Running": io_running}
-        answers.replaced["SHOW REPLICA STATUS"] = [{**row, **newer}]
-        return read(session, ProbeDepth.ROUTINE).channels[0]
-
-    with mysql_stand_in(answers) as server, session_with(server) as session:
-        first, moved, stopped = channel_at(4, "Yes"), channel_at(90, "Yes"), channel_at(95, "No")
-    assert moved.source is first.source
-    assert (moved.read_position, moved.io_state) == (BinlogPosition("b.000001", 90), ThreadState.ON)
-    assert (stopped.read_position, stopped.io_state) == (BinlogPosition("b.000001", 95), ThreadState.OFF)
 
 
 def test_heartbeats_are_asked_of_replicas_and_of_one_that_has_just_become_one() -> None:
@@ -307,3 +295,22 @@ def test_primary_with_endless_replicas_is_read_without_them(depth: ProbeDepth) -
         assert reading.outcome.reported_replicas == first.reported_replicas
         del answers.replaced["SHOW REPLICAS"]
         assert session.read(ProbeDepth.FULL).gaps == ()
+
+
+async def test_time_in_which_the_node_stood_still_does_not_count_towards_the_deadline() -> None:
+    answers, loop, deadline = Server(), asyncio.get_running_loop(), timedelta(seconds=0.3)
+    answers.hang.add("SHOW REPLICAS")
+    prober = PymysqlProber(CONNECTION, dict.fromkeys(Pool, 1), clock, lambda *_: None)
+
+    def stand_still() -> None:
+        time.sleep(0.5)
+        loop.call_later(0.01, answers.released.set)
+
+    def on_long() -> None:
+        loop.call_soon(stand_still)
+
+    with mysql_stand_in(answers) as server:
+        result = await prober.probe(server.key, ProbeDepth.FULL, deadline, Slot(Pool.ROUTINE, Rank.LEAF), on_long)
+        await prober.close()
+    assert isinstance(result.outcome, Instance)
+    assert result.latency - result.server_latency > deadline

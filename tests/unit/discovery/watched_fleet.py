@@ -129,6 +129,13 @@ class ScriptedProber:
         outcome = self.answers.get(key, TIMED_OUT)
         return ProbeResult(key, depth, outcome, started_ns, self.clock.boottime_ns(), self.clock.utc_now())
 
+    def watch(self, key: InstanceKey, origin: bytes, least: int, patience_s: float, listener: object) -> bool:
+        """Decline: values have no bytes to compare."""
+        return False
+
+    def kept(self, key: InstanceKey) -> list[ProbeResult]:
+        return []
+
     def prioritize(self, key: InstanceKey, slot: Slot) -> None: ...
     def pools(self) -> list[PoolState]:
         return []
@@ -192,7 +199,7 @@ class Watched:
         clock, self.ready = LoopClock(), asyncio.Event()
         self.prober = ScriptedProber(*fleet)
         self.topology = topology or Topology(settings.limits)
-        publishing = Publisher(self.topology, clock, NoStore(), Remembered(), self.ready)
+        publishing = self.publisher = Publisher(self.topology, clock, NoStore(), Remembered(), self.ready)
         self._writes = writes
         self._resolver = resolver
         self._names = NameRefresher(clock, self.topology, publishing)

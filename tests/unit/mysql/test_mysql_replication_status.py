@@ -8,9 +8,7 @@ import pytest
 from services.shared.mysql.replication_status import (
     ContactTimes,
     channels_from_rows,
-    differ_only_in_positions,
     with_heartbeats,
-    with_positions,
 )
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.key import InstanceKey
@@ -102,16 +100,6 @@ def test_channel_is_read_in_every_wording(row: dict[str, Any]) -> None:
     assert channel.read_position == BinlogPosition("binlog.000002", 1537)
     assert channel.executed_position == BinlogPosition("binlog.000002", 1400)
     assert channel.tls
-
-
-@pytest.mark.parametrize("row", [MYSQL_8_0, MYSQL_8_4, MARIADB_10_5], ids=["mysql_8.0", "mysql_8.4", "mariadb"])
-def test_channel_at_new_positions_equals_the_one_that_is_read_anew(row: dict[str, Any]) -> None:
-    heartbeat = {"channel": "", "period": row.get("Slave_heartbeat_period"), "age_us": 1, "whole": 1}
-    known = with_heartbeats(channels_from_rows([row]), [heartbeat], NOW)
-    moved = [newer for name in row if differ_only_in_positions([row], [newer := {**row, name: 77}])]
-    assert len(moved) > 10
-    for newer in moved:
-        assert with_positions(known, [newer]) == channels_from_rows([newer])
 
 
 def test_source_in_another_spelling_is_the_same_instance() -> None:

@@ -14,14 +14,17 @@ from primacy.recovery.v1.node_report_pb2 import NodeReport
 
 from lab.eventually import eventually
 from lab.nodes.registry_items import downtime_item
+from services.recovery.controller.loop import MOST_REPEATED
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, StopCause
 from services.recovery.core.decision.notes import notes_of_publication
 from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.health.group import GroupView
 from services.recovery.health.monitor import HealthMonitor
 from services.shared.registry.items import Scope
+from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Setback
+from services.shared.topology.reading_update import with_age
 from services.shared.topology.role import Role
 from services.shared.topology.server import GroupState
 from tests.support.recovery.fakes import FakeConsensus
@@ -102,6 +105,39 @@ async def test_failover_does_not_wait_for_the_first_publications_of_other_cluste
         node.node_state.replace_topology(snapshot)
         node.find(finding)
         assert (await node.closed()).state.succeeded
+
+
+async def test_cluster_fails_over_while_discovery_still_reads_the_others() -> None:
+    healthy = LargeFleet.of(30 * PER_CLUSTER)
+    lost = healthy.without(0)
+    unread, *_, finding = lost.findings()
+    members = {server.key: server for server in lost.snapshot.members(finding.cluster_id)}
+    fleet = FakeFleet(*members.values())
+    fleet.dead = {server.key for server in members.values() if not server.reading.last_check_valid}
+    node, clusters = Node(fleet), {finding.cluster_id: lost.snapshot.clusters[finding.cluster_id]}
+    node.node_state.synced.remove("topology")
+    node.node_state.replace_topology(replace(lost.snapshot, instances=members, clusters=clusters), is_partial=True)
+    for record in healthy.published():
+        node.publish(record)
+    async with running(node):
+        node.find(unread)
+        await quiet(node)
+        assert unread.cluster_id not in {wait.blocked.cluster_id for wait in node.app.waits}
+        node.find(finding)
+        assert (await node.closed()).state.succeeded
+    with pytest.raises(DependencyUnavailable):
+        node.app.node.require_clusters()
+
+
+async def test_survey_of_a_node_that_is_behind_repeats_few_decisions() -> None:
+    large = LargeFleet.of(10 * MOST_REPEATED * PER_CLUSTER)
+    servers = [with_age(server, outdated=True) for server in large.snapshot.instances.values()]
+    node = Node(FakeFleet(*servers))
+    node.node_state.replace_topology(large.snapshot.with_instances(servers))
+    await node.app._survey()
+    first_count = node.app.decisions.count
+    await node.app._survey()
+    assert (first_count, node.app.decisions.count - first_count) == (len(large.snapshot.clusters), MOST_REPEATED)
 
 
 async def test_start_takes_one_log_entry_and_few_decisions_for_each_cluster() -> None:
