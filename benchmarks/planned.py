@@ -286,15 +286,16 @@ async def installed(
 ) -> AsyncIterator[Installation]:
     with tempfile.TemporaryDirectory(prefix="primacy-planned-") as directory:
         async with Lab() as lab:
+            # A strict cluster is not healthy with a server that starts writable.
+            at_start = ["--read-only=ON"] if durability is not None and durability.is_strict else []
             fleet = await lab.deploy(
                 "p -> r1 r2",
                 flavor=flavor,
                 version=version,
                 semi_sync=durability is not None,
-                options=("--max-connections=2000",),
+                options=("--max-connections=2000", *at_start),
             )
-            # A strict cluster is not healthy while its primary is seen to have started writable.
-            await fleet.primary.execute("SET GLOBAL read_only = @@read_only")
+            await fleet.primary.execute("SET GLOBAL read_only = OFF")
             account = fleet.credentials.replication
             settings = {
                 "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
