@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql/driver"
 	"errors"
+	"io"
 	"net"
 
 	"github.com/go-sql-driver/mysql"
@@ -11,6 +12,11 @@ import (
 
 // A drain waits for a session with this lock, instead of closing it between two statements.
 const closesItself = "DO GET_LOCK(CONCAT('primacy.client.', CONNECTION_ID()), 0)"
+
+const ifWritable = "SELECT 1 FROM DUAL WHERE CONCAT(@@read_only) IN ('0', 'OFF')"
+
+// ErrSwitchover is returned instead of a connection if a switchover is late, and has made the old primary read-only.
+var ErrSwitchover = errors.New("primacy: the primary is read-only for a switchover")
 
 // Connector opens connections to the current primary. Pass it to sql.OpenDB; closing the DB closes it.
 //
@@ -94,7 +100,30 @@ func (c *Connector) connect(ctx context.Context, endpoint string, current epoch)
 		_ = opened.Close()
 		return nil, err
 	}
+	if err := c.checkLateDrain(ctx, connection); err != nil {
+		_ = opened.Close()
+		return nil, err
+	}
 	return connection, nil
+}
+
+// checkLateDrain refuses a read-only server until a node reports the end of its drain.
+func (c *Connector) checkLateDrain(ctx context.Context, connection *conn) error {
+	c.mu.Lock()
+	hasEnded := c.drainEnd.IsZero()
+	c.mu.Unlock()
+	if hasEnded {
+		return nil
+	}
+	rows, err := connection.QueryContext(ctx, ifWritable, nil)
+	if err != nil {
+		return err
+	}
+	defer rows.Close()
+	if err = rows.Next(make([]driver.Value, 1)); errors.Is(err, io.EOF) {
+		return ErrSwitchover
+	}
+	return err
 }
 
 // Driver implements driver.Connector.

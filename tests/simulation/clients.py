@@ -25,8 +25,10 @@ SHORT_S: Final = 0.6
 _TIMEOUT_S: Final = 4.0
 _CONNECT_S: Final = 1.0
 _HOLD_S: Final = 0.02
+_LONGEST_HOLD_S: Final = 10.0
 _STANDINGS: Final = list(Standing)
 """In the order in which they decide within an epoch: see "The stream of routes" in `docs/reference/http.md`."""
+_FAILING_OVER: Final = (Standing.REPLACED, Standing.ABANDONED)
 _WRITABLE: Final = (Standing.DRAINING, Standing.CURRENT, Standing.FOLLOWED, Standing.UNVERIFIED)
 
 
@@ -47,6 +49,8 @@ class Router:
         self._request = Request("GET", f"{ROUTES}{cluster_id}", f"{ROUTES}{cluster_id}")
         self._reports: dict[Node, _Report] = {}
         self._route: _Report | None = None
+        self._drain_reporters: set[Node] = set()
+        self._drain_end_s = 0.0
         self.on_change: Callable[[], None] = lambda: None
         for node in nodes:
             world.spawn(self._follow(node))
@@ -60,9 +64,8 @@ class Router:
 
     @property
     def is_holding(self) -> bool:
-        """Whether new connections wait for the end of a drain."""
-        route = self._route
-        return route is not None and self._world.now_s < route.drain_end_s
+        """Whether new connections wait for the end of a drain or of a failover. Time alone does not end that."""
+        return bool(self._drain_reporters) or (self._route is not None and self._route.standing in _FAILING_OVER)
 
     async def _follow(self, node: Node) -> None:
         while True:
@@ -93,14 +96,28 @@ class Router:
         valid = (other for other in self._reports.values() if other.expire_s > self._world.now_s)
         best = min(valid, key=lambda other: (-other.epoch, _STANDINGS.index(other.standing)))
         is_confirmed = route is not None and best.epoch == route.epoch and best.standing is not Standing.UNVERIFIED
-        if route is not None and is_confirmed and _STANDINGS.index(best.standing) > _STANDINGS.index(Standing.CURRENT):
-            best = best._replace(drain_end_s=route.drain_end_s)
+        was_holding = self.is_holding
+        if best.epoch > self.epoch:
+            self._drain_reporters.clear()
         if route is None or best.epoch > route.epoch or is_confirmed:
             self._route = best
+        self._note_drain(node, report)
         if self.primary() != before:
             self.on_change()
-        if route is None or (best.epoch, best.standing) != (route.epoch, route.standing):
+        if route is None or (best.epoch, best.standing, self.is_holding) != (route.epoch, route.standing, was_holding):
             self._world.changed()
+
+    def _note_drain(self, node: Node, report: _Report) -> None:
+        if self._route is None or report.epoch != self.epoch:
+            return
+        if report.standing is Standing.DRAINING:
+            self._drain_reporters.add(node)
+            self._drain_end_s = report.drain_end_s
+        elif self._route.standing is not Standing.DRAINING:
+            has_leader = _STANDINGS.index(report.standing) <= _STANDINGS.index(Standing.CURRENT)
+            is_overdue = self._world.now_s > self._drain_end_s and (has_leader or report.standing is Standing.FOLLOWED)
+            if is_overdue or (has_leader and node in self._drain_reporters):
+                self._drain_reporters.clear()
 
 
 class Application:
@@ -132,15 +149,21 @@ class Application:
             self._session.close()
 
     async def run(self, endpoint: Callable[[], InstanceKey | None], pause_s: float) -> None:
-        """Write until cancelled; a router holds new connections during a drain."""
-        router = self._router
+        """Write until cancelled. A login fails if the router holds it for too long."""
         chance = self._world.stream(f"{self._host} every {pause_s} s")
         while True:
             await asyncio.sleep(pause_s * chance.uniform(0.5, 1.5))
-            while router is not None and router.is_holding and not (self._session and self._session.is_open):  # noqa: ASYNC110
+            deadline_s = self._world.now_s + _LONGEST_HOLD_S
+            while self._is_held and self._world.now_s < deadline_s:  # noqa: ASYNC110
                 await asyncio.sleep(_HOLD_S)
-            if (key := endpoint()) is not None:
+            if self._is_held:
+                self.error_count += 1
+            elif (key := endpoint()) is not None:
                 await self.write(key)
+
+    @property
+    def _is_held(self) -> bool:
+        return self._router is not None and self._router.is_holding and not (self._session and self._session.is_open)
 
     async def write(self, key: InstanceKey, transfer_s: float = 0.0, length_s: float = 0.0) -> None:
         """Try to insert a row; after an error, the next attempt uses a new connection.

@@ -33,7 +33,7 @@ def test_applications_behind_a_router_get_no_error(flavor: Flavor) -> None:
 
 @pytest.mark.parametrize("delay_s", [0, 0.04, 0.08, 0.15])
 @pytest.mark.parametrize("victim", ["leader", "all nodes", "target"])
-def test_a_drain_outlives_neither_its_deadline_nor_its_switchover(victim: str, delay_s: float) -> None:
+def test_a_hold_ends_with_its_switchover_and_not_by_time(victim: str, delay_s: float) -> None:
     async def script(fleet: Fleet) -> None:
         cluster, (router, _), world = fleet.clusters[0], fleet.routed[0], fleet.world
         p, r1, _ = cluster.members
@@ -46,11 +46,13 @@ def test_a_drain_outlives_neither_its_deadline_nor_its_switchover(victim: str, d
         for node in [node for node in fleet.nodes if victim == "all nodes" or (victim == "leader" and node.leads)]:
             node.kill((Service.CONSENSUS, Service.RECOVERY, Service.GATEWAY))
         if victim == "all nodes":
+            was_holding = router.is_holding
             await asyncio.sleep(_LONGEST_HOLD_S)
+            assert router.is_holding is was_holding
         else:
             assert await world.until(lambda: not fleet.checker.open_recoveries, 60)
             await asyncio.sleep(3 if victim == "leader" else 0.2)  # The last report of a dead gateway expires.
-        assert not router.is_holding
+            assert not router.is_holding
 
     run(script, THREE)
 

@@ -62,6 +62,8 @@ _LONGEST_START_S: Final = 6.0
 _LONGEST_TAIL: Final = 17 << 20
 """More than an agent cuts."""
 _POLL_S: Final = 0.1
+_LATE_DRAIN: Final = timedelta(seconds=10)
+"""Each assignment renews a drain for this long, which covers an election: the primary may be read-only by then."""
 _LEAST_INTERVAL_S: Final = 0.01
 """Between two messages of one agent, which must not keep a leader busy."""
 
@@ -354,7 +356,8 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
                 assignment = pb.Assignment(cluster_id=primary.cluster_id, epoch=primary.epoch, is_primary=is_primary)
                 assignment.gate = _port_rule_to_proto(self._port_rule(server, host, is_primary=is_primary))
                 if is_primary and primary.drain is not None:
-                    assignment.drain_ms = max(0, (primary.drain.end_time - utc_now()) // timedelta(milliseconds=1))
+                    remaining = max(primary.drain.end_time - utc_now(), _LATE_DRAIN)
+                    assignment.drain_ms = remaining // timedelta(milliseconds=1)
                 if not is_primary and of_primary is not None and of_primary.report.rescue_port:
                     assignment.rescue_host = host_of(server, primary_key)
                     assignment.rescue_port = of_primary.report.rescue_port

@@ -45,6 +45,11 @@ class ScriptedPrimaryService(primary_pb2_grpc.PrimaryServiceServicer):
             self._response = primary_pb2.WatchPrimaryResponse(primary=primary, revision=revision, changed=notify)
             self._changed.notify_all()
 
+    def report_late_drain(self) -> None:
+        """Add a drain whose deadline has passed to the primary; call it before a stream is opened."""
+        assert self._response is not None
+        self._response.primary.drain.log_index = self._response.revision
+
     def WatchPrimary(self, request: Any, context: Any) -> Iterator[primary_pb2.WatchPrimaryResponse]:
         self.stream_count += 1
         if self.is_failing:

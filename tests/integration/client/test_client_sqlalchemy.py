@@ -54,3 +54,20 @@ async def test_no_connection_uses_the_former_primary(lab: Lab, nodes: tuple[Scri
             connection.rollback()
             assert connection.scalar(PORT) == new.port
             connection.invalidate()  # It belongs to the dropped pool, which would keep it until it is collected.
+
+
+@pytest.mark.mariadb
+async def test_login_after_the_deadline_of_a_drain_needs_a_writable_primary(
+    lab: Lab, nodes: tuple[ScriptedPrimaryService, ...]
+) -> None:
+    fleet = await lab.deploy("p", flavor=Flavor.MARIADB)
+    nodes[0].publish(fleet.primary.endpoint, epoch=1, revision=1)
+    nodes[0].report_late_drain()
+    with PrimaryFollower("shop", [nodes[0].endpoint]) as follower:
+        follower.primary(60)
+        engine = following_engine(fleet, follower)
+        engine.connect().close()
+        engine.dispose()
+        await fleet.primary.execute("SET GLOBAL read_only = ON")
+        with pytest.raises(OperationalError, match="read-only for a switchover"):
+            engine.connect()

@@ -15,6 +15,7 @@ _EPOCH: Final = "primacy_epoch"
 """Key in the `info` of a connection: the cluster id and the epoch at the time of its login."""
 _POOL: Final = "primacy_pool"
 """The same for the number of pools that had been dropped by then."""
+_IF_WRITABLE: Final = "SELECT 1 FROM DUAL WHERE CONCAT(@@read_only) IN ('0', 'OFF')"
 _CLOSES_ITSELF: Final = "DO GET_LOCK(CONCAT('primacy.client.', CONNECTION_ID()), 0)"
 """A drain waits for a session with this lock instead of closing it between two statements."""
 
@@ -28,7 +29,8 @@ def follow_primary(
 ) -> None:
     """Connect a new engine to the current primary instead of the host and port of its URL. Not for asyncio engines.
 
-    During a switchover, connections that are in use finish their work, and a checkout waits for the new primary.
+    During a switchover, connections that are in use finish their work, and a checkout waits for the new primary. If
+    the switchover is late, the checkout raises `OperationalError`, unless the old primary is still writable.
 
     When the epoch changes, the pool is dropped. A connection that is in use is closed at its next statement or commit,
     which raises `OperationalError` and is not sent. A statement that was already sent is not interrupted, so set the
@@ -51,6 +53,8 @@ def follow_primary(
         host, port = (addresses or {}).get(primary.endpoint, (primary.host, primary.port))
         # Threads may share `options`, so it is not modified.
         connection = dialect.connect(*arguments, **{**options, "host": host, "port": port})
+        if primary.HasField("drain"):
+            _require_writable(connection, dialect, primary)
         # Galera refuses named locks.
         with contextlib.suppress(dialect.loaded_dbapi.Error), contextlib.closing(connection.cursor()) as cursor:
             cursor.execute(_CLOSES_ITSELF)
@@ -87,6 +91,17 @@ def follow_primary(
     event.listen(engine, "checkin", close_if_dropped)
     follower.on_change(drop_pool)
     follower.on_drain(drop_pool)
+
+
+def _require_writable(connection: Any, dialect: Dialect, primary: Primary) -> None:
+    """Fail a login after the deadline of a drain if writes are blocked: the session would pass every validation."""
+    with contextlib.ExitStack() as on_failure:
+        on_failure.callback(connection.close)
+        with contextlib.closing(connection.cursor()) as cursor:
+            cursor.execute(_IF_WRITABLE)
+            if not cursor.fetchall():
+                raise dialect.loaded_dbapi.OperationalError(f"{primary.endpoint} is read-only for a switchover")
+        on_failure.pop_all()
 
 
 def _epoch_of(primary: Primary) -> tuple[str, int]:
