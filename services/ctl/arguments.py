@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import enum
+import sys
 import uuid
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -12,7 +14,7 @@ from google.protobuf import duration_pb2
 
 from services.ctl.failure import CtlError, Exit
 from services.shared.runtime.system import new_uuid
-from services.shared.runtime.values import parse_duration
+from services.shared.runtime.values import parse_duration, read_secret
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.requests import SERVER_FIELDS
 
@@ -125,3 +127,15 @@ def _field(field: Any, value: Any) -> Any:
             return field.enum_type.values_by_name[prefix + value.name].number
         case _:
             return value
+
+
+def password_of(user: str, file: Path | None, usage: str) -> str:
+    """Return the password in a file, or ask for it. Raise `CtlError`, with `usage` if there is no terminal."""
+    if file is None:
+        if not sys.stdin.isatty():
+            raise CtlError(f"{usage}, or a terminal", Exit.USAGE)
+        return str(typer.prompt(f"Password of {user}", "", hide_input=True, show_default=False, err=True))
+    try:
+        return read_secret(file)
+    except OSError as error:
+        raise CtlError(f"cannot read {file}: {error.strerror}", Exit.USAGE) from None

@@ -12,13 +12,15 @@ import contextlib
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta
 from typing import Final, Protocol
 
 from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.gateway.directory import PublishedPrimary
 from services.gateway.http import Request
-from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.clock import monotonic_s, utc_now
+from services.shared.runtime.mapping import time_to_proto
 from services.shared.runtime.system import new_uuid
 
 PATH: Final = "/routers"
@@ -54,6 +56,7 @@ class _Route:
     Attributes:
         epoch: That of `primary`; 0 = the router has not followed this gateway, and can know no later primary.
         errors: Why it does not route to a server, by the endpoint in the last question.
+        route_time: Since when it has had `primary`; None = not known.
     """
 
     cluster_id: str
@@ -61,6 +64,7 @@ class _Route:
     primary: str
     errors: dict[str, str] = field(default_factory=dict)
     asked_s: float = float("-inf")
+    route_time: datetime | None = None
 
 
 @dataclass(slots=True)
@@ -91,6 +95,7 @@ class Router:
     questions: list[Question] = field(default_factory=list)
     is_refused: bool = False
     is_mute: bool = False
+    site: str = ""
 
     @property
     def cluster_ids(self) -> set[str]:
@@ -118,6 +123,7 @@ class Routers:
         """Record a stream for the length of a block."""
         router = self._of(request, client)
         router.streams.append(names)
+        router.site = request.query.get("site", "")
         router.is_refused = router.is_mute = False
         for name, primary in self._primaries(names):
             errors = router.routes[name].errors if name in router.routes else {}
@@ -151,22 +157,25 @@ class Routers:
         ]
         return [question for question in router.questions if question.name in names]
 
-    def note_answer(self, question_id: str, endpoint: str, error: str) -> None:
-        """Record the primary that a router has, and why it cannot connect to the server of a question."""
+    def note_answer(self, question_id: str, endpoint: str, error: str, age_ms: str = "") -> None:
+        """Record the primary that a router has had for some time, and why it cannot connect to a question's server."""
+        route_time = utc_now() - timedelta(milliseconds=int(age_ms)) if re.fullmatch("[0-9]{1,12}", age_ms) else None
         for router in self._routers.values():
             for question in router.questions:
                 if question.id == question_id and not question.is_answered:
                     question.is_answered, router.is_mute = True, False
-                    self._learn(router, question, _printable(endpoint), _printable(error))
+                    self._learn(router, question, _printable(endpoint), _printable(error), route_time)
         self._notify()
 
-    def _learn(self, router: Router, question: Question, endpoint: str, error: str) -> None:
+    def _learn(
+        self, router: Router, question: Question, endpoint: str, error: str, route_time: datetime | None
+    ) -> None:
         route, primary = router.routes.get(question.name), self._directory.primary_of(question.name)
         if route is None or primary is None:
             return
         error = error and f"cannot connect to {question.server}: {error}"
         if endpoint == primary.endpoint:
-            route.epoch, route.primary = primary.epoch, endpoint
+            route.epoch, route.primary, route.route_time = primary.epoch, endpoint, route_time
         elif question.server == primary.endpoint:
             error = f"still has {endpoint or 'no server'} as the primary"
         route.errors[question.server] = error
@@ -178,7 +187,9 @@ class Routers:
         reports = []
         for router in self._current():
             state = self._state_of(router)
-            reports.append(RouterReport(name=router.name, kind=RouterReport.KIND_HAPROXY, state=state))
+            reports.append(
+                RouterReport(name=router.name, kind=RouterReport.KIND_HAPROXY, state=state, site=router.site)
+            )
             for name, route in router.routes.items():
                 primary = self._directory.primary_of(route.cluster_id)
                 report = self._report(router, name, primary.endpoint) if primary else None
@@ -264,6 +275,7 @@ class Routers:
             epoch=route.epoch,
             primary=server if is_failing else route.primary,
             error=error if is_failing else "",
+            route_time=None if is_failing else time_to_proto(route.route_time),
         )
 
     def _state_of(self, router: Router) -> RouterReport.State.ValueType:

@@ -33,10 +33,8 @@ from services.recovery.integrations.hooks.caller import open_hook_channel
 from services.recovery.integrations.notifications.messages import (
     Target,
 )
+from services.recovery.integrations.proxysql.admin import ProxysqlAccount
 from services.recovery.integrations.publish.etcd import EtcdAccount
-from services.recovery.integrations.publish.proxysql import (
-    ProxysqlAccount,
-)
 from services.recovery.integrations.publish.stores import (
     StoreAccess,
 )

@@ -26,6 +26,7 @@ from primacy.recovery.v1 import (
 from services.recovery.api.agent_server import AgentRenewals, AgentServicer
 from services.recovery.api.cluster_server import CLUSTER_SERVICE_NAME, ClusterServicer
 from services.recovery.api.planned_work_server import PLANNED_WORK_SERVICE_NAME, PlannedWorkServicer
+from services.recovery.api.proxysql_preview import preview
 from services.recovery.api.recovery_server import (
     ERROR_DOMAIN,
     ERRORS,
@@ -45,7 +46,7 @@ from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.discovery import DiscoveryClient
 from services.recovery.clients.feeds import Feeds
 from services.recovery.clients.lease_holder import LeaseHolder, Presence
-from services.recovery.clients.nodes import Gateway, GroupWatch, Logins
+from services.recovery.clients.nodes import Gateway, GroupWatch, Haproxies, Logins
 from services.recovery.clients.routers import RouterChecks
 from services.recovery.clients.server_keys import ServerKeys
 from services.recovery.controller.audit import StopNotes, log_stop
@@ -74,16 +75,11 @@ from services.recovery.integrations.notifications.messages import (
     of_lost_quorum,
 )
 from services.recovery.integrations.notifications.notifier import Notifier
-from services.recovery.integrations.publish.proxysql import (
-    ProxysqlAccount,
-    ProxysqlPublisher,
-    ProxysqlServer,
-    hostgroups_version,
-    resumed_hostgroups,
-    routed_primaries,
-    wanted_hostgroups,
-)
+from services.recovery.integrations.proxysql.admin import Admin, ProxysqlAccount
+from services.recovery.integrations.proxysql.router import Proxysql
+from services.recovery.integrations.proxysql.wanted import WantedClusters
 from services.recovery.integrations.publish.stores import (
+    Resolve,
     StoreAccess,
     StorePublisher,
     Stores,
@@ -92,7 +88,14 @@ from services.recovery.integrations.publish.stores import (
     wanted_of,
 )
 from services.recovery.integrations.reporter import Reporter, SideEffectMetrics, make_gauges
-from services.recovery.ports import Executor, Provision, SideEffectHandler, SideEffectHandlers, TableComparer
+from services.recovery.ports import (
+    Executor,
+    Provision,
+    RouterPort,
+    SideEffectHandler,
+    SideEffectHandlers,
+    TableComparer,
+)
 from services.recovery.settings import RecoverySettings
 from services.shared.mysql.connect import KeyPins
 from services.shared.registry.policy import Policy
@@ -187,12 +190,18 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         executor = stack.enter_context(ports.open_executor(node_state, keys))
         stops = StopNotes(log_stop, consensus.note_stop)
         stores = stores_of(settings, ports.store_access, node_state)
+        resolve = system_resolver(settings.key_value_timeout)
+        wanted = WantedClusters(node_state, policies, settings.proxysql_hostgroups, settings.proxysql_addresses)
         proxies = proxysql_of(
-            settings, ports.proxysql_account, node_state, lambda: holder.live and node_state.leadership.local
+            settings, ports.proxysql_account, wanted, resolve, lambda: holder.live and node_state.leadership.local
         )
+        for proxy in proxies:
+            stack.push_async_callback(proxy.close)
+        haproxies = Haproxies(ports.gateway)
+        router_ports: tuple[RouterPort, ...] = (haproxies, *proxies, stores)
         caller = HookCaller(ports.open_hook_channel, lambda: node_state.leadership.term, calls.of_hooks, ports.hooks)
         stack.callback(caller.close)
-        routers: RouterChecks = RouterChecks(lambda: node, lambda: group, ports.gateway, (proxies, stores))
+        routers: RouterChecks = RouterChecks(lambda: node, lambda: group, router_ports, haproxies)
         by_kind: dict[StepKind, SideEffectHandler] = {
             StepKind.HOOK: caller.execute,
             StepKind.STORE: calls.of_stores(stores.execute),
@@ -247,7 +256,8 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             changed.set()
             agents.notice()
             stores.notice()
-            proxies.notice()
+            for proxy in proxies:
+                proxy.notice()
             app.consider()
 
         feeds = Feeds(
@@ -262,16 +272,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         )
         presence = Presence(consensus, session_id, able)
         logins = ports.logins(node, keys)
-        group = GroupWatch(
-            settings,
-            node,
-            feeds,
-            logins,
-            (proxies, stores),
-            proxies.monitor_removals,
-            ports.open_channel,
-            ports.gateway,
-        )
+        group = GroupWatch(settings, node, feeds, logins, router_ports, haproxies, ports.open_channel)
         health = HealthMonitor(app, group.view)
         add_health_gauges(telemetry.meter, node_state, lambda: health.fleet, health.clusters.values)
         make_gauges(
@@ -294,7 +295,8 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(declarations), server)
             agent_pb2_grpc.add_AgentServiceServicer_to_server(agents, server)
             health_pb2_grpc.add_HealthServiceServicer_to_server(
-                HealthServicer(health, node_state.cluster_or_standby, routers.forget), server
+                HealthServicer(health, node_state.cluster_or_standby, routers.forget, partial(preview, node, resolve)),
+                server,
             )
             node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(
                 NodeReportServicer(group.report, routers), server
@@ -311,7 +313,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
                     stops.run(),
                     apart(keys.run),
                     stores.run(),
-                    proxies.run(),
+                    *(apart(proxy.run) for proxy in proxies),
                     apart(durability.run),
                     *map(apart, (telemetry.run, notifier.run, logins.run, group.run, health.run)),
                     apart(partial(notifier.watch, events, lost_quorum)),
@@ -335,16 +337,15 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
 
 
 def proxysql_of(
-    settings: RecoverySettings, account: ProxysqlAccount, node_state: NodeState, leads: Callable[[], bool]
-) -> ProxysqlPublisher:
-    """Return the publisher that updates ProxySQL servers while this node leads."""
-    return ProxysqlPublisher(
-        [ProxysqlServer(server, account, settings.key_value_timeout) for server in settings.proxysql_servers],
-        lambda: (wanted_hostgroups if leads() else resumed_hostgroups)(node_state, settings.proxysql_hostgroups),
-        lambda: (hostgroups_version if leads() else resumed_hostgroups)(node_state, settings.proxysql_hostgroups),
-        settings.key_value_interval,
-        lambda: routed_primaries(node_state, settings.proxysql_hostgroups) if leads() else (),
-    )
+    settings: RecoverySettings,
+    account: ProxysqlAccount,
+    wanted: WantedClusters,
+    resolve: Resolve,
+    leads: Callable[[], bool],
+) -> list[Proxysql]:
+    """Return the ProxySQL servers, which this node corrects while it leads."""
+    admins = (Admin(server, account, settings.key_value_timeout) for server in settings.proxysql_servers)
+    return [Proxysql(admin, wanted, resolve, leads, settings.key_value_interval) for admin in admins]
 
 
 def stores_of(settings: RecoverySettings, access: StoreAccess, node_state: NodeState) -> Stores:

@@ -9,6 +9,7 @@ from typing import Any, Protocol
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import AgentReport
+from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.engine.lease import LeaseGuard
@@ -194,6 +195,19 @@ SideEffectHandler = Callable[[Command, LeaseGuard], Coroutine[Any, Any, StepResu
 CallHook = Callable[[HookCall], Coroutine[Any, Any, HookOutcome]]
 
 
+class RouterPort(Protocol):
+    """Routers as one node observes them. Health, the switchover and the drain ask only through this port."""
+
+    def reports(self) -> Sequence[RouterReport]:
+        """Return the last report on each router, and one more for each cluster that it may not route correctly."""
+
+    async def check(self, request: CheckRoutersRequest) -> Sequence[RouterReport] | None:
+        """Ask the routers of a cluster which primary they have, and whether they reach a server or have drained it.
+
+        None: this node cannot ask them now.
+        """
+
+
 class Routers(Protocol):
     """What leads applications to a primary: HAProxy, ProxySQL, key-value stores, virtual IPs and hooks."""
 
@@ -205,8 +219,8 @@ class Routers(Protocol):
     ) -> list[Condition]:
         """Ask them now; return why applications would have no writer after a switchover with these hooks."""
 
-    async def await_holding(self, cluster_id: str, primary: InstanceKey) -> None:
-        """Wait a short time until HAProxies have confirmed the announced drain of a primary."""
+    async def await_drain(self, cluster_id: str, primary: InstanceKey, transaction_wait: timedelta) -> None:
+        """Wait a short time until they have confirmed the announced drain, and then for the transactions they see."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,8 +13,8 @@ from services.recovery.core.model.hooks import NO_HOOKS, Hooks
 from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT
 from services.recovery.integrations.hooks.configuration_file import read_hooks
 from services.recovery.integrations.notifications.messages import Target
+from services.recovery.integrations.proxysql.rows import ClusterHostgroups, ServerAddress, require_distinct
 from services.recovery.integrations.publish.key_value_entries import StoreAddress
-from services.recovery.integrations.publish.proxysql_statements import ClusterHostgroups, require_distinct
 from services.shared.mysql.access import MysqlAccess
 from services.shared.registry.policy import Mode
 from services.shared.runtime.configuration import Internal
@@ -44,6 +44,7 @@ def parse_key_prefix(value: object) -> str:
 
 StoreUrl = Annotated[StoreAddress, BeforeValidator(lambda value: StoreAddress.parse(str(value)))]
 Hostgroups = Annotated[ClusterHostgroups, BeforeValidator(lambda value: ClusterHostgroups.parse(str(value)))]
+Address = Annotated[ServerAddress, BeforeValidator(lambda value: ServerAddress.parse(str(value)))]
 HookTables = Annotated[Hooks, PlainValidator(lambda value: value if value is NO_HOOKS else read_hooks(value))]
 NotifyTarget = Annotated[Target, PlainValidator(lambda value: Target.parse(str(value)))]
 KeyPrefix = Annotated[str, BeforeValidator(parse_key_prefix)]
@@ -85,6 +86,8 @@ class RecoverySettings(MysqlAccess):
     """Admin interfaces of ProxySQL servers, each as `host:port`."""
     proxysql_hostgroups: Annotated[tuple[Hostgroups, ...], AfterValidator(require_distinct)] = ()
     """The writer hostgroup of each cluster in them, and its reader hostgroup if it has one: `["shop=10/20"]`."""
+    proxysql_addresses: tuple[Address, ...] = ()
+    """The address of each server that ProxySQL reaches through another network: `["db1:3306=10.0.5.1:3306"]`."""
     proxysql_user: str = "admin"
     """User of the admin interfaces."""
     proxysql_password_file: Path | None = None

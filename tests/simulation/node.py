@@ -30,7 +30,7 @@ from services.recovery import assemble as recovery
 from services.recovery.__main__ import store_access
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.decision.decision import Row
-from services.recovery.integrations.publish.proxysql import ProxysqlAccount
+from services.recovery.integrations.proxysql.admin import ProxysqlAccount
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.configuration import read_settings
 from services.shared.runtime.nodes import NodeAddress, Service

@@ -111,6 +111,11 @@ def test_lost_site_is_told_as_a_failover_after_which_only_its_server_is_missing(
             )
             assert story
             assert "Nodes: recovery on" in story[0]
+            isolated = next(node.recovery for node in fleet.nodes if node.host.endswith("dc1"))
+            assert isolated is not None
+            (health,) = isolated.health.clusters.values()
+            assert "a majority of the nodes" in health.story.action
+            assert "--durability" not in str(health)
             times_s = [write.time_s for write in fleet.clusters[0].writes.values()]
             stall_s = max(later - earlier for earlier, later in pairwise(times_s))
             assert float(story[1]) == pytest.approx(stall_s, abs=2), "the outage includes the failure timeout"

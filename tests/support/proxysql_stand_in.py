@@ -1,16 +1,18 @@
 """A stand-in for the admin interface of ProxySQL: its tables in SQLite, as in ProxySQL, behind MySQL's protocol.
 
-Neither Debian nor conda-forge has a package of ProxySQL. The tables behave as observed on ProxySQL 2.7.2 without
-sessions of applications. Unlike that, it has no monitor and no statistics, accepts every login, runs all statements of
-a call, and allows writes to the runtime tables.
+Neither Debian nor conda-forge has a package of ProxySQL. The tests that use `lab_proxysql` pass with this and with
+ProxySQL 2.7.2. Unlike that, it serves no applications, shuns no server, pings only when its log is read, accepts every
+login, runs all statements of a call, and allows writes to the runtime tables.
 """
 
 from __future__ import annotations
 
+import socket
 import sqlite3
 import threading
+import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 
 from tests.support.mysql_stand_in import Answer, mysql_stand_in
@@ -36,6 +38,17 @@ _REPLICATION_COLUMNS = """
     check_type VARCHAR NOT NULL DEFAULT 'read_only',
     comment VARCHAR NOT NULL DEFAULT ''"""
 _IGNORED = ("SET NAMES ", "SET AUTOCOMMIT", "BEGIN", "COMMIT", "ROLLBACK")
+_WITHOUT_EFFECT = ("SET MYSQL-", "LOAD MYSQL VARIABLES", "SAVE MYSQL VARIABLES", "LOAD MYSQL USERS")
+_OTHER_TABLES = """
+    ATTACH ':memory:' AS monitor;
+    CREATE TABLE monitor.mysql_server_ping_log (hostname, port, time_start_us, ping_error);
+    CREATE TABLE mysql_users (username, password, default_hostgroup);
+    CREATE TABLE mysql_query_rules (destination_hostgroup);
+    CREATE TABLE mysql_query_rules_fast_routing (destination_hostgroup);
+    CREATE TABLE sessions (hostgroup_id, hostname, port, used);
+    CREATE VIEW stats_mysql_connection_pool (hostgroup, srv_host, srv_port, status, ConnUsed, ConnOK, ConnERR) AS
+        SELECT hostgroup_id, hostname, port, status, COALESCE(used, 0), 0, 0
+        FROM runtime_mysql_servers NATURAL LEFT JOIN sessions"""
 
 
 @dataclass
@@ -45,12 +58,14 @@ class ProxysqlStandIn:
     Attributes:
         port: Where its admin interface listens.
         broken: It refuses all statements.
-        history: The servers that were in effect, with their states, after each change.
+        statements: All that it has received.
     """
 
     port: int = 0
     broken: bool = False
-    history: list[list[tuple[int, str, int, str]]] = field(default_factory=list)
+    statements: list[str] = field(default_factory=list)
+    _is_read_only: bool = False
+    _pings: bool = True
     _tables: sqlite3.Connection = field(
         default_factory=lambda: sqlite3.connect(":memory:", check_same_thread=False, isolation_level=None)
     )
@@ -62,44 +77,63 @@ class ProxysqlStandIn:
             self._tables.execute(f"CREATE TABLE {table} ({_COLUMNS})")
         for table in ("mysql_replication_hostgroups", "runtime_mysql_replication_hostgroups"):
             self._tables.execute(f"CREATE TABLE {table} ({_REPLICATION_COLUMNS})")
+        self._tables.executescript(_OTHER_TABLES)
 
     def answer(self, statement: str) -> Answer:
         """Execute a statement of the admin interface."""
         if self.broken:
             return 1045, "ProxySQL Admin Error: not now"
         with self._lock:
-            match statement.upper():
+            self.statements.append(statement)
+            match text := statement.upper():
                 case "LOAD MYSQL SERVERS TO RUNTIME":
                     self._copy("runtime_mysql_servers")
                     self._tables.execute("UPDATE runtime_mysql_servers SET status = UPPER(status)")
                     self._tables.execute("DELETE FROM runtime_mysql_servers WHERE status = 'OFFLINE_HARD'")
                     self._copy("runtime_mysql_replication_hostgroups", "mysql_replication_hostgroups")
-                    self.history.append(self.listed("runtime_mysql_servers"))
-                    return None
-                case text if text.startswith(_IGNORED):
-                    return None
                 case "SAVE MYSQL SERVERS TO DISK":
                     self._copy("disk.mysql_servers")
-                    return None
-            try:
-                cursor = self._tables.execute(statement)
-            except sqlite3.Error as error:
-                return 1045, f"ProxySQL Admin Error: {error}"
-            names = [column[0] for column in cursor.description or ()]
-            rows = ([None if value is None else str(value) for value in row] for row in cursor)
-            return [dict(zip(names, row, strict=True)) for row in rows] if names else None
+                case "SAVE MYSQL SERVERS FROM RUNTIME":
+                    self._copy("mysql_servers", "runtime_mysql_servers")
+                case "PROXYSQL READONLY" | "PROXYSQL READWRITE":
+                    self._is_read_only = text.endswith("ONLY")
+                case "SET MYSQL-MONITOR_ENABLED = FALSE":
+                    self._pings = False
+                case "SHOW GLOBAL VARIABLES LIKE 'READ_ONLY'":
+                    return [{"Variable_name": "read_only", "Value": "ON" if self._is_read_only else "OFF"}]
+                case _ if not text.startswith((*_IGNORED, *_WITHOUT_EFFECT)):
+                    return self._execute(statement)
+            return None
 
-    def listed(self, table: str) -> list[tuple[int, str, int, str]]:
-        """Return hostgroup, host, port and state of each server in a table."""
-        with self._lock:
-            return self._tables.execute(
-                f"SELECT hostgroup_id, hostname, port, status FROM {table} ORDER BY hostgroup_id, hostname, port"
-            ).fetchall()
+    def _execute(self, statement: str) -> Answer:
+        if self._is_read_only and not statement.startswith("SELECT"):
+            return 1045, "ProxySQL Admin Error: attempt to write a readonly database"
+        if self._pings and "mysql_server_ping_log" in statement:
+            self._ping()
+        try:
+            cursor = self._tables.execute(statement)
+        except sqlite3.Error as error:
+            return 1045, f"ProxySQL Admin Error: {error}"
+        names = [column[0] for column in cursor.description or ()]
+        rows = ([None if value is None else str(value) for value in row] for row in cursor)
+        return [dict(zip(names, row, strict=True)) for row in rows] if names else None
 
-    def online(self, hostgroup: int) -> set[str]:
-        """Return the servers of a hostgroup that get new work, as `host:port`."""
-        rows = self.listed("runtime_mysql_servers")
-        return {f"{host}:{port}" for number, host, port, status in rows if (number, status) == (hostgroup, "ONLINE")}
+    def _ping(self) -> None:
+        local = "SELECT DISTINCT hostname, port FROM runtime_mysql_servers WHERE hostname LIKE '127.%'"
+        for host, port in self._tables.execute(local).fetchall():
+            error: str | None = f"Can't connect to server on '{host}' (115)"
+            with suppress(OSError), socket.create_connection((host, port), timeout=1):
+                error = None
+            ping = host, port, time.time_ns() // 1000, error
+            self._tables.execute("INSERT INTO mysql_server_ping_log VALUES (?, ?, ?, ?)", ping)
+
+    @contextmanager
+    def session(self, hostgroup: int) -> Iterator[None]:
+        """Count a connection to each online server of a hostgroup as used."""
+        rows = f"runtime_mysql_servers WHERE hostgroup_id = {hostgroup} AND status = 'ONLINE'"
+        self.answer(f"INSERT INTO sessions SELECT hostgroup_id, hostname, port, 1 FROM {rows}")
+        yield
+        self.answer("DELETE FROM sessions")
 
     def close(self) -> None:
         """Discard its tables."""

@@ -23,6 +23,7 @@ from services.ctl.arguments import (
     parse_instance,
     parse_optional_span,
     parse_seconds,
+    password_of,
 )
 from services.ctl.client import PLANNED_WORK
 from services.ctl.failure import CtlError, Exit
@@ -31,7 +32,6 @@ from services.ctl.session import CommandSession, command, continues, requester
 from services.ctl.text import dim, good, line, strong
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.system import new_uuid
-from services.shared.runtime.values import read_secret
 
 _LONGEST_CALL_S: Final = 10
 """The longest wait of one call, and so the interval between two reports of progress."""
@@ -287,19 +287,10 @@ async def add(
     if admin_password_file is not None and not admin_user:
         raise CtlError("--admin-password-file needs --admin-user", Exit.USAGE)
     if admin_user:
-        request.admin_password = _password(admin_user, admin_password_file)
+        request.admin_password = password_of(
+            admin_user, admin_password_file, "--admin-user needs --admin-password-file"
+        )
     await work.complete(request, f"{request.instance} is a member of {cluster}")
-
-
-def _password(user: str, file: Path | None) -> str:
-    if file is None:
-        if not sys.stdin.isatty():
-            raise CtlError("--admin-user needs --admin-password-file, or a terminal", Exit.USAGE)
-        return str(typer.prompt(f"Password of {user}", "", hide_input=True, show_default=False, err=True))
-    try:
-        return read_secret(file)
-    except OSError as error:
-        raise CtlError(f"cannot read {file}: {error.strerror}", Exit.USAGE) from None
 
 
 @command(timeout="30s")

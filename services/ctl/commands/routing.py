@@ -1,4 +1,4 @@
-"""`primacy router`: sets up HAProxy, and forgets one that is gone."""
+"""`primacy router`: sets up HAProxy, forgets one that is gone, and previews the changes of a ProxySQL."""
 
 from __future__ import annotations
 
@@ -16,9 +16,14 @@ from typing import Annotated, Final, TypedDict
 
 import typer
 from primacy.discovery.v1 import discovery_pb2 as pb
-from primacy.recovery.v1.health_pb2 import ForgetRouterRequest, ForgetRouterResponse
+from primacy.recovery.v1.health_pb2 import (
+    ForgetRouterRequest,
+    ForgetRouterResponse,
+    PreviewProxysqlRequest,
+    PreviewProxysqlResponse,
+)
 
-from services.ctl.arguments import parse_seconds
+from services.ctl.arguments import parse_seconds, password_of
 from services.ctl.client import DISCOVERY, HEALTH, Suite, known_nodes
 from services.ctl.commands.setup import NodeArgument, file_errors, has_unit, parse_node, parse_token, systemctl
 from services.ctl.enrollment import enroll_file
@@ -40,6 +45,7 @@ from services.ctl.views.haproxy import (
     script,
     tls_parameters,
 )
+from services.ctl.views.proxysql import preview_lines
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.private_files import replace_file
@@ -53,7 +59,9 @@ _CALL_S: Final = 15.0
 _POLL_S: Final = 0.2
 _RESPONSE_S: Final = 3.0
 
-app = typer.Typer(help="Set up the routing of applications through HAProxy, or forget a router.", no_args_is_help=True)
+app = typer.Typer(
+    help="Set up the routing of applications through HAProxy or ProxySQL, or forget a router.", no_args_is_help=True
+)
 
 
 class RouterConfiguration(TypedDict):
@@ -296,6 +304,32 @@ async def haproxy(
 def haproxy_script() -> None:
     """Print the Lua script that the HAProxy configuration loads. Save it in the same directory, as primacy.lua."""
     print(script(), end="")
+
+
+@command(app, "proxysql", timeout="15s")
+async def proxysql(
+    session: CommandSession[PreviewProxysqlResponse],
+    endpoint: Annotated[str, typer.Argument(metavar="HOST:PORT", help="Its admin interface.")],
+    hostgroups: Annotated[
+        list[str], typer.Argument(metavar="HOSTGROUPS...", help="As in proxysql_hostgroups: shop=10/20.")
+    ],
+    user: Annotated[str, typer.Option(metavar="NAME", help="User of the admin interface.")] = "admin",
+    password_file: Annotated[
+        Path | None, typer.Option(metavar="FILE", help="File with its password; otherwise it is asked for.")
+    ] = None,
+    address: Annotated[
+        list[str] | None, typer.Option(metavar="SERVER=ADDRESS", help="As in proxysql_addresses; once per server.")
+    ] = None,
+) -> None:
+    """Show what primacy would change in a ProxySQL, before it is in the settings.
+
+    A node reads its rows, and matches them with the members of the clusters. Nothing is changed.
+    """
+    _check_endpoint(endpoint)
+    request = PreviewProxysqlRequest(endpoint=endpoint, user=user, hostgroups=hostgroups, addresses=address)
+    request.password = password_of(user, password_file, "this command needs --password-file")
+    response = await session.suite.first(HEALTH.call(lambda stub: stub.PreviewProxysql, request))
+    session.show(lambda: preview_lines(response), response)
 
 
 @command(app, "forget", timeout="15s")

@@ -169,6 +169,9 @@ local function decide(cluster)
         if route and (route.id ~= best.id or route.epoch ~= best.epoch) then
             cluster.drain, cluster.suspect, cluster.hold_end = nil, nil, nil
         end
+        if not route or route.id ~= best.id or route.epoch ~= best.epoch then
+            cluster.routed_at = now()
+        end
         cluster.route = best
         apply(cluster)
     end
@@ -360,6 +363,7 @@ local function answer(gateway, line)
             local problem = why_unreachable(cluster.primary, endpoint, address) or ""
             local primary = cluster.route and cluster.route.primary:match("^(.*)=") or ""
             local query = "?answer=" .. id .. "&primary=" .. primary .. "&error=" .. encoded(problem)
+            query = query .. "&age=" .. math.floor((now() - cluster.routed_at) * 1000)
             with_socket(request, gateway, "/routes/" .. name .. query)
         end)
     end
@@ -455,6 +459,7 @@ core.register_init(function()
             replicas = backend_named(prefix .. "_replicas"),
             reports = {},
             held_at = 0,
+            routed_at = now(),
         }
         path = path .. "/" .. name
     end

@@ -115,11 +115,16 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
     """Serves the verdict of this node; no call is forwarded to the leader."""
 
     def __init__(
-        self, monitor: HealthMonitor, cluster_of: Callable[[str], str], forget_router: Callable[[str], Awaitable[None]]
+        self,
+        monitor: HealthMonitor,
+        cluster_of: Callable[[str], str],
+        forget_router: Callable[[str], Awaitable[None]],
+        preview_proxysql: Callable[[health_pb2.PreviewProxysqlRequest], Awaitable[health_pb2.PreviewProxysqlResponse]],
     ) -> None:
         self._monitor = monitor
         self._cluster_of = cluster_of
         self._forget_router = forget_router
+        self._preview_proxysql = preview_proxysql
 
     async def Advise(self, request: health_pb2.AdviseRequest, context: Any) -> health_pb2.AdviseResponse:
         problems = convert_requests.problems_from_request(request)
@@ -132,6 +137,11 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
     ) -> health_pb2.ForgetRouterResponse:
         await self._forget_router(words_from_request(request.name, "name"))
         return health_pb2.ForgetRouterResponse()
+
+    async def PreviewProxysql(
+        self, request: health_pb2.PreviewProxysqlRequest, context: Any
+    ) -> health_pb2.PreviewProxysqlResponse:
+        return await self._preview_proxysql(request)
 
     async def GetHealth(self, request: health_pb2.GetHealthRequest, context: Any) -> health_pb2.GetHealthResponse:
         await self._monitor.refresh()

@@ -30,6 +30,7 @@ from services.recovery.clients.feeds import Feeds
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.model.hooks import HookPoint, Hooks, RunProgram
 from services.recovery.health import group
+from services.recovery.ports import RouterPort
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.assembly import OpenChannel
 from services.shared.runtime.clock import monotonic_s, utc_now
@@ -80,14 +81,38 @@ class Gateway(Protocol):
         """Make it forget an HAProxy that does not follow it; return whether it did."""
 
 
-class Publisher(Protocol):
-    """Writes primaries to routers: ProxySQL servers, or key-value stores."""
+class Haproxies:
+    """The `RouterPort` of the HAProxies that follow the gateway of this node.
+
+    Attributes:
+        names: Those that the gateway knew when it last responded.
+    """
+
+    def __init__(self, gateway: Gateway) -> None:
+        self._gateway = gateway
+        self._reports: Sequence[RouterReport] = ()
+        self.names: set[str] = set()
 
     def reports(self) -> Sequence[RouterReport]:
-        """Return the result of its last round."""
+        return self._reports
 
-    async def check(self, request: CheckRoutersRequest) -> Sequence[RouterReport]:
-        """Update the routers of a cluster now, and return the result."""
+    async def check(self, request: CheckRoutersRequest) -> Sequence[RouterReport] | None:
+        return await self._gateway.check(request)
+
+    async def refresh(self) -> bool:
+        """Renew the reports; return whether the gateway has responded."""
+        reports = await self._gateway.routers()
+        self._reports = reports or ()
+        if reports is not None:
+            self.names = {report.name for report in reports}
+        return reports is not None
+
+    async def forget(self, name: str) -> bool:
+        """Make the gateway forget an HAProxy that does not follow it; return whether it did."""
+        if was_known := await self._gateway.forget(name):
+            self._reports = [report for report in self._reports if report.name != name]
+            self.names.discard(name)
+        return was_known
 
 
 class GroupWatch:
@@ -99,22 +124,17 @@ class GroupWatch:
         node: RecoveryNode,
         feeds: Feeds,
         logins: Logins,
-        publishers: Sequence[Publisher],
-        monitor_removals: Mapping[str, str],
+        routers: Sequence[RouterPort],
+        haproxies: Haproxies,
         open_channel: OpenChannel,
-        gateway: Gateway,
     ) -> None:
         self._settings = settings
         self._node = node
         self._feeds = feeds
         self._logins = logins
-        self._publishers = publishers
-        self._monitor_removals = monitor_removals
+        self._routers = routers
+        self._haproxies = haproxies
         self._open_channel = open_channel
-        self._gateway = gateway
-        self._routers: Sequence[RouterReport] = ()
-        self._last_haproxies: list[str] = []
-        """Those that the gateway of this node knew when it last responded."""
         self._version = version("primacy")
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._status: consensus_pb2.GetStatusResponse | None = None
@@ -145,13 +165,13 @@ class GroupWatch:
     def haproxies(self) -> list[str]:
         """The names of the HAProxies that any node knows."""
         names = (router.name for router in self.view().routers if router.kind == RouterReport.KIND_HAPROXY)
-        return sorted({*names, *self._last_haproxies})
+        return sorted({*names, *self._haproxies.names})
 
     @property
     def knows_routers(self) -> bool:
         """Whether any node knows a router."""
         of_peers = (report.routers for report in self._reports.values() if report)
-        return any((self._last_haproxies, *of_peers, *(publisher.reports() for publisher in self._publishers)))
+        return any((self._haproxies.names, *of_peers, *(port.reports() for port in self._routers)))
 
     @property
     def has_ready_peer(self) -> bool:
@@ -165,19 +185,8 @@ class GroupWatch:
             if self._reports.get(member.name) is not None
         ]
 
-    def drop_router(self, name: str) -> None:
-        """Stop reporting an HAProxy that the gateway has just forgotten."""
-        self._take_routers([router for router in self._routers if router.name != name])
-
-    def _take_routers(self, routers: Sequence[RouterReport] | None) -> None:
-        self._routers = routers or ()
-        if routers is not None:
-            self._last_haproxies = [router.name for router in routers if not router.cluster_id]
-
     def report(self) -> node_report_pb2.NodeReport:
         node, status, blindness = self._node, self._status or consensus_pb2.GetStatusResponse(), self._blindness()
-        advice = "check its address and account in the settings of recovery"
-        published = [router for publisher in self._publishers for router in publisher.reports()]
         # By consensus: the copy in this process lapses for a moment whenever the event loop is busy.
         holds_lease = status.HasField("leader_lease_valid_for") and any(lease.name == LEASE for lease in status.leases)
         return node_report_pb2.NodeReport(
@@ -191,18 +200,12 @@ class GroupWatch:
             has_fencing_hook=bool(node.side_effects.hooks.at(HookPoint.FENCE)),
             checked_cluster_ids=self._logins.checked,
             login_problems=self._logins.problems,
-            routers=[*self._routers, *published],
+            routers=[report for port in self._routers for report in port.reports()],
             problems=[
                 *(group.service_down(node.name, service) for service in self._feeds.services_down),
                 *filter(None, [blindness]),
                 *group.member_problems(node.name, status),
                 *self._problems,
-                *(
-                    group.not_ready("router-not-updated", f"{node.name} cannot update {router.error}", advice)
-                    for router in published
-                    if router.error and not router.cluster_id
-                ),
-                *(group.router_chooses_writers(proxy, sql) for proxy, sql in self._monitor_removals.items() if sql),
             ],
         )
 
@@ -247,14 +250,13 @@ class GroupWatch:
         settings, name = self._settings, self._node.name
         discovery = discovery_pb2_grpc.DiscoveryServiceStub(self._channel(settings.discovery_endpoint))
         analysis = analysis_pb2_grpc.AnalysisServiceStub(self._channel(settings.analysis_endpoint))
-        probes, findings, routers, problems = await asyncio.gather(
+        probes, findings, has_gateway, problems = await asyncio.gather(
             _or_none(discovery.GetDiscoveryStatus(discovery_pb2.GetDiscoveryStatusRequest(), timeout=_CALL_S)),
             _or_none(analysis.ListFindings(analysis_pb2.ListFindingsRequest(page_size=1), timeout=_CALL_S)),
-            self._gateway.routers(),
+            self._haproxies.refresh(),
             in_thread(self._file_problems),
         )
-        self._take_routers(routers)
-        if routers is None:
+        if not has_gateway:
             problems.append(group.service_down(name, "gateway"))
         if probes is not None and probes.outdated_count:
             problems.append(group.overloaded(name))

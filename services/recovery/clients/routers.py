@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Mapping, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final
 
 import grpc
@@ -17,7 +17,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import node_report_pb2 as pb
 from primacy.recovery.v1.health_pb2 import AgentReport
 
-from services.recovery.clients.nodes import Gateway, GroupWatch, Publisher, hook_problems
+from services.recovery.clients.nodes import GroupWatch, Haproxies, hook_problems
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.errors import RouterUnknown, WorkRefused
@@ -25,9 +25,11 @@ from services.recovery.core.model.hooks import Hooks, hooks_after, parallel_hook
 from services.recovery.core.model.recovery import AUTOMATIC
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.steps.publish import RouteResult
 from services.recovery.health.agents import unmoved_addresses, unreachable_addresses
-from services.recovery.health.routers import refusals
-from services.shared.runtime.clock import monotonic_s
+from services.recovery.health.routers import refusals, route_times, unreachable
+from services.recovery.ports import RouterPort
+from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.grpc_client import end_if_cancelled
 from services.shared.runtime.mapping import duration_to_proto
@@ -40,6 +42,8 @@ _BEFORE_DRAIN: Final = timedelta(seconds=2)
 """Other routers hold their connections meanwhile."""
 _TRANSPORT_S: Final = 1.0
 """What a call may take beyond the wait for routers."""
+_PROMPT_S: Final = 0.25
+"""A virtual IP that is reported within this time has moved with the publication."""
 _FORGET_S: Final = 3.0
 _POLL_S: Final = 0.02
 
@@ -51,13 +55,13 @@ class RouterChecks:
         self,
         node: Callable[[], RecoveryNode],
         group: Callable[[], GroupWatch],
-        gateway: Gateway,
-        publishers: Sequence[Publisher],
+        routers: Sequence[RouterPort],
+        haproxies: Haproxies,
     ) -> None:
         self._node = node
         self._group = group
-        self._gateway = gateway
-        self._publishers = publishers
+        self._routers = routers
+        self._haproxies = haproxies
         self._answered: set[str] = set()
         """The clusters that had routers at their last check, which may be newer than the reports of the nodes."""
 
@@ -84,33 +88,42 @@ class RouterChecks:
         recovery = command.recovery
         assert recovery.successor is not None
         within = _AFTER_FAILURE if recovery.started_by == AUTOMATIC else _AFTER_REQUEST
-        answers, addresses = await asyncio.gather(
+        answers, (addresses, move_time) = await asyncio.gather(
             self._ask_all(recovery.cluster_id, recovery.epoch, recovery.successor, within),
             self._await_addresses(recovery.cluster_id, recovery.successor, within),
         )
+        # Routers fail together with the site of a primary. Health reports them until they follow.
+        absent = unreachable(answers) if recovery.kind is not RecoveryKind.SWITCHOVER else []
+        answers = [answer for answer in answers if answer.name not in absent]
         if problems := [*refusals(answers, recovery.successor, is_promoted=True), *addresses]:
             more = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
             error = f"{problems[0].evidence}{more}; {problems[0].advice.text}"
             return StepResult(command.step.number, StepState.FAILED, error=error)
-        return StepResult(command.step.number, StepState.DONE, f"all known routers have {recovery.successor}")
+        outcome = f"all known routers have {recovery.successor}"
+        outcome += f", except for those that do not respond: {', '.join(absent)}" if absent else ""
+        route_time = max(filter(None, (*route_times(answers), move_time)), default=None)
+        return RouteResult(command.step.number, StepState.DONE, outcome, route_time=route_time)
 
-    async def await_holding(self, cluster_id: str, primary: InstanceKey) -> None:
+    async def await_drain(self, cluster_id: str, primary: InstanceKey, transaction_wait: timedelta) -> None:
         record = self._node().state.primaries.get(cluster_id)
         if record is None or not self.exist(cluster_id):
             return
         request = _request(cluster_id, record.epoch, primary, _BEFORE_DRAIN, draining=True)
+        request.transaction_wait.FromTimedelta(transaction_wait)
         here = (await self.check_here(request)).routers
         holding = {router.name for router in here if router.state == pb.RouterReport.STATE_FOLLOWING}
         if not holding.issuperset(self._group().haproxies):  # Usually each of them reads every gateway.
             await self._ask_peers(request)
 
-    async def _await_addresses(self, cluster_id: str, primary: InstanceKey, within: timedelta) -> list[Condition]:
-        # Agents report once a second.
-        deadline_s = monotonic_s() + within.total_seconds() + _TRANSPORT_S
+    async def _await_addresses(
+        self, cluster_id: str, primary: InstanceKey, within: timedelta
+    ) -> tuple[list[Condition], datetime | None]:
+        """Return the problems of the virtual IPs, and the end of the wait for them if they were late."""
+        began_s = monotonic_s()
         while True:
-            problems = list(unreachable_addresses(self._agents(cluster_id), primary))
-            if not problems or monotonic_s() > deadline_s:
-                return problems
+            problems, waited_s = list(unreachable_addresses(self._agents(cluster_id), primary)), monotonic_s() - began_s
+            if not problems or waited_s > within.total_seconds() + _TRANSPORT_S:  # Agents report once a second.
+                return problems, utc_now() if waited_s > _PROMPT_S else None
             await asyncio.sleep(_POLL_S)
 
     def _agents(self, cluster_id: str) -> Mapping[InstanceKey, AgentReport]:
@@ -146,12 +159,9 @@ class RouterChecks:
 
     async def check_here(self, request: pb.CheckRoutersRequest) -> pb.CheckRoutersResponse:
         """Return what the routers of this node answer."""
-        publishers = () if request.draining else self._publishers
-        haproxies, *published = await asyncio.gather(
-            self._gateway.check(request), *(publisher.check(request) for publisher in publishers)
-        )
-        routers = [router for reports in (haproxies, *published) for router in reports or ()]
-        return pb.CheckRoutersResponse(routers=routers, gateway_down=haproxies is None)
+        answers = await asyncio.gather(*(port.check(request) for port in self._routers))
+        routers = [router for reports in answers for router in reports or ()]
+        return pb.CheckRoutersResponse(routers=routers, gateway_down=None in answers)
 
     async def forget(self, name: str) -> None:
         """Make all gateways forget an HAProxy, or raise `RouterUnknown`, `WorkRefused` or `DependencyUnavailable`."""
@@ -173,9 +183,7 @@ class RouterChecks:
 
     async def drop_here(self, name: str) -> bool:
         """Make the gateway of this node forget an HAProxy; return whether it did."""
-        if was_known := await self._gateway.forget(name):
-            self._group().drop_router(name)
-        return was_known
+        return await self._haproxies.forget(name)
 
 
 def _request(

@@ -440,9 +440,9 @@ class RecoveryRunner:
         if command.is_dispensable:
             refusal = None if isinstance(command, FreezeCommand) else await self._guard_refusal(step)
             return refusal or await self._unless_needless(command, guard)
-        if step.kind is StepKind.BLOCK and step.operations_of(WaitForClients):
+        if step.kind is StepKind.BLOCK and (waits := step.operations_of(WaitForClients)):
             # A pool would replace its closed sessions through a router that does not hold connections yet.
-            await self._node.side_effects.routers.await_holding(recovery.cluster_id, recovery.failed)
+            await self._node.side_effects.routers.await_drain(recovery.cluster_id, recovery.failed, waits[0].timeout)
         result = await self._guard_refusal(step) or await self._node.executor.execute(command, guard)
         if isinstance(command, FenceCommand):
             result = await complete_fence(command, result, guard, self._node.agents)

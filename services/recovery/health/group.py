@@ -7,7 +7,7 @@ the node that is asked.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import combinations
@@ -19,13 +19,16 @@ from primacy.recovery.v1.node_report_pb2 import NodeReport, RouterReport
 
 from services.recovery.core.decision.earlier_recoveries import RELEASE_OF_BRAKE
 from services.recovery.core.model import advised
-from services.recovery.health.routers import uninformed_routers
+from services.recovery.health.routers import uninformed_routers, unreachable, update_problems
+from services.recovery.health.sentences import names_text
 from services.recovery.health.verdict import DATA_CENTER_LOST, NODE_DOWN, condition_of, problem
-from services.shared.advice.advice import Advice, by_hand
+from services.shared.advice.advice import Advice, Request, RunSql, by_hand
 from services.shared.advice.convert import advice_from_proto
 from services.shared.registry.items import Registry, author, moment
+from services.shared.topology.instance import Instance
 from services.shared.topology.reading import STALE_AFTER
 
+NO_QUORUM: Final = "no-quorum"
 RENEW_WITHIN: Final = timedelta(days=14)
 
 not_ready: Final = partial(problem, Condition.TYPE_FAILOVER_READY)
@@ -56,6 +59,7 @@ class GroupView:
         peers: The recent report of each other member, by name; None: there is none.
         blindness: Why this node has no recent readings; None: it has some.
         rebuild_refusals: What this node's logins have found that would stop a rebuild, by cluster ID.
+        cut_off_sites, cut_off_routers: See `with_cut_off_sites`. These routers are no problem of their own.
     """
 
     local: NodeReport
@@ -64,6 +68,8 @@ class GroupView:
     blindness: Condition | None = None
     lost_data_centers: Sequence[LostDataCenter] = ()
     rebuild_refusals: Mapping[str, str] = field(default_factory=dict)
+    cut_off_sites: Sequence[str] = ()
+    cut_off_routers: Sequence[str] = ()
 
     @property
     def reports(self) -> list[NodeReport]:
@@ -72,7 +78,10 @@ class GroupView:
 
     @property
     def routers(self) -> list[RouterReport]:
-        return [router for report in self.reports for router in report.routers]
+        return [router for report in self.reports for router in self.routers_of(report)]
+
+    def routers_of(self, report: NodeReport) -> list[RouterReport]:
+        return [router for router in report.routers if router.name not in self.cut_off_routers]
 
     @property
     def reports_lost_quorum(self) -> bool:
@@ -80,13 +89,28 @@ class GroupView:
         return self.reports[0] is self.local and not any(report.holds_lease for report in self.reports)
 
 
-def router_chooses_writers(proxy: str, statements: str) -> Condition:
-    """Return the problem of a ProxySQL server whose monitor fills hostgroups of primacy, until `statements` run."""
-    evidence = (
-        f"{proxy} has a hostgroup of primacy in mysql_replication_hostgroups, so it sends writes to any server with "
-        "read_only = 0, also to a former primary"
-    )
-    return not_ready("router-chooses-writers", evidence, f"run `{statements}` on its admin interface")
+def with_cut_off_sites(view: GroupView, servers: Collection[Instance]) -> GroupView:
+    """Return the view with the routers that have fallen silent together with all nodes and servers of a site.
+
+    A router that declares no site is taken to be in that one. Without a quorum, this node may be the one cut off.
+    """
+    status, routers = view.status, view.routers
+    if status is None or status.quorum_have < status.quorum_need or not (silent := unreachable(routers)):
+        return view
+    responding = {report.node for report in view.reports}
+    sites = {member.site for member in status.members if member.site} & {server.data_center for server in servers}
+    sites -= {member.site for member in status.members if member.name in responding}
+    sites -= {server.data_center for server in servers if not server.reading.has_failed}
+    elsewhere = {router.name for router in routers if router.site and router.site not in sites}
+    absent = [name for name in silent if name not in elsewhere]
+    return replace(view, cut_off_sites=sorted(sites), cut_off_routers=absent) if sites and absent else view
+
+
+def without_quorum(advice: Advice) -> Advice:
+    """Return advice that changes nothing: no request can succeed, and a majority elsewhere may have another primary."""
+    kept = (option for option in advice.options if not any(isinstance(step, Request | RunSql) for step in option.steps))
+    harmless = Advice(tuple(kept))
+    return advice if harmless == advice else _QUORUM | harmless
 
 
 def service_down(node: str, service: str) -> Condition:
@@ -144,6 +168,7 @@ def group_conditions(
         *_coverage_problems(view, cluster_ids),
         *_automation_problems(view, leader, registry, paused_until),
         *(reported for report in view.reports for reported in report.problems),
+        *(cause for report in view.reports for cause in update_problems(report.node, view.routers_of(report))),
         *uninformed_routers(view.routers),
         *_silent_nodes(view),
         *_differences(view.reports),
@@ -167,7 +192,7 @@ def _quorum_problem(view: GroupView, leader: str) -> Condition | None:
     if leader and status.quorum_have >= status.quorum_need:
         return None
     evidence = f"{view.local.node} knows no leader with a quorum; without one, no failed primary is replaced"
-    return problem(Condition.TYPE_QUORUM, "no-quorum", evidence, _QUORUM, critical=True)
+    return problem(Condition.TYPE_QUORUM, NO_QUORUM, evidence, _QUORUM, critical=True)
 
 
 def _coverage_problems(view: GroupView, cluster_ids: Collection[str]) -> Iterator[Condition]:
@@ -209,6 +234,13 @@ def _silent_nodes(view: GroupView) -> Iterator[Condition]:
             f"recovery on {names} does not respond",
             "start the node, or check the network and the recovery endpoint of its member",
         )
+        if view.cut_off_sites:
+            sites = names_text(view.cut_off_sites)
+            evidence = (
+                f"site {sites} is cut off or down, and the other sites still route writes: its servers, recovery on "
+                f"{names}, and the router {names_text(view.cut_off_routers)} do not respond"
+            )
+            why = NODE_DOWN, evidence, f"check the network and the power of {sites}"
         yield _not_serving(*why)
         yield problem(Condition.TYPE_CERTIFICATES, *why, unknown=True)
         yield problem(Condition.TYPE_VERSIONS, *why, unknown=True)

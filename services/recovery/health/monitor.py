@@ -35,7 +35,14 @@ from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.health import readiness
 from services.recovery.health.agents import Reports, agent_problems, agents_summary, why_hook_needed
 from services.recovery.health.budget import BURST_S, Budget
-from services.recovery.health.group import GroupView, group_conditions, not_ready
+from services.recovery.health.group import (
+    NO_QUORUM,
+    GroupView,
+    group_conditions,
+    not_ready,
+    with_cut_off_sites,
+    without_quorum,
+)
 from services.recovery.health.lag_history import LagHistory, highest_lag
 from services.recovery.health.readiness import DryRun
 from services.recovery.health.replicas import replica_verdicts
@@ -108,6 +115,7 @@ class _SharedEvidence:
     observers: Sequence[Observer] = ()
     nodes_without_fencing_hook: Sequence[str] = ()
     is_ready: bool = False
+    lacks_quorum: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -219,7 +227,7 @@ class HealthMonitor:
             else:
                 advice += self._app.decisions.advice_for(cluster_id, [problem], self._waits.get(cluster_id, ()))
             await asyncio.sleep(0)
-        return advice
+        return list(map(without_quorum, advice)) if self._shared.lacks_quorum else advice
 
     def end_watches(self) -> None:
         self._watchers.end()
@@ -307,7 +315,7 @@ class HealthMonitor:
 
     def _assess_group(self, topology: TopologySnapshot) -> Sequence[Condition]:
         """Return the conditions of the group, and update what follows from it for clusters."""
-        state, view, now = self._state, self._view(), self._now()
+        state, view, now = self._state, with_cut_off_sites(self._view(), topology.instances.values()), self._now()
         paused_until = self._app.node.policies.brake.until(state.records.values(), now)
         conditions = group_conditions(view, state.leadership.leader, topology.clusters, state.registry, paused_until)
         refusals = [cause for cause in conditions if cause.type == Condition.TYPE_FAILOVER_READY and cause.reason]
@@ -320,7 +328,9 @@ class HealthMonitor:
             for name, report in sorted({**view.peers, view.local.node: view.local}.items())
         ]
         without_hook = [report.node for report in view.reports if not report.has_fencing_hook]
-        if (shared := _SharedEvidence(blindness, refusals, observers, without_hook, state.ready)) != self._shared:
+        lacks_quorum = any(cause.reason == NO_QUORUM for cause in conditions)
+        shared = _SharedEvidence(blindness, refusals, observers, without_hook, state.ready, lacks_quorum)
+        if shared != self._shared:
             self._shared = shared  # An unchanged value keeps its identity, which is quick to compare for each cluster.
         # A node without readings does not lead, and the group's conditions report it.
         self._logins = readiness.login_problems([node for node in view.reports if node.has_readings], topology.clusters)
@@ -434,6 +444,10 @@ class HealthMonitor:
                 health.rehearsal.expected_outage.FromTimedelta(outage)
         rejoining = self._rehearsed_rejoins(cluster_id, budget) if cluster.replaced else ()
         held, has_account = self._held.get(cluster_id, ()), self._app.node.has_replication_account
+        if shared.lacks_quorum:
+            held = [replace(wait, advice=without_quorum(wait.advice)) for wait in held]
+            for cause in causes_of(health.conditions):
+                cause.advice.CopyFrom(advice_to_proto(without_quorum(advice_from_proto(cause.advice))))
         facts = ClusterFacts(cluster, policy, history, held, now, rejoining, has_account)
         health.story.CopyFrom(story_of(health, facts))
         return health

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
+from datetime import UTC, datetime
+from functools import partial
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
@@ -20,9 +22,54 @@ from services.shared.topology.key import InstanceKey
 
 ROUTER_FAILING: Final = "router-failing"
 _FOLLOWING, _FAILING = RouterReport.STATE_FOLLOWING, RouterReport.STATE_FAILING
-_BY_CLARITY: Final = (_FAILING, RouterReport.STATE_REFUSED, RouterReport.STATE_NOT_UPDATED, RouterReport.STATE_SILENT)
+_SILENT, _UNMATCHED = RouterReport.STATE_SILENT, RouterReport.STATE_UNMATCHED
+_BY_CLARITY: Final = (_FAILING, _UNMATCHED, RouterReport.STATE_REFUSED, RouterReport.STATE_NOT_UPDATED, _SILENT)
 """Of several reports on a router, the first of these states explains most."""
+_CHECK_SETTINGS: Final = "check its address and account in the settings of recovery, or remove it there"
 _UNINFORMED: Final = ", so it would not learn of a new primary"
+_not_ready: Final = partial(problem, Condition.TYPE_FAILOVER_READY)
+
+
+def misconfigured(evidence: str, advice: str) -> Condition:
+    return _not_ready("router-misconfigured", evidence, advice)
+
+
+def unmatched(router: str, error: str) -> Condition:
+    return _problem(RouterReport(name=router, state=_UNMATCHED, error=error), "")
+
+
+def failing(router: str, error: str, kind: RouterReport.Kind.ValueType) -> Condition:
+    return _problem(RouterReport(name=router, kind=kind, state=_FAILING, error=error), "")
+
+
+def chooses_writers(proxy: str, statements: str) -> Condition:
+    """Return the problem of a ProxySQL whose monitor fills hostgroups of primacy, until `statements` run."""
+    evidence = (
+        f"{proxy} has a hostgroup of primacy in mysql_replication_hostgroups, so its monitor undoes changes, and "
+        "makes any online reader with read_only = 0 a second writer"
+    )
+    return _not_ready("router-chooses-writers", evidence, f"run `{statements}` on its admin interface, one by one")
+
+
+def update_problems(node: str, reports: Iterable[RouterReport]) -> Iterator[Condition]:
+    """Yield what keeps a node from writing to routers, whichever clusters they route."""
+    for report in (report for report in reports if not report.cluster_id):
+        if report.error:
+            yield _not_ready("router-not-updated", f"{node} cannot update {report.error}", _CHECK_SETTINGS)
+        yield from report.warnings
+
+
+def unreachable(reports: Sequence[RouterReport]) -> list[str]:
+    """Return the routers that respond to no node, provided that another of their kind follows."""
+    kinds = {report.kind for report in reports if report.state == _FOLLOWING}
+    silent = (of_router[0] for of_router in _by_name(reports) if {report.state for report in of_router} == {_SILENT})
+    return [report.name for report in silent if report.kind in kinds]
+
+
+def route_times(answers: Iterable[RouterReport]) -> Iterator[datetime]:
+    """Yield since when each router has had the primary, according to the first answer that states it."""
+    dated = (answer for answer in answers if answer.state == _FOLLOWING and answer.HasField("route_time"))
+    return (of_router[0].route_time.ToDatetime(UTC) for of_router in _by_name(dated))
 
 
 def uninformed_routers(reports: Iterable[RouterReport]) -> Iterator[Condition]:
@@ -38,22 +85,28 @@ def doubtful_routes(reports: Sequence[RouterReport]) -> dict[str, list[RouterRep
     following = {report.name for report in reports if report.state == _FOLLOWING}
     by_cluster = defaultdict[str, list[RouterReport]](list)
     for report in reports:
-        if report.cluster_id and (report.state == _FAILING or report.name not in following):
+        is_certain = report.state in (_FAILING, _UNMATCHED) or report.warnings
+        if report.cluster_id and (is_certain or report.name not in following):
             by_cluster[report.cluster_id].append(report)
     return by_cluster
 
 
 def misrouted(reports: Iterable[RouterReport], primary: InstanceKey) -> Iterator[Condition]:
-    """Yield a critical problem for each router of a cluster whose applications do not reach its primary."""
+    """Yield the problems of the routers of a cluster; they are critical if applications do not reach its primary."""
     for of_router in _by_name(reports):
         newest = max(report.epoch for report in of_router)
-        failing = [report for report in of_router if report.state == _FAILING and _names(report, primary)]
-        known = (report for report in of_router if report.state != _FAILING and report.epoch == newest)
-        if failing:
-            yield _problem(failing[0], "", critical=True)
+        failures = [report for report in of_router if report.state == _FAILING and _names(report, primary)]
+        known = (
+            report for report in of_router if report.state not in (_FAILING, _FOLLOWING) and report.epoch == newest
+        )
+        if failures:
+            yield _problem(failures[0], "", critical=True)
         elif outdated := [report for report in known if not _names(report, primary)]:
             report = _clearest(outdated)
             yield _problem(report, f"; it last had the former primary {report.primary}", critical=True)
+        elif (report := _clearest(of_router)).state == _UNMATCHED:
+            yield _problem(report, "")
+        yield from (warning for report in of_router for warning in report.warnings)
 
 
 def refusals(answers: Iterable[RouterReport], server: InstanceKey, *, is_promoted: bool) -> Iterator[Condition]:
@@ -85,14 +138,18 @@ def _problem(
         case RouterReport.STATE_FAILING:
             reason, evidence = ROUTER_FAILING, f"the router {name} {report.error}"
             advice = "check that connection from its host, and generate its configuration again if names have changed"
-        case RouterReport.STATE_NOT_UPDATED:
-            reason, evidence = "router-not-updated", f"primacy cannot update {report.error}"
-            advice = "check its address and account in the settings of recovery, or remove it there"
+            if report.kind == RouterReport.KIND_PROXYSQL:
+                advice = "check that connection from its host, and its rows with `primacy router proxysql`"
+        case RouterReport.STATE_UNMATCHED:
+            reason, evidence = "router-unmatched", f"the router {name} {report.error}"
+            advice = "add that address to recovery.proxysql_addresses, or delete its row if it is no member"
+        case _ if report.error:
+            reason, evidence, advice = "router-not-updated", f"primacy cannot update {report.error}", _CHECK_SETTINGS
         case _:
             reason, evidence = "router-silent", f"the router {name} has stopped following the nodes"
             forget = Advice.of(advised.forget_router(name), when="it is permanently gone")
             advice = by_hand("start HAProxy there, or see its log") | forget
-    return problem(Condition.TYPE_FAILOVER_READY, reason, evidence + consequence, advice, server, critical=critical)
+    return _not_ready(reason, evidence + consequence, advice, server, critical=critical)
 
 
 def _by_name(reports: Iterable[RouterReport]) -> list[list[RouterReport]]:

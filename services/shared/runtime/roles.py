@@ -78,7 +78,11 @@ _METHODS: Final[Mapping[str, Mapping[Role, str]]] = {
         _O: "Drain Undrain Roll CancelRoll RetireServer SetDrill Verify",
         _A: "AddServer",
     },
-    "primacy.recovery.v1.HealthService": {_V: "GetHealth WatchHealth Advise", _O: "ForgetRouter"},
+    "primacy.recovery.v1.HealthService": {
+        _V: "GetHealth WatchHealth Advise",
+        _O: "ForgetRouter",
+        _A: "PreviewProxysql",
+    },
     "primacy.recovery.v1.ExportService": {_A: "ExportErrant"},
     "primacy.recovery.v1.NotificationService": {_O: "SendTest"},
     "primacy.recovery.v1.TopologyService": {

@@ -1,6 +1,6 @@
 """Applications behind a real HAProxy reach the primary through a switchover and a failover, and never two servers.
 
-The switchover is requested as `orchestrator-client` does it. A stand-in for ProxySQL follows the same changes.
+The switchover is requested as `orchestrator-client` does it. A ProxySQL follows the same changes.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from services.shared.runtime.nodes import Service
 from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.data_age import DEFAULT_MAX_LAG
 from tests.support.http import fetch
-from tests.support.proxysql_stand_in import proxysql_stand_in
+from tests.support.proxysql import lab_proxysql
 
 
 async def _lose_quorum_then_replica(suite: Suite, routed: Routed, replica: LabInstance) -> None:
@@ -57,7 +57,7 @@ async def test_applications_follow_the_primary(tmp_path: Path) -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2")
         first, second = fleet.primary, fleet["r1"]
-        with proxysql_stand_in() as proxysql:
+        async with lab_proxysql() as proxysql:
             settings = {
                 "PRIMACY_RECOVERY_PROXYSQL_SERVERS": f"127.0.0.1:{proxysql.port}",
                 # The alias of a cluster that nobody has named.
@@ -86,9 +86,7 @@ async def test_applications_follow_the_primary(tmp_path: Path) -> None:
 
                     await _lose_quorum_then_replica(suite, routed, fleet["r2"] if third == first.port else first)
 
-                writer = [(10, first.host, third, "ONLINE")]
-                await eventually(lambda: proxysql.listed("runtime_mysql_servers") == writer, within=20)
-                assert [] in proxysql.history, "the failed writer is taken out before its successor is known"
+                await eventually(lambda: proxysql.online(10) == {f"{first.host}:{third}"}, within=20)
 
 
 @pytest.mark.parametrize("flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])

@@ -94,7 +94,7 @@ class _NoRouters:
     ) -> list[Condition]:
         return []
 
-    async def await_holding(self, cluster_id: str, primary: InstanceKey) -> None:
+    async def await_drain(self, cluster_id: str, primary: InstanceKey, transaction_wait: timedelta) -> None:
         pass
 
 

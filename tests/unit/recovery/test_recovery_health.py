@@ -240,7 +240,7 @@ async def test_watch_removes_a_forgotten_cluster_and_no_cluster_is_not_healthy()
 
 
 async def test_watch_has_the_story_by_default_and_the_conditions_on_request() -> None:
-    servicer = HealthServicer(Scene().monitor, str, lambda _: asyncio.sleep(0))
+    servicer = HealthServicer(Scene().monitor, str, lambda _: asyncio.sleep(0), lambda _: asyncio.Future())
 
     basic = await anext(servicer.WatchHealth(pb.WatchHealthRequest(), None))
     full = await anext(servicer.WatchHealth(pb.WatchHealthRequest(view=pb.HEALTH_VIEW_FULL), None))

@@ -244,9 +244,6 @@ class ClusterRecord:
     def standbys(self) -> list[str]:
         return [name for name in self.subclusters if name != self.active_subcluster]
 
-    def is_draining(self, now: datetime) -> bool:
-        return self.drain is not None and now < self.drain.end_time
-
     def is_paused(self, now: datetime) -> bool:
         return self.pause is not None and self.pause.is_active(now)
 

@@ -7,7 +7,6 @@ primary, and the routers name it. Both events follow from the steps, so the meas
 from __future__ import annotations
 
 from datetime import datetime, timedelta
-from typing import Final
 
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
@@ -15,9 +14,6 @@ from services.recovery.core.procedures.logins import has_moved
 from services.recovery.core.procedures.promotion import awaited_count, will_acknowledge
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.steps.operations import WaitForClients
-
-_PROMPT_ANSWER: Final = timedelta(milliseconds=250)
-"""Routers are asked last. If they confirm the new primary within this time, they have had it since its publication."""
 
 
 def record_outage(run: Run, held_up: timedelta | None) -> None:
@@ -31,7 +27,8 @@ def record_outage(run: Run, held_up: timedelta | None) -> None:
     if held_up is None or run.recovery.routing_error or (commit_time := _commit_time(run)) is None:
         run.update(outage_open=True)
     elif (start_time := _start_time(run.recovery)) is not None:
-        run.update(outage=max(filter(None, (commit_time + held_up, _late_route_time(run.recovery)))) - start_time)
+        route_time = min(run.route_time or commit_time, run.now)  # It may be by the clock of another node.
+        run.update(outage=max(commit_time + held_up, route_time) - start_time)
 
 
 def record_outage_of_rollback(run: Run) -> None:
@@ -70,9 +67,3 @@ def _commit_time(run: Run) -> datetime | None:
     if len(connected) < count:
         return None if run.receiving else run.now
     return max([published, *connected[:count]])
-
-
-def _late_route_time(recovery: Recovery) -> datetime | None:
-    """Return when the last router confirmed the new primary; None: there is none, or none was late."""
-    route = recovery.last_step(StepKind.ROUTE)
-    return route.end_time if route is not None and (route.elapsed or timedelta()) > _PROMPT_ANSWER else None

@@ -40,7 +40,7 @@ from services.recovery.core.steps.operations import (
     undo_of,
 )
 from services.recovery.core.steps.promote import PromoteResult, enable_events, promote_step
-from services.recovery.core.steps.publish import PublishResult
+from services.recovery.core.steps.publish import PublishResult, RouteResult
 from services.recovery.core.steps.repoint import (
     ErrantResult,
     RepointCommand,
@@ -326,8 +326,8 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[timed
         if not (committed := (yield from execute(commit))).done:
             error = f"applications cannot commit on {successor}: {committed.error}"
             verified = replace(verified, state=StepState.FAILED, error=error)
-    if run.has_routers:
-        yield from execute(Step(0, StepKind.ROUTE))
+    if run.has_routers and isinstance(routed := (yield from execute(Step(0, StepKind.ROUTE))), RouteResult):
+        run.route_time = routed.route_time
     run.end(*_verdict(run, verified))
     if not (verified.done or (isinstance(verified, DifferenceResult) and verified.can_commit)):
         return None

@@ -82,6 +82,7 @@ class Run:
         first_fences: The first successful fence of each server.
         rescue: See `Situation`.
         receiving: The replicas that had not received their backlog when their re-point ended.
+        route_time: See `RouteResult`.
         plan: The newest decision of the procedure, or why it was refused.
         abort: Why the procedure gave up.
         announced: The intents that were written for `Together.then`.
@@ -97,6 +98,7 @@ class Run:
         self.now = self.phase_time = datetime.min.replace(tzinfo=UTC)
         self.readings: dict[InstanceKey, Instance] = {}
         self.read_times: dict[InstanceKey, datetime] = {}
+        self.route_time: datetime | None = None
         self.rebuild_hook = ""
         self.has_agent = False
         self.asks_for_rewinds = False

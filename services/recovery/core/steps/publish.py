@@ -6,7 +6,7 @@ They change no server. The runner publishes, `integrations/publish/` updates sto
 from __future__ import annotations
 
 from dataclasses import dataclass
-from datetime import timedelta
+from datetime import datetime, timedelta
 
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.steps.command import Command, DryRun, StepResult
@@ -41,3 +41,10 @@ class RouteCommand(Command):
     """Wait until every known router has the new primary."""
 
     kind = StepKind.ROUTE
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RouteResult(StepResult):
+    """Result of ROUTE: since when the last router has had the new primary; None: none has reported a time."""
+
+    route_time: datetime | None

@@ -9,12 +9,14 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final, NoReturn, Protocol, TypeVar
 
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
 from services.recovery.integrations.publish.key_value_entries import StoredEntries, Write
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.mapping import time_to_proto
 from services.shared.topology.key import InstanceKey
 
 _FIRST_PAUSE_S: Final = 0.2
@@ -43,27 +45,28 @@ async def keep_correct(correct: Callable[[], Awaitable[bool]], changed: asyncio.
 class KnownPrimaries:
     """The primaries that one router is known to have, which are those of its last successful update."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, kind: RouterReport.Kind.ValueType = RouterReport.KIND_PUBLISHED) -> None:
         self._name = name
-        self._by_cluster: dict[str, tuple[int, InstanceKey]] = {}
+        self._kind = kind
+        self._by_cluster: dict[str, tuple[int, InstanceKey, datetime | None]] = {}
 
     def note(self, cluster_id: str, epoch: int, primary: InstanceKey, *, is_written: bool) -> None:
-        if is_written:
-            self._by_cluster[cluster_id] = epoch, primary
-        else:
-            self._by_cluster.setdefault(cluster_id, (0, primary))
+        known = self._by_cluster.setdefault(cluster_id, (0, primary, None))
+        if is_written and known[:2] != (epoch, primary):
+            self._by_cluster[cluster_id] = epoch, primary, utc_now()
 
     def report(self, error: str, cluster_id: str = "") -> RouterReport:
         """Return a report, given why an update has failed; empty = it has not."""
-        epoch, primary = self._by_cluster.get(cluster_id, (0, ""))
+        epoch, primary, route_time = self._by_cluster.get(cluster_id, (0, "", None))
         return RouterReport(
             name=self._name,
-            kind=RouterReport.KIND_PUBLISHED,
+            kind=self._kind,
             state=RouterReport.STATE_NOT_UPDATED if error else RouterReport.STATE_FOLLOWING,
             cluster_id=cluster_id,
             epoch=epoch,
             primary=str(primary),
             error=error,
+            route_time=time_to_proto(route_time),
         )
 
     def reports(self, error: str) -> list[RouterReport]:

@@ -219,6 +219,8 @@ class Stores:
         return [report for publisher in self._publishers.values() for report in publisher.reports()]
 
     async def check(self, request: CheckRoutersRequest) -> list[RouterReport]:
+        if request.draining:  # The readers of a store learn of no drain.
+            return []
         checked = await asyncio.gather(*(publisher.check(request) for publisher in self._publishers.values()))
         return [report for reports in checked for report in reports]
 

@@ -1,191 +1,221 @@
-"""ProxySQL servers send writes to the published primary only; a stand-in has their admin tables."""
+"""The rows of a ProxySQL follow a cluster, and stay as they are where primacy does not understand them."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import AsyncIterator, Sequence
-from contextlib import asynccontextmanager, closing, suppress
+from collections.abc import AsyncIterator
 from dataclasses import replace
 from datetime import timedelta
 
 import pytest
+from primacy.consensus.v1.registry_pb2 import ClusterName
+from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
 from lab.eventually import eventually
-from services.recovery.controller.state import NodeState
+from lab.nodes.registry_items import registry_of
 from services.recovery.core.cluster.record import Closure, ClusterRecord, Drain
-from services.recovery.integrations.publish.proxysql import (
-    ProxysqlAccount,
-    ProxysqlPublisher,
-    ProxysqlServer,
-    resumed_hostgroups,
-    wanted_hostgroups,
-)
-from services.recovery.integrations.publish.proxysql_statements import (
+from services.recovery.core.model.recovery import JournalRecord
+from services.recovery.health.routers import doubtful_routes, misrouted, update_problems
+from services.recovery.integrations.proxysql.reach import Reach
+from services.recovery.integrations.proxysql.rows import (
+    LOAD,
+    Change,
     ClusterHostgroups,
-    ListedServer,
-    WantedHostgroup,
-    changes,
+    Pool,
+    Row,
     require_distinct,
-    wanted_readers,
-    wanted_writer,
+    statements,
 )
-from services.shared.runtime.clock import utc_now
+from services.shared.registry.policy import Mode
 from services.shared.topology.key import InstanceKey
-from tests.support.proxysql_stand_in import ProxysqlStandIn, proxysql_stand_in
-from tests.support.recovery.topologies import CLUSTER, NOW, READ, key, primary, replica, snapshot
+from tests.support.proxysql import READER, WRITER, LabProxysql, lab_proxysql
+from tests.support.recovery.proxysql_node import ProxysqlNode
+from tests.support.recovery.topologies import CLUSTER, NOW, READ, RECOVERY, primary, replica
 
-DB1, DB2 = InstanceKey("db1", 3306), InstanceKey("db2", 3306)
-
-
-class Wanted:
-    """What the hostgroups should have."""
-
-    def __init__(self, *hostgroups: WantedHostgroup) -> None:
-        self.hostgroups = hostgroups
+SERVERS = PRIMARY, FIRST, SECOND = primary(reading=READ), *(replica(name, lag=timedelta()) for name in ("r1", "r2"))
+P, R1, R2 = (str(server.key) for server in SERVERS)
+IP, IP1, IP2 = (f"127.0.5.{number}:3306" for number in (1, 2, 3))
 
 
-@asynccontextmanager
-async def publishing(wanted: Wanted, proxies: Sequence[ProxysqlStandIn]) -> AsyncIterator[ProxysqlPublisher]:
-    account = ProxysqlAccount("admin", lambda: "admin")
-    servers = [ProxysqlServer(f"127.0.0.1:{each.port}", account, timedelta(seconds=5)) for each in proxies]
-    interval = timedelta(seconds=0.2)
-    publisher = ProxysqlPublisher(servers, lambda: wanted.hostgroups, lambda: wanted.hostgroups, interval)
-    running = asyncio.create_task(publisher.run())
-    try:
-        yield publisher
-    finally:
-        running.cancel()
-        with suppress(asyncio.CancelledError):
-            await running
+@pytest.fixture
+async def proxysql() -> AsyncIterator[LabProxysql]:
+    async with lab_proxysql() as running:
+        running.sql("SET mysql-monitor_enabled = false", "LOAD MYSQL VARIABLES TO RUNTIME")  # No server exists.
+        yield running
 
 
-async def test_writer_follows_a_failover_on_each_server_and_difference_is_repaired() -> None:
-    with proxysql_stand_in() as first, proxysql_stand_in() as second:
-        first.answer(
-            "INSERT INTO mysql_servers (hostgroup_id, hostname, port, max_connections) VALUES (10, 'db1', 3306, 77)"
-        )
-        first.answer("INSERT INTO mysql_servers (hostgroup_id, hostname, port) VALUES (20, 'db2', 3306)")
-        first.answer("LOAD MYSQL SERVERS TO RUNTIME")
-        second.broken = True
-        wanted = Wanted(wanted_writer(10, DB1, failed=True))
-        async with publishing(wanted, (first, second)) as publisher:
-            publisher.notice()
-            await eventually(lambda: first.history[-1] == [(20, "db2", 3306, "ONLINE")], within=10)
-            assert (10, "db1", 3306, "OFFLINE_HARD") in first.listed("mysql_servers")
+async def routes(proxysql: LabProxysql, writers: set[str], readers: set[str]) -> None:
+    def has_routes() -> bool:
+        assert (proxysql.online(WRITER), proxysql.online(READER)) == (writers, readers)
+        return True
 
-            wanted.hostgroups = (wanted_writer(10, DB2),)
-            publisher.notice()
-            after = [(10, "db2", 3306, "ONLINE"), (20, "db2", 3306, "ONLINE")]
-            await eventually(lambda: first.history[-1] == after, within=10)
-            await eventually(lambda: first.listed("disk.mysql_servers") == after, within=10)
-            assert first.answer("SELECT max_connections FROM mysql_servers WHERE hostgroup_id = 10") == [
-                {"max_connections": "77"}
-            ]
-
-            second.broken = False
-            await eventually(lambda: second.listed("runtime_mysql_servers") == after[:1], within=10)
-
-            second.answer("UPDATE mysql_servers SET hostname = 'db9'")
-            second.answer("LOAD MYSQL SERVERS TO RUNTIME")
-            await eventually(lambda: second.listed("runtime_mysql_servers") == after[:1], within=10)
-            count = len(second.history)
-            await asyncio.sleep(0.5)  # Several intervals: a correct server is not changed again.
-            assert len(second.history) == count
+    await eventually(has_routes, within=20)
 
 
-def test_server_that_the_monitor_shunned_is_left_to_it() -> None:
-    shunned = [ListedServer(DB1, "SHUNNED")]
-    assert changes(wanted_writer(10, DB1), [ListedServer(DB1, "ONLINE")], shunned) == ()
+async def reported(node: ProxysqlNode, *phrases: str) -> None:
+    """Wait until health has exactly one problem with each phrase."""
+
+    def has_problems() -> bool:
+        reports, published = node.port.reports(), node.state.primaries[CLUSTER].endpoint
+        problems = [*update_problems("node1", reports), *misrouted(doubtful_routes(reports)[CLUSTER], published)]
+        assert len(problems) == len(phrases), problems
+        assert all(phrase in problem.evidence for phrase, problem in zip(phrases, problems, strict=True)), problems
+        return bool(reports)
+
+    await eventually(has_problems, within=20)
 
 
-def test_any_node_ends_an_expired_drain_but_revives_no_failed_writer() -> None:
-    node_state, groups = NodeState(), [ClusterHostgroups("shop", 10)]
+async def check(node: ProxysqlNode, server: str) -> RouterReport:
+    request = CheckRoutersRequest(cluster_id=CLUSTER, server=server)
+    request.wait.FromSeconds(60)
+    (report,) = await node.port.check(request)
+    return report
 
-    def drain(left: timedelta) -> None:
-        entry = ClusterRecord("c1", "shop", DB1, "", 1, drain=Drain(7, utc_now() + left))
-        node_state.change_primaries([entry], first=True)
 
-    drain(timedelta(hours=1))
-    assert wanted_hostgroups(node_state, groups)[0].statuses == {DB1: "OFFLINE_SOFT"}
-    assert not resumed_hostgroups(node_state, groups)
-    drain(-timedelta(seconds=1))
-    assert wanted_hostgroups(node_state, groups)[0].online == {DB1}
-    (resumed,) = resumed_hostgroups(node_state, groups)
-    assert "SET status = 'ONLINE'" in changes(resumed, (), [ListedServer(DB1, "OFFLINE_SOFT")])[0]
-    assert changes(resumed, (), [ListedServer(DB1, "OFFLINE_HARD"), ListedServer(DB2, "OFFLINE_SOFT")]) == ()
+async def test_server_keeps_its_address_and_its_limits_in_both_hostgroups(proxysql: LabProxysql) -> None:
+    proxysql.add(WRITER, IP)
+    proxysql.add(READER, IP1, R2.upper())
+    proxysql.sql(
+        "UPDATE mysql_servers SET weight = hostgroup_id, max_replication_lag = hostgroup_id - 10, comment = hostname"
+    )
+    node = ProxysqlNode(proxysql.endpoint, SERVERS, addresses=[f"{R1}={IP1}"])
+    node.dns[PRIMARY.key.host] = "127.0.5.1"
+    async with node.running():
+        await reported(node)
+        node.dns.clear()
+        node.record(endpoint=FIRST.key, epoch=2)
+        await routes(proxysql, {IP1}, {R2.upper()})
+        await eventually(lambda: proxysql.online(WRITER, "disk.mysql_servers") == {IP1}, within=20)
+    columns = "hostgroup_id, comment, weight, max_replication_lag"
+    assert sorted(proxysql.sql(f"SELECT {columns} FROM mysql_servers WHERE hostname LIKE '127.%'")) == [
+        ("10", "127.0.5.1", "10", "0"),
+        ("10", "127.0.5.2", "20", "0"),
+        ("20", "127.0.5.1", "10", "10"),
+        ("20", "127.0.5.2", "20", "10"),
+    ]
+
+
+@pytest.mark.parametrize(
+    ("writer", "mode", "phrase"), [(IP, Mode.ACT, "is left unchanged"), (R2, Mode.OBSERVE, f"sends writes to {R2}")]
+)
+async def test_nothing_changes_with_an_unknown_writer_or_in_another_mode(
+    proxysql: LabProxysql, writer: str, mode: Mode, phrase: str
+) -> None:
+    proxysql.add(WRITER, writer)
+    proxysql.add(READER, R1)
+    before, node = proxysql.sql("SELECT * FROM mysql_servers"), ProxysqlNode(proxysql.endpoint, SERVERS, mode=mode)
+    async with node.running():
+        await reported(node, phrase)
+        assert phrase in (await check(node, R1)).error
+    assert proxysql.sql("SELECT * FROM mysql_servers") == before
+
+
+async def test_unknown_reader_stays_and_does_not_hold_back_a_new_writer(proxysql: LabProxysql) -> None:
+    proxysql.add(WRITER, P)
+    proxysql.add(READER, R1, IP2)
+    async with (node := ProxysqlNode(proxysql.endpoint, SERVERS)).running():
+        await reported(node, f"reads from {IP2}")
+        assert "has no row" in (await check(node, R2)).error
+        node.record(endpoint=FIRST.key, epoch=2)
+        await routes(proxysql, {R1}, {IP2})
+
+
+async def test_cluster_is_found_by_its_present_name_and_by_a_former_one(proxysql: LabProxysql) -> None:
+    async with (node := ProxysqlNode(proxysql.endpoint, SERVERS, ["store=10"])).running():
+        await reported(node, "matches no cluster")
+        node.state.change_registry(registry_of(ClusterName(cluster_id=CLUSTER, alias="store")), complete=True)
+        await routes(proxysql, {P}, set())
+        await reported(node)
+        node.state.change_registry(registry_of(ClusterName(cluster_id=CLUSTER, alias="mall")), complete=True)
+        node.record(alias="mall", endpoint=FIRST.key, epoch=2)
+        await routes(proxysql, {R1}, set())
+        await reported(node, "a former name of mall")
+        node.state.change_primaries([ClusterRecord(other, "store", SECOND.key, "", 1) for other in "ab"], first=False)
+        await reported(node, "or several")
+
+
+async def test_readers_are_the_fit_replicas_or_else_a_primary_that_is_not_down(proxysql: LabProxysql) -> None:
+    late, former = replica("r1", lag=timedelta(minutes=1)), replica("former", channels=(), read_only=False)
+    async with (node := ProxysqlNode(proxysql.endpoint, [PRIMARY, late, SECOND, former])).running():
+        await routes(proxysql, {P}, {R2})
+        proxysql.sql("UPDATE mysql_servers SET status = 'online'", LOAD)
+        await routes(proxysql, {P}, {R2})
+        stopped = replica("r2", channels=())
+        node.read(primary(), stopped)
+        await routes(proxysql, {P}, set())
+        node.read(PRIMARY, stopped)
+        node.record(closure=Closure("ann", "", NOW))
+        await routes(proxysql, set(), {P})
+
+
+async def test_failover_takes_the_writer_out_and_leaves_the_readers_that_it_stops(proxysql: LabProxysql) -> None:
+    async with (node := ProxysqlNode(proxysql.endpoint, SERVERS)).running():
+        await reported(node)
+        node.state.change_records([JournalRecord(RECOVERY, open=True, fencing_token=1, log_index=1)], first=True)
+        node.read(primary(), replica("r1", channels=()), SECOND)
+        await routes(proxysql, set(), {R1, R2})
+        assert proxysql.online(WRITER, "disk.mysql_servers") == {P}
+
+
+async def test_late_drain_ends_only_if_there_is_no_leader_and_the_primary_is_writable(proxysql: LabProxysql) -> None:
+    async with (node := ProxysqlNode(proxysql.endpoint, SERVERS)).running():
+        node.record(drain=Drain(7, NOW - timedelta(minutes=1)))
+        await routes(proxysql, set(), {R1, R2})
+        node.leads = False
+        node.read(replace(PRIMARY, read_only=True))
+        assert not any(cluster.is_drain_abandoned for cluster in node.wanted.current())
+        node.read(PRIMARY)
+        await routes(proxysql, {P}, {R1, R2})
+
+
+async def test_settings_of_proxysql_that_defeat_primacy_are_reported(proxysql: LabProxysql) -> None:
+    async with (node := ProxysqlNode(proxysql.endpoint, SERVERS)).running():
+        proxysql.sql("INSERT INTO mysql_replication_hostgroups VALUES (99, 10, 'read_only', '')")
+        proxysql.sql("INSERT INTO mysql_users (username, default_hostgroup) VALUES ('app', 1)")
+        await reported(node, "mysql_replication_hostgroups", "no user and no query rule")
+        proxysql.sql("PROXYSQL READONLY")
+        assert (await check(node, R1)).state == RouterReport.STATE_NOT_UPDATED
+        proxysql.sql("PROXYSQL READWRITE", "DELETE FROM mysql_replication_hostgroups", LOAD)
+        proxysql.sql("UPDATE mysql_users SET default_hostgroup = 10")
+        await reported(node)
+
+
+async def test_statements_do_not_grow_with_the_number_of_clusters() -> None:
+    counts = []
+    for numbers in (range(100, 101), range(100, 200)):
+        async with lab_proxysql("") as proxysql:
+            assert proxysql.stand_in is not None
+            node = ProxysqlNode(proxysql.endpoint, SERVERS, ["shop=10/20", *(f"c{n}={n}" for n in numbers)])
+            records = (ClusterRecord(str(n), f"c{n}", InstanceKey("db", n), "", 1) for n in numbers)
+            node.state.change_primaries(records, first=False)
+            await check(node, P)
+            counts.append(len(proxysql.stand_in.statements))
+            async with node.running():
+                await reported(node)
+            assert proxysql.stand_in.statements.count(LOAD) == 1
+    assert counts[0] == counts[1]
+
+
+def test_only_recent_failures_to_connect_count_against_a_server() -> None:
+    reach, server = Reach(), FIRST.key
+    row = Row(READER, server)
+    for errors in (["Plugin 'mysql_native_password' is not loaded"] * 2, ["", "Lost connection"]):
+        reach.note_pings((server, error) for error in errors)
+        assert not reach.error(server, row, 0)
+    for pool in (Pool("ONLINE"), Pool("SHUNNED", error_count=18), Pool("ONLINE", error_count=18)):
+        reach.note_pools({row: pool}, 0)
+    assert reach.error(server, row, 1), "a LOAD is no evidence"
+    assert not reach.error(server, row, 20)
+
+    reach.note_pings([(server, "timeout")] * 2)
+    reach.note_member(server, 20, responds=False)
+    reach.note_member(server, 30, responds=True)
+    assert not reach.error(server, row, 31), "it has just restarted"
+    assert reach.error(server, row, 50)
 
 
 def test_hostile_name_is_not_quoted() -> None:
     with pytest.raises(ValueError, match="not a host name"):
-        changes(wanted_writer(10, InstanceKey("a' OR '1", 1)), (), ())
-
-
-def test_cluster_without_a_unique_alias_is_left_alone() -> None:
-    node_state = NodeState()
-    groups = [ClusterHostgroups.parse("shop=10/20"), ClusterHostgroups.parse("blog=11")]
-    entries = [
-        ClusterRecord("c1", "shop", DB1, "", 1),
-        ClusterRecord("c2", "blog", DB1, "", 1),
-        ClusterRecord("c3", "blog", DB2, "", 1),
-    ]
-    node_state.change_primaries(entries, first=True)
-    assert wanted_hostgroups(node_state, groups) == (wanted_writer(10, DB1),), "no member is known, so no reader"
-
-
-def test_only_replicas_that_replicate_are_readers_and_only_the_directory_names_the_writer() -> None:
-    node_state = NodeState()
-    node_state.change_primaries([ClusterRecord(CLUSTER, "shop", key("p"), "", 2)], first=True)
-    former = replica("former", channels=(), read_only=False)
-    late, current = replica("late", lag=timedelta(minutes=1)), replica("current", lag=timedelta())
-    node_state.replace_topology(snapshot(primary(reading=READ), former, late, current))
-    writer, readers = wanted_hostgroups(node_state, [ClusterHostgroups("shop", 10, 20)])
-    assert (writer.online, readers.online) == ({key("p")}, {key("current")})
-
-    node_state.change_primaries([replace(node_state.primaries[CLUSTER], closure=Closure("ann", "", NOW))], first=False)
-    node_state.replace_topology(snapshot(primary(reading=READ), late))
-    writer, readers = wanted_hostgroups(node_state, [ClusterHostgroups("shop", 10, 20)])
-    assert (writer.online, readers.online) == (set(), {key("p")}), "a closed primary serves only reads"
-
-
-def test_readers_keep_their_columns_and_the_primary_serves_while_there_is_none() -> None:
-    with closing(ProxysqlStandIn()) as proxy:
-
-        def correct(*readable: InstanceKey, failed: bool = False) -> dict[str, str]:
-            wanted = wanted_readers(20, wanted_writer(10, DB1, failed=failed), (DB1, DB2), readable)
-
-            def pending() -> tuple[str, ...]:
-                rows = [row for row in proxy.listed("mysql_servers") if row[0] == 20]
-                listed = [ListedServer(InstanceKey(host, port), status) for _, host, port, status in rows]
-                return changes(wanted, listed, listed)
-
-            assert not any(map(proxy.answer, pending()))
-            assert pending() == ()
-            return {host: status for number, host, _, status in proxy.listed("runtime_mysql_servers") if number == 20}
-
-        proxy.answer("INSERT INTO mysql_servers (hostgroup_id, hostname, use_ssl) VALUES (10, 'db1', 1)")
-        assert correct(DB2) == {"db2": "ONLINE"}
-        proxy.answer("UPDATE mysql_servers SET weight = 7 WHERE hostname = 'db2'")
-        proxy.answer("INSERT INTO mysql_servers (hostgroup_id, hostname) VALUES (20, 'forgotten')")
-        assert correct() == {"db1": "ONLINE", "db2": "OFFLINE_SOFT"}
-        assert correct(DB2) == {"db1": "OFFLINE_SOFT", "db2": "ONLINE"}
-        assert correct(DB2, failed=True) == {"db2": "ONLINE"}
-        columns = proxy.answer("SELECT weight, use_ssl FROM mysql_servers WHERE hostname = 'db2'")
-        assert columns == [{"weight": "7", "use_ssl": "1"}]
-
-
-@pytest.mark.parametrize("row", ["10, 99", "99, 10"], ids=["as writer", "as reader"])
-async def test_monitored_hostgroup_is_corrected_and_reported_until_the_remedy_is_run(row: str) -> None:
-    with proxysql_stand_in() as proxy:
-        proxy.answer(
-            f"INSERT INTO mysql_replication_hostgroups VALUES ({row}, 'read_only', ''), (30, 40, 'read_only', '')"
-        )
-        async with publishing(Wanted(wanted_writer(10, DB1)), [proxy]) as publisher:
-            remedy = await eventually(lambda: "".join(publisher.monitor_removals.values()), within=10)
-            assert proxy.online(10) == {"db1:3306"}
-            for statement in remedy.split("; "):
-                assert proxy.answer(statement) is None
-            await eventually(lambda: not any(publisher.monitor_removals.values()), within=10)
-        assert proxy.answer("SELECT writer_hostgroup FROM mysql_replication_hostgroups") == [{"writer_hostgroup": "30"}]
+        list(statements([Change(Row(WRITER, InstanceKey("a' OR '1", 1)), "ONLINE")]))
 
 
 @pytest.mark.parametrize("texts", [["shop=10/10"], ["shop=10/20", "blog=20"], ["shop=10/"], ["=10"]], ids=str)

@@ -1,0 +1,149 @@
+"""The admin interface of one ProxySQL. It takes one statement per call, and returns every value as text."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, Final
+
+import pymysql
+from pymysql.constants import CR
+
+from services.recovery.integrations.proxysql.rows import Pool, Row, Tables
+from services.recovery.integrations.publish.ports import ClientThread, StoreUnavailable
+from services.shared.topology.key import InstanceKey
+
+log = logging.getLogger(__name__)
+
+_SERVERS: Final = "SELECT hostgroup_id, hostname, port, UPPER(status) FROM mysql_servers"
+_POOLS: Final = (
+    "SELECT hostgroup, srv_host, srv_port, status, ConnUsed, ConnOK, ConnERR FROM stats_mysql_connection_pool"
+)
+_PINGS: Final = (
+    "SELECT hostname, port, ping_error FROM monitor.mysql_server_ping_log"
+    " WHERE time_start_us > (strftime('%s', 'now') - 30) * 1000000 ORDER BY time_start_us"
+)
+_MONITORED: Final = (
+    "SELECT writer_hostgroup, reader_hostgroup FROM mysql_replication_hostgroups"
+    " UNION SELECT writer_hostgroup, reader_hostgroup FROM runtime_mysql_replication_hostgroups"
+)
+_DESTINATIONS: Final = (
+    "SELECT default_hostgroup FROM mysql_users UNION SELECT destination_hostgroup FROM mysql_query_rules"
+    " UNION SELECT destination_hostgroup FROM mysql_query_rules_fast_routing"
+)
+_READ_ONLY: Final = "SHOW GLOBAL VARIABLES LIKE 'read_only'"
+_Result = Sequence[Sequence[Any]]
+
+
+class AdminRefused(StoreUnavailable):
+    """ProxySQL responds, but a login or a statement has failed."""
+
+
+@dataclass(frozen=True, slots=True)
+class ProxysqlAccount:
+    """An account of the admin interface."""
+
+    user: str
+    password: Callable[[], str]
+
+
+@dataclass(frozen=True, slots=True)
+class Diagnostics:
+    """What only the reports need, so that a correction does not wait for it.
+
+    Attributes:
+        pings: The address and the error of the monitor's pings in the last 30 s, oldest first.
+        monitored: The pairs of hostgroups that the monitor fills, now or after the next `LOAD`.
+        destinations: The hostgroups that users and query rules name.
+    """
+
+    pings: Sequence[tuple[InstanceKey, str]] = ()
+    monitored: Sequence[tuple[int, int]] = ()
+    destinations: Collection[int] = ()
+    is_read_only: bool = False
+
+
+class Admin:
+    """One connection in a thread of its own. Calls raise `AdminRefused`, or without a response `StoreUnavailable`."""
+
+    def __init__(self, endpoint: str, account: ProxysqlAccount, timeout: timedelta) -> None:
+        self.name = f"proxysql://{endpoint}"
+        self._endpoint = InstanceKey.parse(endpoint)
+        self._account = account
+        self._timeout_s = timeout.total_seconds()
+        self._thread = ClientThread(self.name, 2 * timeout)
+        self._connection: pymysql.Connection[Any] | None = None
+
+    async def tables(self) -> Tables:
+        servers, pools = await self._thread.run(lambda: self._read(_SERVERS, _POOLS))
+        return Tables(
+            {_row(*values[:3]): values[3] for values in servers},
+            {_row(*values[:3]): Pool(values[3], *map(int, values[4:])) for values in pools},
+        )
+
+    async def diagnostics(self) -> Diagnostics:
+        pings, monitored, destinations, read_only = await self._thread.run(
+            lambda: self._read(_PINGS, _MONITORED, _DESTINATIONS, _READ_ONLY)
+        )
+        return Diagnostics(
+            [(InstanceKey(host, int(port)), error or "") for host, port, error in pings],
+            [(int(writer), int(reader)) for writer, reader in monitored],
+            {int(number) for (number,) in destinations if number is not None},
+            any(value == "ON" for _, value in read_only),
+        )
+
+    async def change(self, *statements: str) -> None:
+        def send() -> None:
+            for statement in statements:
+                self._run(statement)
+                log.info("recovery.proxysql_changed", extra={"proxy": self.name, "statement": statement})
+
+        await self._thread.run(send)
+
+    async def close(self) -> None:
+        with contextlib.suppress(StoreUnavailable):
+            await self._thread.run(self._disconnect)
+        self._thread.close()
+
+    def _read(self, *queries: str) -> list[_Result]:
+        if self._connection is not None:  # It shows a restart of ProxySQL only at its next statement.
+            with contextlib.suppress(StoreUnavailable):
+                return list(map(self._run, queries))
+        return list(map(self._run, queries))
+
+    def _run(self, statement: str) -> _Result:
+        try:
+            self._connection = self._connection or self._connect()
+            with self._connection.cursor() as cursor:
+                cursor.execute(statement)
+                return tuple(cursor.fetchall())
+        except (pymysql.MySQLError, OSError) as error:
+            self._disconnect()
+            number = next(iter(error.args), None)
+            is_silent = number in (CR.CR_CONN_HOST_ERROR, CR.CR_SERVER_GONE_ERROR, CR.CR_SERVER_LOST)
+            raise (StoreUnavailable if is_silent else AdminRefused)(f"{self.name}: {error}") from None
+
+    def _connect(self) -> pymysql.Connection[Any]:
+        return pymysql.connect(
+            host=self._endpoint.host,
+            port=self._endpoint.port,
+            user=self._account.user,
+            password=self._account.password().encode(),
+            connect_timeout=max(1, round(self._timeout_s)),
+            read_timeout=self._timeout_s,
+            write_timeout=self._timeout_s,
+            autocommit=None,  # Saves a statement, which this interface ignores.
+        )
+
+    def _disconnect(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            with contextlib.suppress(pymysql.MySQLError):
+                connection.close()
+
+
+def _row(hostgroup: str, host: str, port: str) -> Row:
+    return Row(int(hostgroup), InstanceKey(host, int(port)))
