@@ -77,7 +77,7 @@ MOST_ROUTINE: Final = 128
 """Limits of the number of simultaneous routine probes that are parsed. It is halved whenever the loop runs late."""
 _LATE_NS: Final = 20_000_000
 MOST_DUE: Final = 48
-"""Maximum number of due primaries, and of due replicas, that one iteration of the event loop handles."""
+"""Maximum number of due primaries, and of due replicas, that one iteration of the event loop handles; fewer if late."""
 _FAILOVER_NS, _FAILOVER_EVERY_NS = _NS, 5 * _NS
 """For how long work that can be put off leaves the processor to the failover of a suspect primary, and how often."""
 _FEW_UNREAD: Final = 32
@@ -169,7 +169,7 @@ class Poller:
             is_late = self._wake_ns is not None and now_ns - self._wake_ns > _LATE_NS
             most = self._most_routine // 2 if is_late else self._most_routine + 1
             self._most_routine = min(max(most, LEAST_ROUTINE), MOST_ROUTINE)
-            for key in self._schedule.take_due(now_ns, MOST_DUE):
+            for key in self._schedule.take_due(now_ns, min(self._most_routine, MOST_DUE)):
                 self._start_due(key, now_ns)
             self._start_waiting(now_ns)
             next_ns, now_ns = self._schedule.next_due_ns(), self._clock.boottime_ns()

@@ -127,9 +127,9 @@ class Watch:
             self._continue_probe(key)
             return
         self._newest[key] = newest
-        self._topology.note_response(key, response.finish_time)
+        self._publisher.publish(self._topology.note_unchanged(key, response.finish_time), urgent=False)
         age = response.finish_time - (server.reading.last_seen_time or response.finish_time)
-        is_due = server.reading.outdated or (not server.channels and age >= self.primary_period)
+        is_due = self._topology.instances[key].reading.outdated or (not server.channels and age >= self.primary_period)
         if is_due or key not in self._sent or not self.defers(server.cluster_id):
             self.parse((key,))
         if key in self._sent:

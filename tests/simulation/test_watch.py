@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from services.shared.topology.server import Flavor
+from services.shared.topology.shortfall import Lack
 from tests.simulation.fleet import Fleet
 from tests.simulation.promises import is_promising, kill_as_announced
 from tests.simulation.rounds import play
@@ -32,6 +33,21 @@ def test_failover_of_a_calm_cluster_is_as_announced(flavor: Flavor) -> None:
         await kill_as_announced(fleet, p, ahead=r1)
 
     run(script, THREE, STRICT, flavor, node_count=1, is_watched=True)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_replica_of_a_calm_cluster_that_gets_stuck_without_a_lag_is_found(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        (node,), (_, _, r2) = fleet.nodes, fleet.clusters[0].members
+        assert node.recovery is not None
+        await asyncio.sleep(20)
+        r2.channel.lacks_space = True
+        fleet.checker.on_fault()
+        await asyncio.sleep(25)
+        stuck = node.recovery.app.node.state.snapshot.instances[r2.key]
+        assert Lack.STANDSTILL in {shortfall.lack for shortfall in stuck.shortfalls}
+
+    run(script, THREE, flavor=flavor, node_count=1, is_watched=True)
 
 
 @pytest.mark.parametrize("path", paths()[::40], ids=lambda path: path.stem)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from itertools import islice, takewhile
+from itertools import takewhile
 from typing import Final
 
 from services.discovery.core import freshness
@@ -58,6 +58,7 @@ MOST_EXPIRED: Final = 1000
 """Maximum number of readings that are invalidated at once. After a pause of the process, such as a suspended machine,
 all are outdated, but new probes finish before that many changes could be sent."""
 _NEVER: Final = datetime.min.replace(tzinfo=UTC)
+_NO_CHANGE: Final = Delta()
 _NO_TREND: Final = LatencyTrend()
 
 
@@ -94,6 +95,7 @@ class Topology:
         self.instances: dict[InstanceKey, Instance] = {}
         self._by_name: dict[str, dict[InstanceKey, None]] = {}  # The instances whose host is no address.
         self._read: dict[InstanceKey, datetime] = {}  # When each instance last responded, the oldest first.
+        self._valid_until: dict[InstanceKey, datetime] = {}  # In its place, once that is more than `poll` ago.
         self._expired: set[InstanceKey] = set()  # Those whose last response is outdated, even if it is parsed later.
         self._clusters = Clusters(self._membership, self._annotations, self.instances)
         for instance in remembered.instances:
@@ -127,17 +129,27 @@ class Topology:
     def apply(self, result: ProbeResult) -> Delta:
         """Apply the result of a probe; an unknown endpoint becomes known."""
         if isinstance(result.outcome, Instance):
-            self.note_response(result.key, result.finish_time)
+            self._note_response(result.key, result.finish_time)
         return self._apply(result)
 
-    def note_response(self, key: InstanceKey, now: datetime) -> None:
+    def _note_response(self, key: InstanceKey, now: datetime) -> None:
         """Record that a server has responded, so that its reading does not expire."""
         self._read.pop(key, None)
         self._read[key] = now
+        self._valid_until.pop(key, None)
         self._expired.discard(key)
 
+    def note_unchanged(self, key: InstanceKey, now: datetime) -> Delta:
+        """Record a response of a known instance that confirms its reading; an outdated one is valid again."""
+        self._note_response(key, now)
+        if (recent := self._as_recent(self.instances[key])) is self.instances[key]:
+            return _NO_CHANGE
+        self.instances[key] = recent
+        self._graph.renew(recent)
+        return self._aged((key,))
+
     def apply_kept(self, result: ProbeResult) -> Delta:
-        """Apply a result that was parsed some time after `note_response`; it may have expired since."""
+        """Apply a result that was parsed some time after `note_unchanged`; it may have expired since."""
         delta = self._apply(result)
         if result.key not in self._expired or isinstance(result.outcome, ProbeFailure):
             return delta
@@ -300,12 +312,15 @@ class Topology:
         """
         grace = self._limits.grace
         oldest = now - self._limits.poll - grace
-        old = takewhile(lambda read: read[1] < oldest, self._read.items())
-        late = (self.instances.get(key) for key, time in old if key not in unread and time < now - pause(key) - grace)
-        valid = (instance for instance in late if instance is not None and instance.reading.last_check_valid)
+        for key, time in list(takewhile(lambda read: read[1] < oldest, self._read.items())):
+            del self._read[key]
+            if key not in unread:
+                self._valid_until[key] = time + pause(key) + grace
         changes = Gathered()
-        for instance in list(islice(valid, MOST_EXPIRED)):
-            changes.add(self._expire(instance, now))
+        for key in [key for key, time in self._valid_until.items() if time < now][:MOST_EXPIRED]:
+            del self._valid_until[key]
+            if (instance := self.instances.get(key)) is not None and instance.reading.last_check_valid:
+                changes.add(self._expire(instance, now))
         return changes.delta()
 
     def _expire(self, instance: Instance, now: datetime) -> Delta:
@@ -341,6 +356,7 @@ class Topology:
         self._standstills.forget(key)
         self._peers.pop(key, None)
         self._read.pop(key, None)
+        self._valid_until.pop(key, None)
         self._expired.discard(key)
         self._elsewhere.discard(key)
         placed = self._membership.place(affected)

@@ -83,7 +83,7 @@ log = logging.getLogger(__name__)
 
 _TICK_S: Final = 0.5
 _LATE_S: Final = 0.05
-"""If a tick is later than this, the rehearsals of a fleet of more than a few clusters wait for the next one."""
+"""If a pause ends later than this, the rehearsals of a fleet of more than a few clusters wait for the next one."""
 _TURNS_PER_TICK: Final = 8
 _SLICE_S: Final = 0.003
 """Time after which other tasks may run."""
@@ -190,9 +190,12 @@ class HealthMonitor:
         while True:
             await self.refresh(is_requested=False)
             self._watchers.publish(pb.WatchHealthResponse(fleet=self.fleet))
-            due_s = monotonic_s() + _TICK_S
-            await asyncio.sleep(_TICK_S)
-            self._is_late = monotonic_s() - due_s > _LATE_S and len(self.clusters) > _TURNS_PER_TICK
+            await self._pause(_TICK_S)
+
+    async def _pause(self, pause_s: float) -> None:
+        due_s = monotonic_s() + pause_s
+        await asyncio.sleep(pause_s)
+        self._is_late = monotonic_s() - due_s > _LATE_S and len(self._state.primaries) > _TURNS_PER_TICK
 
     async def watch(self) -> AsyncGenerator[pb.WatchHealthResponse, None]:
         """Yield the whole verdict, then its changes. Nothing is sent while the verdict cannot be refreshed."""
@@ -264,7 +267,7 @@ class HealthMonitor:
             if health != self.clusters.get(cluster_id):
                 changed.append(health)
             if monotonic_s() - slice_start_s > _SLICE_S:
-                await asyncio.sleep(_LONG_PAUSE_S if self._must_wait() else _SLICE_S)
+                await self._pause(_LONG_PAUSE_S if self._must_wait() else _SLICE_S)
                 slice_start_s = monotonic_s()
 
         removed = sorted(self.clusters.keys() - evidence.keys())

@@ -120,12 +120,13 @@ def test_readings_of_calm_clusters_are_sent_in_turn_and_at_once_with_a_failure()
 
 def test_kept_response_that_has_expired_is_no_recent_reading() -> None:
     topology = topology_of(instance("p"), instance("r", "p"))
-    topology.note_response(key("r"), at(100))
+    topology.note_unchanged(key("r"), at(100))
     assert key("r") not in topology.expire_readings(at(101), lambda _: timedelta()).changed
     assert key("r") in topology.expire_readings(at(200), lambda _: timedelta()).changed
     topology.apply_kept(result(instance("r", "p"), at_s=100))
     reading = topology.instances[key("r")].reading
     assert (reading.last_seen_time, reading.outdated) == (at(100), True)
+    assert topology.note_unchanged(key("r"), at(201)).changed[key("r")].reading.last_check_valid
 
 
 def test_lateness_of_the_node_does_not_make_a_server_slow() -> None:
