@@ -18,10 +18,11 @@ from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
 
-_SERVERS: Final = "SELECT hostgroup_id, hostname, port, UPPER(status) FROM mysql_servers"
-_POOLS: Final = (
+_SERVERS: Final = (
     "SELECT hostgroup, srv_host, srv_port, status, ConnUsed, ConnOK, ConnERR FROM stats_mysql_connection_pool"
+    " UNION ALL SELECT hostgroup_id, hostname, port, UPPER(status), NULL, NULL, NULL FROM mysql_servers"
 )
+"""One statement, because applications wait for each round trip of a promotion."""
 _PINGS: Final = (
     "SELECT hostname, port, ping_error FROM monitor.mysql_server_ping_log"
     " WHERE time_start_us > (strftime('%s', 'now') - 30) * 1000000 ORDER BY time_start_us"
@@ -78,10 +79,10 @@ class Admin:
         self._connection: pymysql.Connection[Any] | None = None
 
     async def tables(self) -> Tables:
-        servers, pools = await self._thread.run(lambda: self._read(_SERVERS, _POOLS))
+        (rows,) = await self._thread.run(lambda: self._read(_SERVERS))
         return Tables(
-            {_row(*values[:3]): values[3] for values in servers},
-            {_row(*values[:3]): Pool(values[3], *map(int, values[4:])) for values in pools},
+            {_row(*values[:3]): values[3] for values in rows if values[4] is None},
+            {_row(*values[:3]): Pool(values[3], *map(int, values[4:])) for values in rows if values[4] is not None},
         )
 
     async def diagnostics(self) -> Diagnostics:

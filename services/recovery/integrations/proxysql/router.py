@@ -86,20 +86,22 @@ class Proxysql:
         cluster_id, wait_s = request.cluster_id, request.wait.ToTimedelta().total_seconds()
         if not self._leads() or self._wanted.record(cluster_id) is None:
             return []
+        server = InstanceKey.parse(request.server)
         try:
             async with asyncio.timeout(wait_s):
                 while self._is_behind(request):  # noqa: ASYNC110  The stream from consensus takes milliseconds.
                     await asyncio.sleep(_POLL_S)
                 await self._correct()
-                if not request.draining:
+                # The last step of a failover has little time, and uses the evidence of the last round.
+                if any(comparison.wanted.primary != server for comparison in self._of(cluster_id)):
                     await self._diagnose()
+            self._changed.set()  # A round saves and reports what has changed.
             if request.draining:
                 await self._await_unused(cluster_id, request.transaction_wait.ToTimedelta())
         except TimeoutError:
             return [self._failure(StoreUnavailable(f"{self._admin.name}: no response within {wait_s:g} s"), cluster_id)]
         except StoreUnavailable as error:
             return [self._failure(error, cluster_id)]
-        server = InstanceKey.parse(request.server)
         return [self._report(comparison, server, draining=request.draining) for comparison in self._of(cluster_id)]
 
     async def preview(self) -> PreviewProxysqlResponse:
@@ -130,6 +132,7 @@ class Proxysql:
         problem = ""
         try:
             await self._correct()
+            await self._save()
             # While a promotion is due, the connection is kept free for it.
             is_urgent = any(comparison.wanted.is_transient for comparison in self._comparisons)
             if monotonic_s() - self._diagnosed_s > self._interval.total_seconds() * (3 if is_urgent else 0.5):
@@ -165,7 +168,10 @@ class Proxysql:
             for comparison in self._comparisons:
                 wanted = comparison.wanted
                 self._known.note(wanted.cluster_id, wanted.epoch, wanted.primary, is_written=comparison.follows)
-            if leads and not self._is_saved:
+
+    async def _save(self) -> None:
+        async with self._correcting:  # A check that waits for the correction comes first.
+            if not self._is_saved and self._leads():
                 await self._admin.change(SAVE)
                 self._is_saved = True
 

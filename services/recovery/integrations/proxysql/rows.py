@@ -266,7 +266,7 @@ class Comparison:
 
 
 def statements(changes: Sequence[Change]) -> Iterator[str]:
-    """Yield at most six statements for any number of changes. A `LOAD` between two of them enables no second writer.
+    """Yield at most four statements for any number of changes. A `LOAD` between two of them enables no second writer.
 
     Raises:
         ValueError: The name of a server cannot be quoted safely.
@@ -277,10 +277,9 @@ def statements(changes: Sequence[Change]) -> Iterator[str]:
     if first := [change.row for change in added if not (change.own or change.neighbour)]:
         values = ", ".join(f"({_key(row)}, {literal(OFFLINE_HARD)})" for row in first)
         yield f"INSERT OR IGNORE INTO mysql_servers ({_KEY}, status) VALUES {values}"  # noqa: S608
-    for status in (OFFLINE_HARD, OFFLINE_SOFT, ONLINE):
-        if keys := ", ".join(f"({_key(change.row)})" for change in changes if change.status == status):
-            yield f"UPDATE mysql_servers SET status = {literal(status)} WHERE ({_KEY}) IN (VALUES {keys})"  # noqa: S608
     if changes:
+        cases = " ".join(f"WHEN ({_KEY}) = ({_key(change.row)}) THEN {literal(change.status)}" for change in changes)
+        yield f"UPDATE mysql_servers SET status = CASE {cases} ELSE status END"  # noqa: S608
         yield LOAD
 
 
