@@ -154,7 +154,8 @@ async def test_drain_of_proxysql_ends_with_its_last_transaction(lab: Lab, progra
         with router.proxysql.transaction(fleet.credentials.app):
             router.drain()
             patient = asyncio.create_task(router.check(fleet.primary, 1, drain=_LONG))
-            assert "still uses" in (await router.check(fleet.primary, 1, drain=timedelta(seconds=0.3))).error
+            for _ in range(3):  # Checks take turns, so the patient one reads the open transaction too.
+                assert "still uses" in (await router.check(fleet.primary, 1, drain=timedelta(seconds=0.3))).error
             assert not router.writers()
             assert not patient.done()
         assert (await patient).state == _FOLLOWING
