@@ -553,7 +553,7 @@ async def replica_that_has_missed_an_unflushed_restart_has_drift(fleet: Fleet) -
     r1.start()
     await wait(fleet, 12)
     assert r1.data.rows - p.data.rows
-    assert drift(fleet) == {"r1": [Cause.MISSED_RESTART]}
+    assert drift(fleet) == {"r1": [Cause.MISSED_RESTART, Cause.DIFFERENT_ROWS]}
     assert health_of(fleet).verdict != health_pb2.VERDICT_HEALTHY
 
 
@@ -592,7 +592,11 @@ async def switchover_passes_no_errant_transaction_on_to_other_replicas(fleet: Fl
     assert_whole(fleet, [p])
 
 
-@case(replace(READ_ONLY, flavor=Flavor.MARIADB), node_count=1)
+UNVERIFIED = replace(READ_ONLY, flavor=Flavor.MARIADB, fleet_policy="--no-verify-drift")
+"""Only the record shows drift: no comparison of rows ends it, or adds a cause."""
+
+
+@case(UNVERIFIED, node_count=1)
 async def write_on_a_mariadb_replica_is_remembered_across_its_promotion(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
     await r1.write(await connect(fleet.world, r1.host, r1.key, Account.PRIMACY, 1), None)
@@ -616,7 +620,7 @@ async def write_on_a_mariadb_replica_is_remembered_across_its_promotion(fleet: F
     assert drift(fleet) == {"r1": [Cause.PROMOTION], "r2": [Cause.PROMOTION]}
 
 
-@case(replace(READ_ONLY, flavor=Flavor.MARIADB), node_count=1)
+@case(UNVERIFIED, node_count=1)
 async def write_on_a_mariadb_replica_is_remembered_across_two_failovers(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
     await r2.write(await connect(fleet.world, r2.host, r2.key, Account.PRIMACY, 1), None)
@@ -633,7 +637,7 @@ async def write_on_a_mariadb_replica_is_remembered_across_two_failovers(fleet: F
     assert health_of(fleet).verdict != health_pb2.VERDICT_HEALTHY
 
 
-@case(replace(READ_ONLY, flavor=Flavor.MARIADB), node_count=1)
+@case(UNVERIFIED, node_count=1)
 async def drift_of_a_donor_reaches_all_through_the_replica_that_catches_up(fleet: Fleet) -> None:
     p, r1, r2 = fleet.clusters[0].members
     with fleet.world.cut((p.host, r2.host)):
