@@ -326,7 +326,7 @@ def system_resolver(timeout: timedelta) -> Resolve:
         try:
             async with asyncio.timeout(timeout.total_seconds()):
                 return await asyncio.get_running_loop().run_in_executor(threads, _ask, host) or None
-        except (OSError, TimeoutError):
+        except (OSError, TimeoutError, UnicodeError):  # The last: a label of the name is empty or too long.
             return None
 
     return addresses

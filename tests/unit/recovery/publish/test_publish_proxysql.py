@@ -25,6 +25,7 @@ from services.recovery.integrations.proxysql.rows import (
     require_distinct,
     statements,
 )
+from services.recovery.integrations.publish.stores import system_resolver
 from services.shared.registry.policy import Mode
 from services.shared.topology.key import InstanceKey
 from tests.support.proxysql import READER, WRITER, LabProxysql, lab_proxysql
@@ -211,6 +212,11 @@ def test_only_recent_failures_to_connect_count_against_a_server() -> None:
     reach.note_member(server, 30, responds=True)
     assert not reach.error(server, row, 31), "it has just restarted"
     assert reach.error(server, row, 50)
+
+
+@pytest.mark.parametrize("host", ["db1..example", "x" * 64], ids=["empty-label", "long-label"])
+async def test_mistyped_host_of_a_row_has_no_address(host: str) -> None:
+    assert await system_resolver(timedelta(seconds=20))(host) is None
 
 
 def test_hostile_name_is_not_quoted() -> None:
