@@ -237,8 +237,8 @@ def _silent_nodes(view: GroupView) -> Iterator[Condition]:
         if view.cut_off_sites:
             sites = names_text(view.cut_off_sites)
             evidence = (
-                f"site {sites} is cut off or down, and the other sites still route writes: its servers, recovery on "
-                f"{names}, and the router {names_text(view.cut_off_routers)} do not respond"
+                f"site {sites} is cut off or down, and the other sites route to the primary: its servers, "
+                f"recovery on {names}, and the router {names_text(view.cut_off_routers)} do not respond"
             )
             why = NODE_DOWN, evidence, f"check the network and the power of {sites}"
         yield _not_serving(*why)
