@@ -101,7 +101,8 @@ def test_it_outlasts_a_promotion_only_of_a_replica_that_was_as_equal(of_new_prim
         pytest.param(IN_DOUBT, None, Policy(), True, id="drift"),
         pytest.param(IN_DOUBT, None, Policy(verify_drift=False), False, id="switched off"),
         pytest.param(IN_DOUBT, rules.ended(running(CLEAN), NOW), Policy(), True, id="drift after the last one"),
-        pytest.param(IN_DOUBT, rules.ended(running(results=(UNCOMPARED,)), NOW), Policy(), False, id="tried"),
+        pytest.param(IN_DOUBT, rules.ended(running(results=(UNCOMPARED,)), NOW + DAY / 2), Policy(), False, id="tried"),
+        pytest.param(IN_DOUBT, rules.ended(running(results=(UNCOMPARED,)), NOW), Policy(), True, id="tried a day ago"),
         pytest.param(IN_DOUBT, rules.ended(running(), NOW + DAY, "cancelled"), Policy(), False, id="just cancelled"),
         pytest.param(IN_DOUBT, rules.ended(running(), NOW, "cancelled"), Policy(), True, id="cancelled a day ago"),
         pytest.param(with_facts(CLEAN, A, drift=(DIFFERENT,)), None, Policy(), False, id="known to differ"),
@@ -113,6 +114,12 @@ def test_when_it_is_due(record: ClusterRecord, last: Verification | None, policy
     member = (cluster := cluster_with(record, last=last)).member_at(A.key)
     assert member is not None
     assert rules.is_due(cluster, member, policy, NOW + DAY) is expected
+
+
+def test_ignoring_every_table_proves_nothing() -> None:
+    policy = Policy(verify_ignore_tables=("*",))
+    verification, _ = rules.with_tables(running(cursor=None), {Table("d", "t"): 1}, policy, NOW)
+    assert verification.state is VerificationState.INCOMPLETE
 
 
 def test_result_stays_small_and_counts_every_table() -> None:

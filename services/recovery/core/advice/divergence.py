@@ -90,7 +90,7 @@ def of_drift(_: Problem, replica: Instance, known: DecisionInput) -> Advice:
     if last is not None and last.differs:
         return rebuild | comparison.when("you have corrected the tables that differ")
     if last is not None and last.is_running:
-        return Advice.of(WaitUntil("primacy has compared its rows with those of the primary"))
+        return Advice.of(WaitUntil("primacy has compared its rows with those of the primary")) | rebuild
     if last is None or last.tables or last.problem or last.drift != member.record.drift:
         return comparison | rebuild
     return rebuild | confirmation

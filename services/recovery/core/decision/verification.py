@@ -40,6 +40,7 @@ Verifications = Mapping[InstanceKey, Verification]
 
 _AGAIN: Final = timedelta(hours=1)
 """The pause before an automatic verification replaces one that was narrowed, cancelled or given up."""
+_DAY: Final = timedelta(days=1)
 _MOST_RESULTS: Final = 20
 _MOST_RESULTS_WITH_KEYS: Final = 5
 """Both limit the size of the record, which every node watches."""
@@ -127,6 +128,8 @@ def _is_wanted(
         last = None
     if policy.verify_interval and (last is None or now - last.begin_time >= policy.verify_interval):
         return True
+    if last is not None and last.state is VerificationState.INCOMPLETE and now - (last.end_time or now) >= _DAY:
+        last = None  # A table that was being altered can be compared now.
     has_new_drift = handling_of(member.drift).is_alarm and (last is None or last.drift != member.drift)
     is_in_doubt = has_new_drift or _has_new_conflict(server, last)
     return is_in_doubt and policy.verify_drift and _DIFFERENT_ROWS not in member.drift
@@ -235,6 +238,8 @@ def with_tables(
         return verification, tables
     estimate = sum(row_counts[table] for table in tables)
     verification = replace(verification, estimated_row_count=estimate, ignored_table_count=len(selected) - len(tables))
+    if selected and not tables:
+        return ended(verification, now, "no table is left to compare"), tables
     for pattern in verification.tables:
         if not any(_matches(table, [pattern]) for table in tables):
             return ended(verification, now, f"no table matches {pattern}"), tables
