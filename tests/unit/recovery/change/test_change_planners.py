@@ -419,5 +419,8 @@ def test_fixes_do_not_reach_another_cluster() -> None:
 
 
 def test_fixes_start_no_stopped_channel_and_do_not_close_the_primary() -> None:
-    fixes = {key("a"): ServerFix(channel_timers=True), key("p"): ServerFix({"read_only": "ON"}, super_read_only=True)}
+    fixes = {
+        key("a"): ServerFix({"replica_net_timeout": "10"}, channel_timers=True),
+        key("p"): ServerFix({"read_only": "ON"}, super_read_only=True),
+    }
     assert sent(planned(K.CONFIGURE_SERVERS, stopped(), fixes=fixes)) == ["SET PERSIST_ONLY read_only = ON"]

@@ -22,7 +22,7 @@ from services.shared.topology.instance import Instance
 def plan_configure(context: ChangeContext) -> ChangePlan:
     steps, left_out = list[Step](), list[LeftOut]()
     for key, fix in sorted(context.request.fixes.items()):
-        server = context.answering(key)
+        server, variables = context.answering(key), dict(fix.variables)
         if server.cluster_id != context.instance.cluster_id:  # The caller may have rights for only one.
             raise Refused(ChangeRefusal.UNSUPPORTED, f"{key} is not in the cluster of {context.instance.key}")
         if fix.channel_timers and server.sources:
@@ -31,10 +31,12 @@ def plan_configure(context: ChangeContext) -> ChangePlan:
             else:
                 reason = "its channel keeps its timers, because it is stopped, has a backlog, or is one of several"
                 left_out.append(LeftOut(key, ChangeRefusal.RELAY_LOG_NEEDED, reason))
+                # With a timeout below its heartbeat period, an idle replica would reconnect again and again.
+                variables.pop(dialect_of(server).net_timeout_variable, None)
         if fix.super_read_only and server.read_only and key != context.primary:
             steps.append(change_step(server, "refuse writes of administrators", SetReadOnly(True), reversible=False))
-        if fix.variables:
-            steps.append(change_step(server, "persist settings", *_assignments(server, fix.variables)))
+        if variables:
+            steps.append(change_step(server, "persist settings", *_assignments(server, variables)))
     if not steps:
         return context.refused(ChangeRefusal.NOTHING_TO_DO, "no server can be changed now", left_out)
     return context.plan(steps, left_out)
