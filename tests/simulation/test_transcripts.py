@@ -21,7 +21,7 @@ from tests.simulation.scenario import Scenario, draw
 from tests.simulation.transcript import Transcript, masked, output_of, paths
 
 _QUICK_EVERY: Final = 10
-"""`make test` plays every tenth transcript with one node, and `make test-full` the others."""
+"""`make test` plays every tenth transcript with one node and no known fault, and `make test-full` the others."""
 
 
 class KnownFault(Exception):
@@ -30,7 +30,8 @@ class KnownFault(Exception):
 
 def case_of(number: int, path: Path) -> Any:
     transcript = Transcript.parse(path.read_text())
-    marks = [pytest.mark.quick] if number % _QUICK_EVERY == 0 and transcript.scenario.node_count == 1 else []
+    is_cheap = transcript.scenario.node_count == 1 and not transcript.known_faults
+    marks = [pytest.mark.quick] if number % _QUICK_EVERY == 0 and is_cheap else []
     if causes := "; ".join(transcript.known_faults.values()):
         marks.append(pytest.mark.xfail(reason=causes, raises=KnownFault))
     return pytest.param(path, id=path.stem, marks=marks)
