@@ -13,7 +13,7 @@ from primacy.analysis.v1 import analysis_pb2
 from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.operator import named_shop, suite_of
-from lab.replication import has_received_all
+from lab.replication import fail_receiver, has_received_all
 from services.shared.topology.server import Flavor
 from tests.support.recovery.lab_world import insert, rows
 
@@ -38,8 +38,8 @@ async def test_primary_that_reuses_gtids_is_diverged_with_the_replica_that_has_f
         await operator.await_roles("shop", {"p": "primary", "a": "replica", "b": "replica"})
 
         node.signal(signal.SIGSTOP)
-        for replica in (a, b):
-            await replica.execute("STOP REPLICA IO_THREAD")
+        await fail_receiver(a, p)
+        await b.execute("STOP REPLICA IO_THREAD")
         p.kill()
         await p.shutdown()
         shutil.copytree(tmp_path / "snapshot", p.data, dirs_exist_ok=True)
