@@ -1097,3 +1097,10 @@ def test_back_off_holds_back_its_own_kind_and_ends_when_that_is_not_needed() -> 
 )
 def test_replica_keeps_its_pause_unless_it_would_long_miss_a_restarted_source(source: dict[str, Any]) -> None:
     assert Row.SOURCE_IS_BACK not in decided(replace(JUST_STARTED, **source), PAUSING).rows
+
+
+@pytest.mark.parametrize("setback", [None, Setback(NOW, f"{uuid(1)}:91-100")])
+def test_start_of_a_failed_applier_is_not_advised_if_its_source_went_backwards(setback: Setback | None) -> None:
+    broken = replica("a", sql_state=ThreadState.OFF, sql_errno=1062)
+    (wait,) = decided(replace(DEAD, setback=setback), broken, findings=(FINDING,)).waits
+    assert ("replication start a:3306" in wait.blocked.advice.text) is (setback is None)

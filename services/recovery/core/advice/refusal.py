@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from services.recovery.core.advice import outage, rehearsed, rejoin, split_brain
+from services.recovery.core.advice.replica import why_not_start
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.decision import evidence
@@ -226,7 +227,8 @@ def _of_failed_applier(known: DecisionInput, plan: Plan) -> Advice:
     failed = (candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.APPLIER_FAILED)
     for replica in filter(None, map(known.cluster.snapshot.at, failed)):
         for channel in replica.channels:
-            if channel.sql_errno and (start := rehearsed.start_channel(channel.name, replica, known)):
+            may_start = channel.sql_errno and not why_not_start(channel, replica, known)
+            if may_start and (start := rehearsed.start_channel(channel.name, replica, known)):
                 return by_hand(f"remove the cause of error {channel.sql_errno} on {replica.key}").then(*start.steps)
     return NO_ADVICE
 

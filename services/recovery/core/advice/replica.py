@@ -45,10 +45,8 @@ def of_stopped_channel(problem: Problem, replica: Instance, known: DecisionInput
     source = known.cluster.snapshot.at(channel.source)
     if channel.replicating:  # It lacks transactions that it skips, or that its source cannot send.
         return rejoin.attachment(known, replica.key)
-    if source is not None and source.setback is not None and (channel.io_errno or channel.sql_errno):
-        return by_hand(f"do not start it: the position of {source.key} went backwards, so their rows may differ")
-    if source is not None and _has_lost_what_replica_has(source, replica, known):
-        return by_hand(f"do not start it: it has transactions that {source.key} has lost")
+    if reason := why_not_start(channel, replica, known):
+        return by_hand(f"do not start it: {reason}")
     if source is not None and _is_useless_source(source, replica, channel, known):
         return rejoin.attachment(known, replica.key)
 
@@ -62,6 +60,18 @@ def of_stopped_channel(problem: Problem, replica: Instance, known: DecisionInput
     if problem.kind is not FindingKind.REPLICA_BROKEN:
         return start
     return by_hand("remove the cause").then(*start.steps) | _past_error(channel, replica, known)
+
+
+def why_not_start(channel: ReplicationChannel, replica: Instance, known: DecisionInput) -> str:
+    """Return why the start of a stopped channel would mix two histories; empty if nothing shows that."""
+    source = known.cluster.snapshot.at(channel.source)
+    if source is None:
+        return ""
+    if source.setback is not None and (channel.io_errno or channel.sql_errno):
+        return f"the position of {source.key} went backwards, so their rows may differ"
+    if _has_lost_what_replica_has(source, replica, known):
+        return f"it has transactions that {source.key} has lost"
+    return ""
 
 
 def _has_lost_what_replica_has(source: Instance, replica: Instance, known: DecisionInput) -> bool:
