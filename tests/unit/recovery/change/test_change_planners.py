@@ -12,7 +12,7 @@ from services.recovery.core.cluster.record import MemberRecord, StopCause
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest, ServerFix
 from services.recovery.core.procedures.changes.context import ChangeContext, QuerySession, ServerDetails
 from services.recovery.core.procedures.changes.procedure import plan_change
-from services.recovery.core.steps.operations import ExpectSource
+from services.recovery.core.steps.operations import ExpectSource, WaitForReplication
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.role import Role
@@ -424,3 +424,11 @@ def test_fixes_start_no_stopped_channel_and_do_not_close_the_primary() -> None:
         key("p"): ServerFix({"read_only": "ON"}, super_read_only=True),
     }
     assert sent(planned(K.CONFIGURE_SERVERS, stopped(), fixes=fixes)) == ["SET PERSIST_ONLY read_only = ON"]
+
+
+@pytest.mark.parametrize("kind", [K.START_REPLICATION, K.RESTART_REPLICATION])
+@pytest.mark.parametrize("source", [ALIVE, primary()], ids=["up", "down"])
+def test_start_does_not_wait_for_a_source_that_is_down(kind: ChangeKind, source: Instance) -> None:
+    cluster = cluster_of(source, stopped(), record=record_of(source))
+    (step,) = plan_change(ChangeContext(cluster, ChangeRequest(kind, key("a")))).steps
+    assert isinstance(step.operations[-1], WaitForReplication) is (source is ALIVE)

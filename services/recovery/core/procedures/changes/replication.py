@@ -69,7 +69,7 @@ def plan_restart(context: ChangeContext) -> ChangePlan:
     if renewal := password_renewal(replica, channel, context.cluster.upstreams):
         # In a step of its own, a failed check leaves no statements that would end the import if they were sent by hand.
         checks, stop = [change_step(replica, "check the password", renewal[0], reversible=False)], renewal[1:]
-    operations = stop + start_step(replica, channel, context.request.timeout).operations
+    operations = stop + _start_step(context, replica, channel).operations
     restart = change_step(replica, "restart replication", *operations, reversible=False)
     return context.plan((*checks, *_semi_sync_at_start(context, replica), restart))
 
