@@ -10,7 +10,6 @@ from typing import Any
 from lab import Fleet, LabInstance
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.state import NodeState
-from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRequest
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.recovery import Recovery
@@ -18,7 +17,7 @@ from services.recovery.execute.accounts import Credentials
 from services.shared.registry.items import Registry
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
 from tests.support.recovery.lab_world import PATIENT, executor_for, key_of, snapshot_of
-from tests.support.recovery.topologies import CLUSTER
+from tests.support.recovery.topologies import CLUSTER, record_of
 
 
 class ChangeWorld:
@@ -42,9 +41,11 @@ class ChangeWorld:
         """Let discovery tell how the topology is now."""
         snapshot = await snapshot_of(self.executor, tuple(self.fleet))
         self.node_state.replace_topology(snapshot)
-        primary = self.fleet.primary
-        entry = ClusterRecord(CLUSTER, "shop", key_of(primary), primary.server_uuid, 1)
-        self.node_state.change_primaries((entry,), first=True)
+        if CLUSTER not in self.consensus.primaries:
+            replicas = dict(snapshot.instances)
+            primary = replicas.pop(key_of(self.fleet.primary))
+            self.consensus.primaries[CLUSTER] = record_of(primary, *replicas.values())
+        self.node_state.change_primaries(self.consensus.primaries.values(), first=True)
 
     def request(self, kind: ChangeKind, instance: LabInstance, target: LabInstance | None = None, **facts: Any) -> Any:
         """Return a request by the servers it is about."""
