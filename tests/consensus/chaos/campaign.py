@@ -174,12 +174,22 @@ class _Campaign:
     async def _compare_stores(self) -> None:
         """End all members at once, in the middle of nothing, and compare what is on their disks."""
         databases = {member.name: member.database for member in self._group.members}
-        await eventually(
-            lambda: stand_together(databases.values()), within=STEADY_S, message="all stores stand at the same index"
-        )
-        for number in (signal.SIGSTOP, signal.SIGKILL):
+
+        def signal_all(number: signal.Signals) -> None:
             for member in self._group.members:
                 member.signal(number)
+
+        def stop_together() -> bool:
+            signal_all(signal.SIGSTOP)  # Before the comparison: even an idle group writes, as when a lease expires.
+            is_together = stand_together(databases.values())
+            signal_all(signal.SIGKILL if is_together else signal.SIGCONT)
+            return is_together
+
+        await eventually(
+            lambda: stand_together(databases.values()) and stop_together(),
+            within=STEADY_S,
+            message="all stores stand at the same index",
+        )
         for member in self._group.members:
             member.wait()
         self._outcome.rows_compared, differing = compare_stores(databases)
