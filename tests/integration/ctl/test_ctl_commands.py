@@ -155,7 +155,8 @@ async def test_topology_of_one_cluster_has_its_roles_and_reads_only_its_record()
     topology.snapshot.instances.add(endpoint=P, cluster_id="id", role=topology_pb2.ROLE_PRIMARY)
     topology.snapshot.instances.add(endpoint="old:3306", cluster_id="id", role=topology_pb2.ROLE_FENCED)
     record = records.clusters.add(cluster_id="id", pause={"owner": "ann", "reason": "upgrade"})
-    record.members.add(endpoint="old:3306", server_uuid="a", role=topology_pb2.ROLE_FENCED, forked=True)
+    fenced = record.members.add(endpoint="old:3306", server_uuid="a", role=topology_pb2.ROLE_FENCED)
+    fenced.drift.add(cause=topology_pb2.Drift.CAUSE_REUSED_GTIDS)
     record.members.add(endpoint="gone:3306", server_uuid="b", role=topology_pb2.ROLE_DEPOSED)
     record.standbys.add(name="dr", primary=R, members=[R])
     async with one_node(GetTopology=topology, GetHealth=records) as node:
@@ -164,7 +165,7 @@ async def test_topology_of_one_cluster_has_its_roles_and_reads_only_its_record()
     assert [line.strip() for line in done.out.splitlines()[4:]] == [
         "role: fenced",
         "paused by ann: upgrade",
-        "old:3306 is forked: its GTIDs may name other rows",
+        "old:3306 has data drift, because a server has lost transactions, and may have used their GTIDs again",
         "gone:3306 has the role deposed, but is not monitored",
         "standby dr: its primary is r:3306, its lag is not known",
         "members: r:3306",
