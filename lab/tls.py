@@ -5,6 +5,7 @@ from __future__ import annotations
 import ssl
 from functools import cache
 
+from services.shared.runtime.tls_socket import TlsSocket
 from services.shared.topology.server import Flavor
 
 
@@ -20,6 +21,7 @@ def tls(flavor: Flavor, version: tuple[int, int, int]) -> ssl.SSLContext | None:
 def unverified() -> ssl.SSLContext:
     """Return the shared context, which accepts any certificate."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.sslsocket_class = TlsSocket
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     return context

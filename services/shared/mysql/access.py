@@ -11,6 +11,7 @@ from pydantic import Field, model_validator
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.reloading import Reloading
 from services.shared.runtime.settings import Duration, ServiceSettings
+from services.shared.runtime.tls_socket import TlsSocket
 from services.shared.runtime.values import read_secret
 
 
@@ -25,6 +26,7 @@ def tls_context(ca_file: Path | None, *, verify_names: bool) -> ssl.SSLContext:
         OSError: The file cannot be read or is not a certificate.
     """
     context = ssl.create_default_context(cafile=None if ca_file is None else str(ca_file))
+    context.sslsocket_class = TlsSocket
     # On by default since Python 3.13. The certificates that MySQL generates for itself have no key identifiers.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.check_hostname = ca_file is not None and verify_names

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 import os
+import ssl
 import sys
 from collections.abc import Callable, Mapping
 from datetime import timedelta
@@ -18,6 +19,7 @@ from services.shared.runtime.configuration import Internal, InvalidSettings, rea
 from services.shared.runtime.logs import start_logging
 from services.shared.runtime.nodes import NodeAddress, Service
 from services.shared.runtime.process import raise_file_limit
+from services.shared.runtime.tls_socket import TlsSocket
 from services.shared.runtime.values import (
     EXIT_CONFIG,
     is_loopback,
@@ -298,6 +300,7 @@ def start_service(kind: type[SettingsT], service: str, internal: Mapping[str, An
     """Prepare this process for a service, and return its settings; exit with code 78 if one is invalid."""
     os.umask(PRIVATE)
     raise_file_limit()
+    ssl.SSLContext.sslsocket_class = TlsSocket  # Also for the contexts that libraries create.
     settings = load_settings(kind, os.environ, internal)
     start_logging(service, settings.node, settings.log_level)
     for library in ("alembic", "uvicorn"):  # They log each of their steps.

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import socket
+import ssl
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 from pathlib import Path
 
@@ -9,6 +12,7 @@ import pytest
 
 from lab.nodes.certificates import Authority
 from services.recovery.settings import RecoverySettings
+from services.shared.mysql.access import tls_context
 from services.shared.mysql.client import may_be_unverified
 
 
@@ -54,3 +58,26 @@ def test_without_any_proof_the_password_stays_in_private_networks(address: str, 
     assert may_be_unverified(address, verified_only=None) is private
     assert may_be_unverified(address, verified_only=False)
     assert not may_be_unverified(address, verified_only=True)
+
+
+def test_connection_to_a_dead_server_breaks_no_other_of_its_thread(tmp_path: Path) -> None:
+    """OpenSSL 3.0 passes this in any case; the packages have a newer one."""
+    certificate = Authority(tmp_path).issue("db")
+    serving = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    serving.load_cert_chain(certificate.cert, certificate.key)
+    serving.num_tickets = 0  # A client that reads one forgets its earlier errors.
+
+    def connect() -> tuple[ssl.SSLSocket, ssl.SSLSocket]:
+        client, server = socket.socketpair()
+        with ThreadPoolExecutor() as threads:
+            accepted = threads.submit(serving.wrap_socket, server, server_side=True)
+            return tls_context(None, verify_names=False).wrap_socket(client), accepted.result()
+
+    (to_primary, primary), (to_replica, replica) = connect(), connect()
+    with to_primary, to_replica, replica:
+        primary.close()
+        with pytest.raises((BrokenPipeError, ssl.SSLEOFError)):
+            to_primary.sendall(b"query")
+        to_replica.setblocking(False)
+        with pytest.raises(ssl.SSLWantReadError):
+            to_replica.recv(1)
