@@ -184,18 +184,20 @@ async def test_each_server_is_read_over_one_kept_connection(lab: Lab, start_disc
     await tree_known(discovery, fleet)
     sessions = "SELECT ID FROM performance_schema.processlist WHERE USER = 'primacy_reader'"
 
-    async def ids() -> list[Any]:
-        return [await fleet[name].query(sessions) for name in ("p", "r1")]
+    async def only_sessions() -> list[Any]:
+        # For a moment, the accounts and settings are read over a second connection.
+        by_server = [await fleet[name].query(sessions) for name in ("p", "r1")]
+        return by_server if all(len(rows) == 1 for rows in by_server) else []
 
-    before, seen = await ids(), (await discovery.instance(fleet["p"].endpoint)).reading.last_seen_time
+    before = await eventually(only_sessions, within=10)
+    seen = (await discovery.instance(fleet["p"].endpoint)).reading.last_seen_time
 
     async def polled() -> bool:
         last = (await discovery.instance(fleet["p"].endpoint)).reading.last_seen_time
         return last is not None and seen is not None and last - seen > timedelta(milliseconds=500)
 
     await eventually(polled, within=10)
-    assert await ids() == before
-    assert [len(found) for found in before] == [1, 1]
+    assert await eventually(only_sessions, within=10) == before
 
 
 @pytest.mark.mysql

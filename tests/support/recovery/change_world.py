@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from typing import Any
 
 from lab import Fleet, LabInstance
+from services.discovery.core.membership import mariadb_server_uuid
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRequest
@@ -40,6 +42,10 @@ class ChangeWorld:
     async def look(self) -> None:
         """Let discovery tell how the topology is now."""
         snapshot = await snapshot_of(self.executor, tuple(self.fleet))
+        snapshot = snapshot.with_instances(
+            replace(server, server_uuid=server.server_uuid or mariadb_server_uuid(server.key, 0))
+            for server in snapshot.instances.values()
+        )
         self.node_state.replace_topology(snapshot)
         if CLUSTER not in self.consensus.primaries:
             replicas = dict(snapshot.instances)
