@@ -100,7 +100,7 @@ class Policy:
     fail_promotion_on_lag: timedelta | None = _field(None, "Never promote a replica with this lag or more.")
     fail_promotion_if_applier_behind: bool = _field(False, "Refuse a replica with unapplied transactions.")
     promotion_ignore_hosts: tuple[str, ...] = _field((), "Never promote these: an address or a regular expression.")
-    lower_replica_version_allowed: bool = _field(False, "Allow a source with a higher major version.")
+    lower_replica_version_allowed: bool = _field(False, "Allow a source of a higher series, as 8.4 for 8.0.")
     verify_replication_filters: bool = _field(False, "Refuse a source with filters for a replica without any.")
     co_primary_must_promote_other: bool = _field(True, "Of two co-primaries, promote the other one or none.")
     reasonable_maintenance_lag: timedelta = _field(timedelta(seconds=20), "Maximum lag of a switchover's target.")
