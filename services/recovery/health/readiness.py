@@ -31,6 +31,7 @@ from services.recovery.health.group import not_ready
 from services.recovery.health.replicas import no_ready_replica, server_problems
 from services.recovery.health.verdict import condition_of
 from services.shared.advice.advice import NO_ADVICE, Advice, RunSql, WaitUntil, by_hand
+from services.shared.registry.items import Scope
 from services.shared.registry.policy import LossRule, Mode, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -294,6 +295,13 @@ def key_changed(node: str, server: InstanceKey) -> Condition:
 def privileges_missing(server: InstanceKey, privileges: Sequence[str], grant: str) -> Condition:
     evidence = f"recovery's account lacks {', '.join(privileges)} on {server}"
     return not_ready("privileges-missing", evidence, Advice.of(RunSql(server, (grant,))), server)
+
+
+def events_would_stop(primary: Instance, cluster_name: str, event: str, grant: str) -> Condition:
+    evidence = f"scheduled events such as {event} would not run on a new primary: recovery may not enable them"
+    by_operator = advised.set_policy(Scope(primary.cluster_id), cluster_name, move_events=False)
+    advice = Advice.of(RunSql(primary.key, (grant,))) | Advice.of(by_operator, when="you enable them yourself")
+    return not_ready("events-would-stop", evidence, advice, primary.key)
 
 
 def upstream_password_unusable(node: str, problem: str, advice: str) -> Condition:

@@ -47,7 +47,7 @@ _SECOND_WRITER: Final = (FindingKind.SEVERAL_PRIMARIES.code, FindingKind.UNPUBLI
 _PREVENT_FAILOVER: Final = ("failover-refused", "no-quorum")
 _HOLD: Final = "anti-flapping"
 _EXPIRED: Final = "server-certificate-expired"
-_LASTING: Final = (_HOLD, _EXPIRED, "no-fencing-hook", "no-replication-account", "starts-writable")
+_LASTING: Final = (_HOLD, _EXPIRED, "no-fencing-hook", "no-replication-account", "starts-writable", "events-would-stop")
 """Causes that a few seconds do not end, however new they are: they follow from settings."""
 _LACK_OF_REPLICAS: Final = ("failover-refused", "commits-would-wait")
 _PROCEDURES: Final = {

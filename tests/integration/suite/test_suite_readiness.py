@@ -13,11 +13,13 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import health_pb2_grpc, recovery_pb2
 
-from lab import Fleet, Lab
+from lab import Flavor, Fleet, Lab
 from lab.eventually import eventually
 from lab.nodes.certificates import Authority
+from lab.nodes.operator import named_shop, suite_of
 from lab.nodes.receivers import message_receiver
 from lab.nodes.suite import Suite, SuiteNode
+from services.shared.mysql.dialect import Dialect
 from services.shared.registry.policy import LossRule
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.nodes import Service
@@ -154,3 +156,24 @@ async def test_certificate_that_expires_tomorrow_is_not_healthy(lab: Lab, tmp_pa
         await eventually(
             only_the_certificate, within=60, retry_on=(grpc.aio.AioRpcError, IndexError), message=suite.logs
         )
+
+
+@pytest.mark.parametrize("flavor", list(Flavor))
+async def test_events_move_with_the_primary_or_are_reported_before(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
+    p, a = fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
+    await p.execute("CREATE DEFINER = app EVENT app.nightly ON SCHEDULE EVERY 1 DAY DO DO 1")
+    await fleet.caught_up()
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        if flavor is Flavor.MYSQL or not Dialect.of_session(p.version).super_covers_parts:  # Else SUPER suffices.
+            condition = (await expect_readiness(suite, "events-would-stop")).conditions[-1]
+            assert "app.nightly" in condition.evidence
+            await operator.run("policy set shop --no-move-events --reason test")
+            await expect_readiness(suite, "")
+            await p.execute(*condition.advice.options[0].steps[0].run_sql.statements)
+            await operator.run("policy set shop --move-events --reason test")
+        await expect_readiness(suite, "")
+
+        p.kill()
+
+        await eventually(lambda: a.query("SHOW EVENTS FROM app WHERE Status = 'ENABLED'"), within=30)

@@ -27,7 +27,7 @@ from lab.rebuild_hook import DatabaseHost, rebuild_hook
 from lab.replication import executed_gtids, has_received_all, is_replicating
 from lab.supervised import supervised
 from services.shared.mysql.gtid import difference
-from services.shared.mysql.privileges import accounts_script
+from services.shared.mysql.privileges import Task, accounts_script
 from services.shared.registry.policy import Durability
 from services.shared.topology.convert import key_from_proto
 from tests.support.recovery.lab_world import insert, is_writable, rows
@@ -577,6 +577,7 @@ async def test_single_server_gets_its_first_replica(flavor: Flavor, tmp_path: Pa
 @pytest.mark.mariadb
 async def test_copy_of_a_mariadb_primary_does_not_run_its_scheduled_events(lab: Lab, tmp_path: Path) -> None:
     p, r1 = fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB, options=("--event-scheduler=ON",))
+    await fleet.permit(Task.MOVE_EVENTS)
     await p.execute("CREATE TABLE app.ticks (id SERIAL, server BIGINT)")
     await p.execute("CREATE EVENT app.tick ON SCHEDULE EVERY 1 SECOND DO INSERT app.ticks SET server = @@server_id")
     async with managed(fleet, tmp_path) as suite:

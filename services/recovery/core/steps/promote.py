@@ -109,7 +109,7 @@ def _restore_pair(instance: Instance, other: InstanceKey) -> Operations:
     )
 
 
-def enable_events(instance: Instance, old_primary: Instance, members: Iterable[Instance]) -> Operations:
+def enable_events(instance: Instance, old_primary: Instance, members: Iterable[Instance]) -> tuple[EnableEvent, ...]:
     """Return the operations that enable the old primary's scheduled events on the new one.
 
     Replication disables every event on a replica, whatever its state on the source. So events that were disabled on the

@@ -19,6 +19,7 @@ from services.recovery.core.procedures.rebuild import is_cloned
 from services.recovery.core.procedures.upstream import password_checks
 from services.recovery.core.servers.inventory import why_not_cloned
 from services.recovery.core.steps.operations import ExpectPassword
+from services.recovery.core.steps.promote import enable_events
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.mysql.queries import lacks_replication_account, read_configuration
 from services.recovery.execute.settings import ExecutorSettings
@@ -27,6 +28,7 @@ from services.recovery.execute.waiting import TimeLimit
 from services.recovery.execute.work import describe
 from services.recovery.health.accounts import ReplicationUser, account_problems, select_replication_users
 from services.recovery.health.readiness import (
+    events_would_stop,
     key_changed,
     login_failed,
     privileges_missing,
@@ -56,10 +58,16 @@ _TASKS: Final = (Task.PROBE, Task.RECOVER, Task.FENCE)
 
 
 class _Login(NamedTuple):
-    """What a successful check has read; `rebuild_obstacle` is empty if the server can be cloned, and cloned from."""
+    """What a successful check has read.
+
+    Attributes:
+        rebuild_obstacle: Empty if the server can be cloned, and cloned from.
+        events_grant: The statement that would permit recovery to move scheduled events; empty if it may.
+    """
 
     users: list[ReplicationUser]
     rebuild_obstacle: str
+    events_grant: str
 
 
 @dataclass(slots=True)
@@ -82,6 +90,7 @@ class _ClusterLogins:
     users: dict[InstanceKey, list[ReplicationUser]] = field(default_factory=dict)
     account_problem: Condition | None = None
     rebuild_refusals: dict[InstanceKey, str] = field(default_factory=dict)
+    events_grants: dict[InstanceKey, str] = field(default_factory=dict)
 
     @property
     def problem(self) -> Condition | None:
@@ -154,7 +163,7 @@ class LoginChecks:
             starts = [state.writable_starts.get(server.key) == server.process for server in logins.servers]
             upstreams = [self._password_checks(server) for server in logins.servers]
             policies = [self._node.policies.policy(cluster_id, server.key) for server in logins.servers]
-            rules = [(policy.is_strict, policy.rebuild_by_hook) for policy in policies]
+            rules = [(policy.is_strict, policy.rebuild_by_hook, policy.move_events) for policy in policies]
             basis = accounts, password, upstreams, rules, starts
             if logins.basis != basis:
                 logins.basis, logins.valid_until_s = basis, 0.0
@@ -198,14 +207,26 @@ class LoginChecks:
             if isinstance(result, Condition):
                 logins.problems[server.key] = result
                 break  # Further refused logins would add nothing, and count towards a lock of the account.
-            logins.users[server.key], logins.rebuild_refusals[server.key] = result
+            logins.users[server.key], logins.rebuild_refusals[server.key], logins.events_grants[server.key] = result
         self._running.discard(cluster_id)
         now_s = logins.due_s = time.monotonic()
         if logins.basis is basis:
-            logins.account_problem = next(account_problems(logins.servers, logins.users), None)
+            replication_problem = next(account_problems(logins.servers, logins.users), None)
+            logins.account_problem = replication_problem or self._events_problem(cluster_id, logins)
             logins.due_s += _RETRY_S * 2 ** min(logins.failed_turns, 3) if logins.problem else period_s
             logins.failed_turns = logins.failed_turns + 1 if logins.problem else 0
             logins.valid_until_s = now_s + 3 * period_s
+
+    def _events_problem(self, cluster_id: str, logins: _ClusterLogins) -> Condition | None:
+        primary = next((server for server in logins.servers if server.leads), None)
+        if primary is None or not self._node.policies.policy(cluster_id).move_events:
+            return None
+        for replica in logins.servers:
+            grant = logins.events_grants.get(replica.key)
+            if replica is not primary and grant and (events := enable_events(replica, primary, ())):
+                name = self._node.state.snapshot.scope_argument(cluster_id)
+                return events_would_stop(primary, name, f"{events[0].database}.{events[0].name}", grant)
+        return None
 
     async def _check(self, server: Instance, threads: TaskThreads) -> Condition | _Login:
         now_s = time.monotonic()
@@ -236,11 +257,11 @@ class LoginChecks:
         limit.begin(session.abort)
         try:
             with session:
-                rows = session.query("SHOW GRANTS", within=_TIMEOUT)[0]
+                rows, (login,) = session.query("SHOW GRANTS", "SELECT CURRENT_USER() AS account", within=_TIMEOUT)
+                account = str(login["account"])
                 grants = [str(grant) for row in rows for grant in row.values()]
                 tasks = (*_TASKS, Task.PERSIST) if policy.is_strict else _TASKS  # Else MySQL would start writable.
                 if missing := missing_privileges(grants, tasks, session.dialect):
-                    account = str(session.query("SELECT CURRENT_USER() AS account")[0][0]["account"])
                     return privileges_missing(server.key, missing, grant_statement(missing, account))
                 for check in self._password_checks(server):
                     if unusable := password_problem(check, session, self._settings.credentials):
@@ -254,7 +275,9 @@ class LoginChecks:
                 if is_cloned(session.dialect, policy):
                     refusal = session.why_cannot_receive() or session.why_cannot_donate()
                     refusal = refusal or (_why_tables_not_cloned(session, server) if server.leads else "")
-                return _Login([ReplicationUser.of(row) for row in rows], refusal)
+                missing = missing_privileges(grants, [Task.MOVE_EVENTS], session.dialect)
+                events_grant = grant_statement(missing, account) if missing else ""
+                return _Login([ReplicationUser.of(row) for row in rows], refusal, events_grant)
         except KeyRefused:
             return key_changed(self._node.name, server.key)
         except MysqlError as error:
