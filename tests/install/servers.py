@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from datetime import timedelta
 from pathlib import Path
 from typing import Final
 
@@ -28,7 +29,7 @@ async def start_servers(
     template = find_template(distribution)
     credentials = template.credentials
     certificates = directory / "certificates"
-    Authority(certificates).issue("mysql")
+    Authority(certificates).issue("mysql", valid_for=timedelta(days=365))  # An earlier expiry is a warning.
     servers: list[Server] = []
     for server_id, spec in enumerate(parse_topology(_LAYOUT.topology), start=1):
         host = network.add_host(address(spec.data_center, 11))
