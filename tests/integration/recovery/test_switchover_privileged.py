@@ -17,6 +17,7 @@ from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
+from services.shared.mysql.privileges import Task
 from services.shared.mysql.read_only import REFUSALS_KEPT_S
 from services.shared.runtime.clock import utc_now
 from tests.support.recovery.change_world import changing
@@ -217,6 +218,7 @@ async def test_what_mysql_still_logs_while_it_is_read_only_is_handed_over_or_nam
 @pytest.mark.mariadb
 async def test_scheduled_event_of_root_moves_to_the_new_primary_and_writes_nothing_on_the_old_one(lab: Lab) -> None:
     p, r1 = fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
+    await fleet.permit(Task.MOVE_EVENTS)
     await p.execute("RENAME USER root@'%' TO root@'127.0.0.1'", "CREATE TABLE app.ticks (id SERIAL, server BIGINT)")
     await p.execute("CREATE EVENT app.tick ON SCHEDULE EVERY 1 SECOND DO INSERT app.ticks SET server = @@server_id")
     for server in fleet:

@@ -10,6 +10,7 @@ import pytest
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
 from lab.nodes.operator import Operator, is_read_only, named_shop, suite_of
 from lab.nodes.outcome import ended_of_kind
 from tests.integration.suite.test_suite_upgrades import command_for
@@ -80,6 +81,7 @@ async def test_strict_mariadb_is_healthy_only_with_the_printed_option_file(lab: 
         await b.start("--read-only=OFF")
         await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FENCE, b)
         await expect(suite, health_pb2.VERDICT_WARNING, f"{b.endpoint} starts writable")
+        await eventually(lambda: operator.run("drain {a} --plan"), within=30, message="b acknowledges again")
 
         await operator.run(f"roll shop -- {command}", within_s=200)
         await expect(suite, health_pb2.VERDICT_HEALTHY)
