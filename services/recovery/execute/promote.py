@@ -102,7 +102,7 @@ def _with_events(work: AnyWork, result: PromoteResult) -> PromoteResult:
 
 
 def send_events(work: AnyWork, within_s: float) -> tuple[str, bool]:
-    """Enable the step's scheduled events; return what was not done, if anything, and whether for lack of time.
+    """Enable the step's scheduled events; return what was not done, if anything, and whether a later step may do it.
 
     An event must still have the definer from the plan. Whoever may write events could replace one of an administrator
     shortly before a promotion, and it would run with the privileges of that administrator.
@@ -114,7 +114,7 @@ def send_events(work: AnyWork, within_s: float) -> tuple[str, bool]:
         if monotonic_s() - began_s > within_s:
             return "further scheduled events are enabled after that", True
         if problem := send_without_waiting(work, (event,)):
-            return problem, False
+            return problem, work.session.was_idle
     return "", False
 
 

@@ -56,7 +56,7 @@ class PromoteResult(StepResult):
 
     Attributes:
         since: Time from when the server became writable to the end of the step; None: it was writable before.
-        events_left: Not all scheduled events were enabled: each takes a disk write, and applications wait.
+        events_left: A later step is to enable the other scheduled events, with more time or a new session.
     """
 
     since: timedelta | None = None
