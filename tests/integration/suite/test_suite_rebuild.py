@@ -522,7 +522,7 @@ async def test_standby_that_has_taken_writes_becomes_a_standby_again(flavor: Fla
             assert "exported and discarded" in plan
             assert await is_writable(x)
 
-            await operator.run(command)
+            await operator.run(command, within_s=120)
 
             await operator.await_roles("shop", {"p": "primary", "x": "replica", "y": "replica"})
             await insert(p, 3)
