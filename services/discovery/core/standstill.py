@@ -29,8 +29,12 @@ class Standstills:
         """Apply a new reading of a server, with the last one of its only source; return whether `of` has changed."""
         key, was_still = replica.key, replica.key in self._still
         has_moved = _applied(before) != _applied(replica)
-        if source is None or has_moved or not _lacks(replica, replica.channels[0].executed_position, source):
+        if source is None or not _lacks(replica, replica.channels[0].executed_position, source):
             self.forget(key)
+        elif has_moved:
+            self.forget(key)
+            if _hides_it(before, replica, source):  # It may have stopped just before this reading.
+                self._behind_since[key] = now
         elif not _hides_it(before, replica, source):
             self._behind_since.pop(key, None)
         elif now - self._behind_since.setdefault(key, source.reading.last_seen_time or now) >= REASONABLE_LAG:

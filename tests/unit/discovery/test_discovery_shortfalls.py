@@ -87,3 +87,9 @@ def test_standstill(of_channel: dict[str, Any], of_source: dict[str, Any], stand
     assert bool(standstills.of(R.key)) is stands_still, "it outlasts the source"
     standstills.note(replica, replace(replica, executed_gtid_set="0-1-6"), source, NOW + MINUTE)
     assert not standstills.of(R.key)
+
+
+def test_standstill_counts_from_the_first_reading_of_its_position() -> None:
+    standstills, later = Standstills(), NOW + MINUTE
+    assert not standstills.note(replace(R, executed_gtid_set="0-1-4"), R, P, NOW)
+    assert standstills.note(R, R, replace(P, reading=replace(P.reading, last_seen_time=later)), later)
