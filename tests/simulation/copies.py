@@ -30,7 +30,7 @@ class Witness(Protocol):
 
 
 async def copy_data(
-    server: Server, donor_key: InstanceKey, witness: Witness, *, binds_all: bool = False, is_clone: bool = False
+    server: Server, donor_key: InstanceKey, witness: Witness, *, binds_all: bool = False, session: Session | None = None
 ) -> str:
     """Replace all data of a server with that of a donor, and restart it read-only; return why that failed, if it did.
 
@@ -38,7 +38,7 @@ async def copy_data(
 
     Args:
         binds_all: It restarts with `tx_read_only`, too.
-        is_clone: It is a statement, which can be killed.
+        session: That of a clone, which ends if this session or its statement is killed; None for a hook.
     """
     world, donor = server.world, server.world.server_at(donor_key)
     if donor is None or not donor.runs or not server.runs or not world.is_open(server.host, donor.host):
@@ -49,9 +49,8 @@ async def copy_data(
 
     def is_broken() -> bool:
         is_linked = server.running and donor.running and world.is_open(server.host, donor.host)
-        return (
-            not is_linked or (is_clone and server.is_clone_killed) or processes != (server.process_id, donor.process_id)
-        )
+        is_killed = session is not None and (session.is_killed or server.is_clone_killed)
+        return not is_linked or is_killed or processes != (server.process_id, donor.process_id)
 
     has_failed = await world.until(is_broken, world.copy_s)
     was_running = server.running

@@ -50,6 +50,7 @@ T = TypeVar("T")
 RECOVERY: Final = ContextVar[Recovery | None]("recovery", default=None)
 """The recovery for which the running thread works; None for a lock-out."""
 
+_CLONE_RUNS: Final = 3634
 _CLONE_FAILED: Final = 3862
 _RESULTS: Final = ("dynamic", "static", "process", "replication", "connections", "filters", "status")
 _FIELDS: Final = (
@@ -218,7 +219,12 @@ class ModelSession(port.Session):
         if not isinstance(operation, op.Clone):
             await statements.apply(link, operation)
             return
-        clone = self._world.spawn(copy_data(link.server, operation.donor, self._witness, is_clone=True))
+        server = link.server
+        if any(session.is_cloning for session in server.sessions):
+            raise StatementFailed(str(self.key), _CLONE_RUNS, "Too many concurrent clone operations")
+        link.is_cloning = True
+        clone = self._world.spawn(copy_data(server, operation.donor, self._witness, session=link))
+        clone.add_done_callback(lambda _: link.end_clone())
         if problem := await asyncio.shield(clone):
             raise StatementFailed(str(self.key), _CLONE_FAILED, problem)
 

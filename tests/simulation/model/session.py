@@ -58,6 +58,7 @@ class Session:
         on_end: Called when the server ends it.
         has_seen_shutdown: The server has ended it with error 1053.
         activity: Number of statements that it has received; `is_executing` while one runs.
+        is_cloning: It runs a clone, so it stays with its lock even after its client has left.
     """
 
     server: Server
@@ -76,6 +77,7 @@ class Session:
     has_seen_shutdown: bool = False
     activity: int = 0
     is_executing: bool = False
+    is_cloning: bool = False
 
     def __post_init__(self) -> None:
         self.id = next(self.server.connection_ids)
@@ -163,12 +165,22 @@ class Session:
 
     def close(self) -> None:
         if self.is_open:
-            self.is_open, self.lock, self.has_executor_lock = False, None, False
-            if self.waiting is None:
+            self.is_open, self.lock = False, None
+            self.has_executor_lock &= self.is_cloning
+            if self.waiting is None and not self.is_cloning:
                 self.server.sessions.remove(self)
             self.server.world.changed()
 
+    def end_clone(self) -> None:
+        self.is_cloning = False
+        if not self.is_open and self in self.server.sessions:
+            self.server.sessions.remove(self)
+            self.server.world.changed()
+
     def kill(self) -> None:
+        if self.is_cloning:
+            self.is_killed = True
+            self.end_clone()
         if self.is_open:
             self.is_killed = True
             self.close()
