@@ -12,6 +12,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.model.step import StepKind
 from services.recovery.core.servers.positions import applied_all, channel_from
 from services.recovery.core.servers.replicate_from import UNKNOWN_HOST, changed_settings
 from services.recovery.core.steps.operations import (
@@ -318,7 +319,8 @@ def await_replicating(
             return channel_from(work.session.read_settings(state), source)
         if channel is None or why_not_applying(state, source):
             break
-        if work.command.step.undo:  # A cancellation rolls such a step back; any other one is completed.
+        # A cancellation rolls a step back, or ends a change that has sent its statements; any other step is completed.
+        if work.command.step.undo or work.command.step.kind is StepKind.CHANGE:
             work.guard.wait_on()
         if channel.io_errno == NO_PUBLIC_KEY and may_request_key:
             _change_receiver(work, channel.name, RequestPublicKey(channel.name))
