@@ -14,7 +14,6 @@ from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.channels import when_applied
 from services.recovery.execute.promote import send_events
 from services.recovery.execute.work import AnyWork, StepFailed
-from services.shared.mysql.errors import ConnectionLost
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.key import InstanceKey
 
@@ -38,10 +37,7 @@ def _finish_promotion(work: AnyWork) -> StepResult:
         work.send_all(removal)
     except StepFailed as failed:
         return work.later(failed)
-    if problem := send_events(work, _LATER_EVENTS_S)[0]:
-        if work.session.was_idle:  # The step is repeated in a new session, which has the privileges granted since.
-            raise ConnectionLost(str(work.session.key), 0, problem)
-        return work.failed(f"some scheduled events remain disabled: {problem}")
+    send_events(work, _LATER_EVENTS_S)
     return work.done("no longer has a source" if removal else "its scheduled events are enabled")
 
 

@@ -68,7 +68,7 @@ def promote(work: Work[PromoteCommand]) -> StepResult:
     if state.channels and not in_pair:
         work.remember_account(state.channels[0].name)
     is_stopping = not in_pair and any(_is_stopping(work, channel) for channel in state.channels)
-    problem = "its IO thread has not stopped yet" if is_stopping else send_without_waiting(work, rest, in_pair=in_pair)
+    problem = "its IO thread has not stopped yet" if is_stopping else _send_remaining(work, rest, in_pair=in_pair)
     reading = apply_all(writable if problem or in_pair else (*writable, *rest), state)
     outcome = ("writable" if opens else "promoted, with writes closed") + (f"; but {problem}" if problem else "")
     result = _with_events(work, PromoteResult(work.number, StepState.DONE, outcome, reading=reading))
@@ -97,28 +97,35 @@ def _channel_operations(work: AnyWork, state: Instance) -> Operations:
 
 def _with_events(work: AnyWork, result: PromoteResult) -> PromoteResult:
     """Enable the scheduled events for which there is time; return the result with what is left."""
-    problem, events_left = send_events(work, _EVENTS_S)
-    return replace(result, outcome=f"{result.outcome}; but {problem}", events_left=events_left) if problem else result
+    try:
+        send_events(work, _EVENTS_S)
+    except StepFailed as failed:
+        events_left = failed.refusal is None or work.session.was_idle
+        return replace(result, outcome=f"{result.outcome}; but {failed.error}", events_left=events_left)
+    return result
 
 
-def send_events(work: AnyWork, within_s: float) -> tuple[str, bool]:
-    """Enable the step's scheduled events; return what was not done, if anything, and whether a later step may do it.
+def send_events(work: AnyWork, within_s: float) -> None:
+    """Enable the step's scheduled events.
 
     An event must still have the definer from the plan. Whoever may write events could replace one of an administrator
     shortly before a promotion, and it would run with the privileges of that administrator.
+
+    Raises:
+        StepFailed: One was refused, or the time is over.
     """
     events = work.command.step.operations_of(EnableEvent)
     disabled = work.session.disabled_events() if events else set()
+    remaining = [event for event in events if (event.database, event.name, event.definer) in disabled]
     began_s = monotonic_s()
-    for event in (event for event in events if (event.database, event.name, event.definer) in disabled):
+    for index, event in enumerate(remaining):
         if monotonic_s() - began_s > within_s:
-            return "further scheduled events are enabled after that", True
-        if problem := send_without_waiting(work, (event,)):
-            return problem, work.session.was_idle
-    return "", False
+            raise StepFailed("further scheduled events are not enabled yet", remaining[index:])
+        with work.attempt(*remaining[index:]):
+            work.send_or_leave(event)
 
 
-def send_without_waiting(work: AnyWork, operations: Operations, *, in_pair: bool = False) -> str:
+def _send_remaining(work: AnyWork, operations: Operations, *, in_pair: bool) -> str:
     """Send the remaining statements after a server is writable; it stays so if they fail.
 
     Return what was not done and why, or nothing. The server is not published yet, so slow statements continue in the
