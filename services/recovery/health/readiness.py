@@ -27,6 +27,11 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.procedures.side_effects import SideEffects
+from services.recovery.core.steps.operations import (
+    EnableEvent,
+    dialect_of,
+    sql_of,
+)
 from services.recovery.health.group import not_ready
 from services.recovery.health.replicas import no_ready_replica, server_problems
 from services.recovery.health.verdict import condition_of
@@ -39,6 +44,8 @@ from services.shared.topology.reading_update import with_age
 from services.shared.topology.server import GroupMemberState
 
 _OVERDUE: Final = "drain-overdue"
+_MOST_EVENTS: Final = 20
+"""The most that one advice enables; the next one has the others."""
 RECOVERY_BLOCKED: Final = "recovery-blocked"
 _NOT_REHEARSED: Final = not_ready(
     "not-rehearsed",
@@ -302,6 +309,15 @@ def events_would_stop(primary: Instance, cluster_name: str, event: str, grant: s
     by_operator = advised.set_policy(Scope(primary.cluster_id), cluster_name, move_events=False)
     advice = Advice.of(RunSql(primary.key, (grant,))) | Advice.of(by_operator, when="you enable them yourself")
     return not_ready("events-would-stop", evidence, advice, primary.key)
+
+
+def events_stopped(primary: Instance, events: Sequence[EnableEvent]) -> Condition:
+    first, more = events[0], f" and {len(events) - 1} more" if len(events) > 1 else ""
+    evidence = f"scheduled events are still disabled on {primary.key} as on a replica: {first.database}.{first.name}"
+    enable = RunSql(primary.key, sql_of(events[:_MOST_EVENTS], dialect_of(primary)))
+    advice = Advice.of(enable, when="they are meant to run")
+    advice |= by_hand("disable or drop it on the primary").when("one is not meant to run")
+    return not_ready("events-stopped", evidence + more, advice, primary.key)
 
 
 def upstream_password_unusable(node: str, problem: str, advice: str) -> Condition:

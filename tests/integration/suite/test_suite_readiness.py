@@ -19,6 +19,7 @@ from lab.nodes.certificates import Authority
 from lab.nodes.operator import named_shop, suite_of
 from lab.nodes.receivers import message_receiver
 from lab.nodes.suite import Suite, SuiteNode
+from lab.writer import Writer
 from services.shared.mysql.dialect import Dialect
 from services.shared.registry.policy import LossRule
 from services.shared.runtime.grpc_client import open_channel
@@ -177,3 +178,25 @@ async def test_events_move_with_the_primary_or_are_reported_before(lab: Lab, fla
         p.kill()
 
         await eventually(lambda: a.query("SHOW EVENTS FROM app WHERE Status = 'ENABLED'"), within=30)
+
+
+async def test_events_that_a_promotion_left_disabled_are_reported_until_they_run(lab: Lab, tmp_path: Path) -> None:
+    """An event that an operator has disabled is neither reported, nor enabled by the promotion after the next."""
+    p, a, b = fleet = await lab.deploy("p -> a b")
+    create = "CREATE DEFINER = app EVENT app.{} ON SCHEDULE EVERY 1 DAY {} DO DO 1"
+    await p.execute(create.format("nightly", "ENABLE"), create.format("retired", "DISABLE"))
+    await fleet.caught_up()
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        grant = (await expect_readiness(suite, "events-would-stop")).conditions[-1].advice
+        with Writer(tuple(fleet), pause_s=0.05):
+            await operator.run("switchover shop --to {a}")
+            await a.execute(*grant.options[0].steps[0].run_sql.statements)
+
+            advice = (await expect_readiness(suite, "events-stopped")).conditions[-1].advice
+            await a.execute(*advice.options[0].steps[0].run_sql.statements)
+            await expect_readiness(suite, "")
+            await operator.run("switchover shop --to {b}")
+
+        assert [row["Name"] for row in await b.query("SHOW EVENTS FROM app WHERE Status = 'ENABLED'")] == ["nightly"]
+        await expect_readiness(suite, "")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
@@ -109,23 +109,21 @@ def _restore_pair(instance: Instance, other: InstanceKey) -> Operations:
     )
 
 
-def enable_events(instance: Instance, old_primary: Instance, members: Iterable[Instance]) -> tuple[EnableEvent, ...]:
+def enable_events(instance: Instance, old_primary: Instance, members: Collection[Instance]) -> tuple[EnableEvent, ...]:
     """Return the operations that enable the old primary's scheduled events on the new one.
 
-    Replication disables every event on a replica, whatever its state on the source. So events that were disabled on the
-    old primary, as far as it was read, stay disabled. Each event keeps its definer, which would otherwise become
-    primacy's account. The old primary disables its own events when it replicates these statements, so they are logged
-    unless they could stop a member's applier: one that checks privileges, or whose server lacks the event.
+    Replication disables every event on a replica, whatever its state on the source; those that an operator has disabled
+    stay so. Each event keeps its definer, which would otherwise become primacy's account. The old primary disables its
+    own events when it replicates these statements, so they are logged unless they could stop a member's applier: one
+    that checks privileges, or whose server lacks the event.
     """
-    settings, before = instance.settings, old_primary.settings
+    settings = instance.settings
     if settings is None:
         return ()
-    disabled = {
-        (event.database, event.name) for event in (before.idle_events if before else ()) if not event.by_replication
-    }
+    disabled = _disabled_by_operator(old_primary, members)
     replicas = [member for member in members if member.channels]
     may_log = not any(map(_may_check_privileges, replicas))
-    present = [_events_of(replica) for replica in replicas if replica.key != old_primary.key]
+    present = [_idle_events(replica) for replica in replicas if replica.key != old_primary.key]
     return tuple(
         EnableEvent(
             event.database,
@@ -138,10 +136,29 @@ def enable_events(instance: Instance, old_primary: Instance, members: Iterable[I
     )
 
 
+def stopped_events(primary: Instance, members: Collection[Instance]) -> tuple[EnableEvent, ...]:
+    """Return the operations that enable what is still disabled on a primary because it once was a replica.
+
+    There are none while it replicates, or is in a group: such events may run on the server that they come from.
+    """
+    is_origin = primary.leads and not (primary.channels or primary.upstreams or primary.group)
+    return enable_events(primary, primary, members) if is_origin else ()
+
+
+def _disabled_by_operator(primary: Instance, members: Collection[Instance]) -> set[tuple[str, str]]:
+    """Return the events that are not meant to run. Only the member that was the primary at that time shows this."""
+    return _idle_events(primary) & {
+        (event.database, event.name)
+        for member in (primary, *members)
+        for event in (member.settings.idle_events if member.settings else ())
+        if not event.by_replication
+    }
+
+
 def _may_check_privileges(replica: Instance) -> bool:
     channels = replica.channels if not dialect_of(replica).mariadb else ()
     return any(channel.settings is None or channel.settings.privilege_checks_user for channel in channels)
 
 
-def _events_of(replica: Instance) -> set[tuple[str, str]]:
-    return {(event.database, event.name) for event in (replica.settings.idle_events if replica.settings else ())}
+def _idle_events(server: Instance) -> set[tuple[str, str]]:
+    return {(event.database, event.name) for event in (server.settings.idle_events if server.settings else ())}

@@ -19,7 +19,7 @@ from services.recovery.core.procedures.rebuild import is_cloned
 from services.recovery.core.procedures.upstream import password_checks
 from services.recovery.core.servers.inventory import why_not_cloned
 from services.recovery.core.steps.operations import ExpectPassword
-from services.recovery.core.steps.promote import enable_events
+from services.recovery.core.steps.promote import enable_events, stopped_events
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.mysql.queries import lacks_replication_account, read_configuration
 from services.recovery.execute.settings import ExecutorSettings
@@ -28,6 +28,7 @@ from services.recovery.execute.waiting import TimeLimit
 from services.recovery.execute.work import describe
 from services.recovery.health.accounts import ReplicationUser, account_problems, select_replication_users
 from services.recovery.health.readiness import (
+    events_stopped,
     events_would_stop,
     key_changed,
     login_failed,
@@ -63,11 +64,13 @@ class _Login(NamedTuple):
     Attributes:
         rebuild_obstacle: Empty if the server can be cloned, and cloned from.
         events_grant: The statement that would permit recovery to move scheduled events; empty if it may.
+        disabled_events: See `Session.disabled_events`; empty unless it is a primary that may have stopped events.
     """
 
     users: list[ReplicationUser]
     rebuild_obstacle: str
     events_grant: str
+    disabled_events: set[tuple[str, str, str]]
 
 
 @dataclass(slots=True)
@@ -89,8 +92,7 @@ class _ClusterLogins:
     problems: dict[InstanceKey, Condition] = field(default_factory=dict)
     users: dict[InstanceKey, list[ReplicationUser]] = field(default_factory=dict)
     account_problem: Condition | None = None
-    rebuild_refusals: dict[InstanceKey, str] = field(default_factory=dict)
-    events_grants: dict[InstanceKey, str] = field(default_factory=dict)
+    latest: dict[InstanceKey, _Login] = field(default_factory=dict)
 
     @property
     def problem(self) -> Condition | None:
@@ -122,10 +124,10 @@ class LoginChecks:
     def rebuild_refusals(self) -> dict[str, str]:
         """The first reason why a clone would fail, with the remedy, for each cluster that has one."""
         return {
-            cluster_id: refusal
+            cluster_id: login.rebuild_obstacle
             for cluster_id, logins in self._clusters.items()
             for server in reversed(logins.servers)
-            if (refusal := logins.rebuild_refusals.get(server.key))
+            if (login := logins.latest.get(server.key)) and login.rebuild_obstacle
         }
 
     async def run(self) -> NoReturn:
@@ -207,7 +209,7 @@ class LoginChecks:
             if isinstance(result, Condition):
                 logins.problems[server.key] = result
                 break  # Further refused logins would add nothing, and count towards a lock of the account.
-            logins.users[server.key], logins.rebuild_refusals[server.key], logins.events_grants[server.key] = result
+            logins.users[server.key], logins.latest[server.key] = result.users, result
         self._running.discard(cluster_id)
         now_s = logins.due_s = time.monotonic()
         if logins.basis is basis:
@@ -221,9 +223,15 @@ class LoginChecks:
         primary = next((server for server in logins.servers if server.leads), None)
         if primary is None or not self._node.policies.policy(cluster_id).move_events:
             return None
+        members = self._node.policies.topology().members(cluster_id)
+        # Discovery's list of events can be from before the promotion that has enabled them.
+        disabled = login.disabled_events if (login := logins.latest.get(primary.key)) else set()
+        suspects = stopped_events(primary, members)
+        if stopped := [event for event in suspects if (event.database, event.name, event.definer) in disabled]:
+            return events_stopped(primary, stopped)
         for replica in logins.servers:
-            grant = logins.events_grants.get(replica.key)
-            if replica is not primary and grant and (events := enable_events(replica, primary, ())):
+            grant = login.events_grant if (login := logins.latest.get(replica.key)) else ""
+            if replica is not primary and grant and (events := enable_events(replica, primary, members)):
                 name = self._node.state.snapshot.scope_argument(cluster_id)
                 return events_would_stop(primary, name, f"{events[0].database}.{events[0].name}", grant)
         return None
@@ -277,7 +285,8 @@ class LoginChecks:
                     refusal = refusal or (_why_tables_not_cloned(session, server) if server.leads else "")
                 missing = missing_privileges(grants, [Task.MOVE_EVENTS], session.dialect)
                 events_grant = grant_statement(missing, account) if missing else ""
-                return _Login([ReplicationUser.of(row) for row in rows], refusal, events_grant)
+                disabled_events = session.disabled_events() if stopped_events(server, ()) else set()
+                return _Login([ReplicationUser.of(row) for row in rows], refusal, events_grant, disabled_events)
         except KeyRefused:
             return key_changed(self._node.name, server.key)
         except MysqlError as error:
