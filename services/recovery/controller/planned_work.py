@@ -218,7 +218,7 @@ class PlannedWorkRequests:
                     place.primary,
                     place.situation.servers,
                     guard,
-                    partial(self._require_copy, place, endpoint),
+                    partial(self._require_copy, place, endpoint, site),
                 )
             if problem := await self._monitoring.discover(endpoint):
                 remedy = "" if login else "; --admin-user creates primacy's accounts on a blank server"
@@ -227,13 +227,19 @@ class PlannedWorkRequests:
             await self._set_site(endpoint, site, owner)
         return await self._advance([job], wait, progress)
 
-    async def _require_copy(self, place: Workplace, endpoint: InstanceKey, version: str) -> None:
+    async def _require_copy(self, place: Workplace, endpoint: InstanceKey, site: str, version: str) -> None:
         """Refuse a blank server whose copy would be refused, before it gets accounts and settings."""
         plan = await self._app.requests.plan_rebuild_as_member(
             drains.as_prepared(place, endpoint, version), place.record
         )
-        if plan.refusal is not None:
-            raise WorkRefused(f"{endpoint} was not added, and nothing was changed there: {plan.refusal_reason}")
+        refusal = plan.refusal_reason if plan.refusal is not None else ""
+        # Where sites come from labels, that of the server is known only once it has an account and was read.
+        registry, members = self._state.registry, place.situation.servers
+        if all(member.key in registry.sites for member in members if member.data_center):
+            site = site or registry.site_of([endpoint]) or place.server(endpoint).data_center
+            refusal = refusal or drains.why_site_is_needed(place, site)
+        if refusal:
+            raise WorkRefused(f"{endpoint} was not added, and nothing was changed there: {refusal}")
 
     async def _set_site(self, endpoint: InstanceKey, site: str, owner: str) -> None:
         try:

@@ -66,11 +66,11 @@ async def test_blank_server_is_added_with_the_login_of_its_administrator(lab: La
         await fleet["p"].execute("CREATE TABLE shop.old (id INT) ENGINE=MyISAM", "INSERT shop.old VALUES (1), (2), (3)")
         await fleet.caught_up()
         assert "shop.old" in await operator.run(add, code=1)
-        assert not await blank.query(f"SELECT 1 FROM mysql.user WHERE user = '{accounts.management.user}'")
 
         await fleet["p"].execute("ALTER TABLE shop.old ENGINE=InnoDB")
         await fleet.caught_up()
         assert "with --site; the cluster has dc1" in " ".join((await operator.run(add, code=1)).split())
+        assert not await blank.query(f"SELECT 1 FROM mysql.user WHERE user = '{accounts.management.user}'")
 
         async with supervised(blank):
             with Writer([fleet["p"]], pause_s=0.01):

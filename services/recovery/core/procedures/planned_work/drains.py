@@ -443,11 +443,15 @@ def join(place: Workplace, endpoint: InstanceKey, site: str, owner: str) -> Move
     discovered = instance_of(place.discovered, server.key)
     if discovered.reading.has_failed or site not in ("", discovered.data_center):
         return Waiting(f"{server.key} is being read", server.key)
-    sites = sorted({member.data_center for member in place.situation.servers} - {""})
-    if sites and not discovered.data_center:
-        refusal = f"{server.key} was not added: name its site with --site; the cluster has {', '.join(sites)}"
-        return Store(place.work.without_drained(entry.endpoint), refusal=refusal)
+    if reason := why_site_is_needed(place, discovered.data_center):
+        return Store(place.work.without_drained(entry.endpoint), refusal=f"{server.key} was not added: {reason}")
     return Copy(entry)
+
+
+def why_site_is_needed(place: Workplace, site: str) -> str:
+    """Return the refusal of a new server without a site in a cluster that has sites; otherwise nothing."""
+    sites = sorted({member.data_center for member in place.situation.servers} - {""})
+    return f"name its site with --site; the cluster has {', '.join(sites)}" if sites and not site else ""
 
 
 def detach(place: Workplace, endpoint: InstanceKey, terms: DrainTerms) -> Move | None:
