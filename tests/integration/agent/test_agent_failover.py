@@ -172,6 +172,8 @@ async def test_the_candidate_gets_what_only_the_files_of_the_dead_primary_have(
         assert await rows(successor) == [1, 2, 3, 4, 5, 6, 7]
         assert await successor.query("SELECT id FROM app.blobs WHERE content = REPEAT('y', 9000000)")
 
+        (sibling,) = (replica for replica in world.fleet.replicas if replica is not successor)
+        await sibling.execute("START REPLICA IO_THREAD")  # If a probe has seen the stop, the failover has kept it.
         await primary.shutdown()
         await primary.start()
         await eventually(lambda: is_replicating(primary), within=60, retry_on=pymysql.MySQLError, message=world.logs)
