@@ -63,7 +63,11 @@ def in_transaction(innodb_status: str) -> set[int] | None:
 
 
 def kill_idle(dialect: Dialect, sessions: Sequence[tuple[int, int]]) -> tuple[str, ...]:
-    """Return statements that kill sessions, given as ID and activity, unless their activity has changed."""
+    """Return statements that kill sessions, given as ID and activity, unless their activity has changed.
+
+    On MySQL, each session that is spared gives error 1094. Neither flavor can check and kill atomically, so a
+    transaction that begins between the two fails.
+    """
     if dialect.mariadb:
         size = math.ceil(len(sessions) / _MOST_SCANS) or 1
         return tuple(_kill_idle_on_mariadb(sessions[first : first + size]) for first in range(0, len(sessions), size))
@@ -75,9 +79,8 @@ def kill_idle(dialect: Dialect, sessions: Sequence[tuple[int, int]]) -> tuple[st
             f" WHERE PROCESSLIST_ID = {connection_id:d} AND PROCESSLIST_COMMAND = 'Sleep'"
             " AND NOT EXISTS (SELECT 1 FROM performance_schema.events_transactions_current AS transactions"
             " WHERE transactions.THREAD_ID = threads.THREAD_ID AND transactions.STATE = 'ACTIVE')"
-            f" AND {_MYSQL_ACTIVITY} = {activity:d}), CONCAT('KILL ', {connection_id:d}), 'DO 0')",
-            "PREPARE kill_idle FROM @kill",
-            "EXECUTE kill_idle",
+            f" AND {_MYSQL_ACTIVITY} = {activity:d}), {connection_id:d}, 0)",
+            "KILL @kill",
         )
     )
 

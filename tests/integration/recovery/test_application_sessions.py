@@ -10,8 +10,10 @@ import pytest
 from lab import Flavor, Lab
 from lab.eventually import eventually
 from services.recovery.execute.mysql.adapter import MysqlSession
+from services.recovery.execute.session import NO_SUCH_SESSION
 from services.shared.mysql.application_sessions import kill_idle
 from services.shared.mysql.connect import ConnectionSettings
+from services.shared.mysql.errors import StatementFailed
 from tests.support.recovery.lab_world import key_of
 
 
@@ -45,7 +47,13 @@ async def test_only_a_quiet_session_outside_a_transaction_is_closed(flavor: Flav
             ids = [connection.thread_id() for connection in connections]  # type: ignore[no-untyped-call]
             idle = await eventually(idle_sessions, within=10)
             pinged.ping(reconnect=False)
-            session.query(*kill_idle(session.dialect, idle))
+            statements = kill_idle(session.dialect, sorted(idle, reverse=True))  # The spared session comes first.
+            if flavor is Flavor.MARIADB:
+                session.query(*statements)
+            else:
+                with pytest.raises(StatementFailed) as spared:
+                    session.query(*statements)
+                assert spared.value.number == NO_SUCH_SESSION
 
             for connection in (pinged, reading, writing):
                 connection.commit()
