@@ -21,6 +21,7 @@ from lab.nodes.receivers import message_receiver
 from lab.nodes.suite import Suite, SuiteNode
 from lab.writer import Writer
 from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.privileges import Task
 from services.shared.registry.policy import LossRule
 from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.nodes import Service
@@ -200,3 +201,21 @@ async def test_events_that_a_promotion_left_disabled_are_reported_until_they_run
 
         assert [row["Name"] for row in await b.query("SHOW EVENTS FROM app WHERE Status = 'ENABLED'")] == ["nightly"]
         await expect_readiness(suite, "")
+
+
+@pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="only the first primary shows it as DISABLED")
+async def test_disabled_event_stays_disabled_after_its_primary_is_retired(lab: Lab, tmp_path: Path) -> None:
+    p, _, b = fleet = await lab.deploy("p -> a b")
+    await fleet.permit(Task.MOVE_EVENTS)
+    await p.execute("CREATE DEFINER = app EVENT app.unused ON SCHEDULE EVERY 1 DAY DISABLE DO DO 1")
+    await fleet.caught_up()
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await operator.run("switchover shop --to {a}")
+        await operator.run("retire {p}")
+        await expect_readiness(suite, "events-stopped")
+
+        await operator.run("switchover shop --to {b}")
+
+        if await b.query("SHOW EVENTS FROM app WHERE Status = 'ENABLED'"):
+            pytest.fail("the promotion has enabled it")
