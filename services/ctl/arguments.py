@@ -28,7 +28,7 @@ OnlyClusterArgument = Annotated[
 WaitOption = Annotated[
     bool, typer.Option("--wait/--no-wait", help="Show the progress until the end, or return at once.")
 ]
-PlanOption = Annotated[bool, typer.Option("--plan", help="Show what would be done without doing it.")]
+PlanOption = Annotated[bool, typer.Option("--plan", "--dry-run", help="Show what would be done without doing it.")]
 FullPlanOption = Annotated[bool, typer.Option("--full", help="Show each step of a plan with its statements.")]
 WaitTimeoutOption = Annotated[str, typer.Option(metavar="DURATION", help="Longest wait.")]
 ReasonOption = Annotated[str, typer.Option(metavar="TEXT", help="Reason, for the record.")]

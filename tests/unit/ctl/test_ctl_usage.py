@@ -93,12 +93,22 @@ def test_lists_of_commands_have_whole_sentences(capsys: pytest.CaptureFixture[st
         ("members", ["topology"]),
         ("consensus", ["node"]),
         ("routing", ["router"]),
+        ("maintenance on", ["pause", "drain", "server downtime"]),
+        ("promote db2:3306", ["switchover", "failover"]),
+        ("node promote db-c", ["node promote-learner"]),
+        ("server reinit", ["server rebuild"]),
+        ("graceful-master-takeover", ["switchover"]),
         ("nonsense", []),
     ],
 )
 def test_unknown_command_gets_a_suggestion(typed: str, meant: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     assert run(typed.split()) == 2
     assert re.findall(r"`primacy ([^`]+)`", capsys.readouterr().err) == meant
+
+
+def test_dry_run_works_wherever_plan_does() -> None:
+    options = {tuple(option.opts) for _, command in load_commands() for option in command.params}
+    assert {names for names in options if "--plan" in names} == {("--plan", "--dry-run")}
 
 
 def test_version_is_printed(capsys: pytest.CaptureFixture[str]) -> None:

@@ -98,7 +98,9 @@ async def set_policy(
     scope: ScopeArgument,
     reason: WhyOption,
     replace: Annotated[bool, typer.Option("--replace", help="Remove all other fields from the scope.")] = False,
-    plan: Annotated[bool, typer.Option("--plan", help="Only show the result, or the steps of --durability.")] = False,
+    plan: Annotated[
+        bool, typer.Option("--plan", "--dry-run", help="Only show the result, or the steps of --durability.")
+    ] = False,
     full: FullPlanOption = False,
     span: ExpiryOption = "",
     force: ForceOption = False,
