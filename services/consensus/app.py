@@ -201,13 +201,15 @@ class ConsensusApp:
         )
 
     async def primary(self, cluster: str, *, linearizable: bool) -> PublishedPrimary:
-        """Return the primary of a cluster (id, exact alias, a present or former primary), or raise `ClusterUnknown`."""
+        """Return the primary of a cluster (id, exact alias, a member, a former primary), or raise `ClusterUnknown`."""
         if linearizable:
             await self.read_barrier()
         machine = self.loop.machine
         primary = machine.find_primary(cluster)
         if primary is None and (of_server := machine.directory.find_server(cluster)) is not None:
             primary = machine.find_primary(of_server.cluster_id)
+        if primary is None and (cluster_id := machine.clusters.with_endpoint(cluster)):
+            primary = machine.find_primary(cluster_id)
         if primary is None:
             raise ClusterUnknown(cluster)
         return primary

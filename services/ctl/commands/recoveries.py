@@ -129,7 +129,10 @@ def may_be_id(text: str) -> bool:
 
 
 async def whole_id(suite: Suite, start: str) -> str:
-    """Return the id of a recovery, given its first characters; raise `CtlError` if none or several match."""
+    """Return the id of a recovery, given its first characters; raise `CtlError` if none or several match.
+
+    The API also takes eight digits, but nodes of 0.1.0 take only the whole id.
+    """
     if len(start) >= _ID_LENGTH or not may_be_id(start):
         return parse_uuid(start, "ID")
     known = await list_recoveries(suite, pb.ListRecoveriesRequest(page_size=PAGE_SIZE))

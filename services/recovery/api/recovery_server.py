@@ -298,13 +298,16 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
             self._app.note_refused(Attempt(cluster, instance, what, by, reason, str(refused), now, now))
             raise
 
+    def _recovery_id(self, request: Message) -> str:
+        return self._app.archive.full_id(convert_requests.fields_from_request(request, "recovery_id")["recovery_id"])
+
     async def CancelRecovery(self, request: pb.CancelRecoveryRequest, context: Any) -> pb.CancelRecoveryResponse:
         given = convert_requests.fields_from_request(request, "recovery_id")
-        recovery = await self._app.requests.cancel(given["recovery_id"], given["owner"], given["reason"])
+        recovery = await self._app.requests.cancel(self._recovery_id(request), given["owner"], given["reason"])
         return pb.CancelRecoveryResponse(recovery=convert.recovery_to_proto(recovery))
 
     async def GetRecovery(self, request: pb.GetRecoveryRequest, context: Any) -> pb.GetRecoveryResponse:
-        recovery_id = convert_requests.fields_from_request(request, "recovery_id")["recovery_id"]
+        recovery_id = self._recovery_id(request)
         await self._app.archive.arrived(recovery_id)
         return pb.GetRecoveryResponse(recovery=convert.recovery_to_proto(self._app.archive.recovery(recovery_id)))
 
@@ -317,14 +320,16 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
     async def WatchRecovery(
         self, request: pb.WatchRecoveryRequest, context: Any
     ) -> AsyncIterator[pb.WatchRecoveryResponse]:
-        recovery_id = convert_requests.fields_from_request(request, "recovery_id")["recovery_id"]
+        recovery_id = self._recovery_id(request)
         sent, is_full = None, request.view == pb.RECOVERY_VIEW_FULL
         async for revision, recovery in self._app.archive.watch(recovery_id):
             if recovery is None:
                 yield pb.WatchRecoveryResponse(revision=revision)
                 continue
             message = convert.recovery_in_view(recovery, request.view)
-            yield pb.WatchRecoveryResponse(revision=revision, recovery=message if is_full or message != sent else None)
+            # A recovery ends before its record is closed, and clients take the last message for the result.
+            is_due = is_full or message != sent or message.HasField("end_time")
+            yield pb.WatchRecoveryResponse(revision=revision, recovery=message if is_due else None)
             sent = message
 
     async def ListBlockers(self, request: pb.ListBlockersRequest, context: Any) -> pb.ListBlockersResponse:
@@ -357,6 +362,7 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
 
     async def Acknowledge(self, request: policy_pb.AcknowledgeRequest, context: Any) -> policy_pb.AcknowledgeResponse:
         by, which = convert_requests.which_from_request(request)
+        which = replace(which, recovery_id=self._app.archive.full_id(which.recovery_id))
         count = await self._app.operator_actions.acknowledge(by.owner, by.reason, which)
         return policy_pb.AcknowledgeResponse(count=count)
 

@@ -536,6 +536,22 @@ class RecoveryQueries:
     def recovery(self, recovery_id: str) -> Recovery:
         return self._corrected(self._record(recovery_id).recovery)
 
+    def full_id(self, recovery_id: str) -> str:
+        """Return the UUID for a short id such as `0b8e4d3a`. A UUID or an empty text is returned unchanged.
+
+        Raises:
+            RecoveryUnknown: No recovery has that short id.
+            InvalidField: Several have it.
+        """
+        if not recovery_id or "-" in recovery_id:
+            return recovery_id
+        matches = sorted(known for known in self._node_state.records if known.startswith(recovery_id))
+        if not matches:
+            raise RecoveryUnknown(recovery_id)
+        if len(matches) > 1:
+            raise InvalidField("recovery_id", f"matches {len(matches)} recoveries; use the whole UUID")
+        return matches[0]
+
     def _corrected(self, recovery: Recovery) -> Recovery:
         if not (recovery.epoch and (recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER)):
             return recovery
@@ -558,7 +574,7 @@ class RecoveryQueries:
             record = self._record(recovery_id)
             if record.log_index > seen or not record.open:
                 seen = record.log_index
-                yield seen, record.recovery
+                yield seen, record.recovery if record.open else self._corrected(record.recovery)
             if not record.open:
                 return
             try:

@@ -49,7 +49,8 @@ def _keys(endpoints: Sequence[str], field: str) -> list[InstanceKey]:
     return [key_from_request(endpoint, f"{field}[{index}]") for index, endpoint in enumerate(endpoints)]
 
 
-def _optional_uuid(text: str, field: str) -> str:
+def uuid_from_request(text: str, field: str) -> str:
+    """Return a UUID in its canonical form, or raise `InvalidField`. An empty text stays empty."""
     try:
         return str(uuid.UUID(text)) if text else ""
     except ValueError:
@@ -65,7 +66,7 @@ def _time(stamp: Timestamp, field: str) -> datetime:
 
 _COMMON: Final[Mapping[str, Parser]] = {
     **dict.fromkeys(SERVER_FIELDS, key_from_request),
-    **dict.fromkeys(("request_id", "recovery_id", "cluster_id"), _optional_uuid),
+    **dict.fromkeys(("request_id", "recovery_id", "cluster_id"), uuid_from_request),
     **dict.fromkeys(("owner", "reason"), words_from_request),
     **dict.fromkeys(("at_time", "begin_time", "end_time", "since_time", "until_time"), _time),
     "instances": _keys,

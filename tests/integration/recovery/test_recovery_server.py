@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from dataclasses import replace
 from typing import Any
 
 import grpc
@@ -78,6 +79,36 @@ async def test_recovery_is_started_watched_and_listed(served: Served) -> None:
     assert [step.number for step in got.steps] == list(range(1, len(got.steps) + 1))
     assert [step.kind for step in got.steps][-1] == pb.STEP_KIND_VERIFY
     assert got.loss.state == pb.Loss.STATE_UNKNOWN
+
+
+async def test_short_id_names_a_recovery(served: Served) -> None:
+    request = pb.GetRecoveryRequest(recovery_id=REQUEST[:8].upper())
+    assert (await refused(served.stub.GetRecovery(request)))[1] == "RECOVERY_UNKNOWN"
+    served.node.node_state.change_findings((FINDING,), (), first=False)
+    await served.stub.StartRecovery(pb.StartRecoveryRequest(request_id=REQUEST, instance=FAILED))
+    await served.node.closed()
+    served.node.echo()
+    assert (await served.stub.GetRecovery(request)).recovery.recovery_id == REQUEST
+
+    records = served.node.node_state.records
+    records[REQUEST.replace("aa", "bb")] = records[REQUEST]
+    assert (await refused(served.stub.GetRecovery(request)))[1] == "INVALID_FIELD"
+
+
+async def test_last_message_of_a_watch_is_the_result(served: Served) -> None:
+    served.node.node_state.change_findings((FINDING,), (), first=False)
+    await served.stub.StartRecovery(pb.StartRecoveryRequest(request_id=REQUEST, instance=FAILED))
+    await served.node.closed()
+    served.node.echo()
+    records = served.node.node_state.records
+    closed = records[REQUEST]
+    records[REQUEST] = replace(closed, open=True)
+    states = []
+    async for message in served.stub.WatchRecovery(pb.WatchRecoveryRequest(recovery_id=REQUEST)):
+        states.append(message.recovery.state)
+        records[REQUEST] = closed
+        served.node.app.archive.note_change()
+    assert states[-1] == pb.Recovery.STATE_SUCCEEDED
 
 
 async def test_plan_of_the_wire_has_what_the_planner_says(served: Served) -> None:

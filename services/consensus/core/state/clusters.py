@@ -136,6 +136,13 @@ class ClusterRecords:
         """Return the record that has a server; an empty one if there is none."""
         return self.get(self._cluster_ids.get(server_uuid, ""))
 
+    def with_endpoint(self, endpoint: str) -> str:
+        """Return the id of the cluster that has a member at `host:port`; empty = none."""
+        records = (
+            record for record in self._records.values() for member in record.members if member.endpoint == endpoint
+        )
+        return next((record.cluster_id for record in records), "")
+
     def with_subcluster(self, name: str) -> str:
         """Return the id of the cluster that has a subcluster with this name; empty = none."""
         records = (record for record in self._records.values() if name in record.subclusters)
