@@ -13,6 +13,7 @@ import sqlalchemy as sa
 
 from services.consensus.ports import StoreBroken, StoreBusy, StoreError, StoreFull, StoreLost, StoreRefused
 from services.consensus.store.database import Backend
+from services.shared.mysql.read_only import parse_switch
 
 _FULL: Final = frozenset({1021, 1114, 3})
 _BUSY: Final = frozenset({1205, 1213})
@@ -74,7 +75,7 @@ class MySqlBackend(Backend):
             raise StoreRefused(
                 f"{self._where}: innodb_flush_log_at_trx_commit is {flush}, sync_binlog is {sync}: not durable"
             )
-        if read_only:
+        if parse_switch(read_only) is not False:
             raise StoreRefused(f"{self._where} is read-only")
 
     def check(self, raw: Any) -> str:

@@ -15,7 +15,7 @@ from services.discovery.core.membership import mariadb_server_uuid
 from services.discovery.core.replica_reports import Row, Rows, log_readers, reported_replicas
 from services.shared.mysql.binlog import MARIADB_GTID, first_listed_gtid, listed_earlier_gtids
 from services.shared.mysql.process import process_of
-from services.shared.mysql.read_only import read_only_of, tx_read_only_of
+from services.shared.mysql.read_only import parse_switch, read_only_of, tx_read_only_of
 from services.shared.mysql.replication_status import (
     ContactTimes,
     channels_from_rows,
@@ -41,17 +41,9 @@ from services.shared.topology.server import (
 )
 from services.shared.topology.value import Value, altered
 
-_TRUE: Final = frozenset({"1", "on", "yes", "true"})
-_FALSE: Final = frozenset({"0", "off", "no", "false"})
 _STATES: Final = {state.value: state for state in GroupMemberState}
 _DAY: Final = timedelta(days=1)
 _ROLES: Final = {role.value: role for role in GroupMemberRole}
-
-
-def switch(value: object) -> bool | None:
-    """Return the value of a boolean variable; None for anything else, because unknown is not off."""
-    text = str(value).lower()
-    return True if text in _TRUE else False if text in _FALSE else None
 
 
 def number(text: str | None) -> int | None:
@@ -78,12 +70,12 @@ def with_variables(semi_sync: SemiSync, variables: Mapping[str, str], flavor: Fl
         count = 1  # MariaDB has no such variable: it always waits for one acknowledgement.
     return altered(
         semi_sync,
-        source_enabled=switch(variables.get("source_enabled")),
+        source_enabled=parse_switch(variables.get("source_enabled")),
         wait_for_replica_count=count,
         timeout=None if timeout is None else reported_span(timeout / 1000),
-        replica_enabled=switch(variables.get("replica_enabled")),
+        replica_enabled=parse_switch(variables.get("replica_enabled")),
         wait_point=variables.get("source_wait_point", ""),
-        waits_without_replicas=switch(variables.get("source_wait_no_replica")),
+        waits_without_replicas=parse_switch(variables.get("source_wait_no_replica")),
     )
 
 
@@ -99,9 +91,9 @@ def with_status(semi_sync: SemiSync, counters: Mapping[str, str] | None, now: da
     status = counters or {}
     return altered(
         semi_sync,
-        source_status=switch(status.get("source_status")),
+        source_status=parse_switch(status.get("source_status")),
         clients=number(status.get("source_clients")),
-        replica_status=switch(status.get("replica_status")),
+        replica_status=parse_switch(status.get("replica_status")),
         unacknowledged_count=number(status.get("source_no_tx")),
         read_time=now if counters is not None else None,
     )
@@ -123,8 +115,8 @@ def server_settings(variables: Mapping[str, str], events: Rows = ()) -> ServerSe
         sync_binlog=number(first("sync_binlog")),
         flush_log_at_commit=number(first("innodb_flush_log_at_trx_commit")),
         binlog_expire=_span(first("binlog_expire_logs_seconds"), _span(first("expire_logs_days"), None, _DAY)),
-        binlog_encryption=switch(first("binlog_encryption", "encrypt_binlog")),
-        binlog_transaction_compression=switch(first("binlog_transaction_compression", "log_bin_compress")),
+        binlog_encryption=parse_switch(first("binlog_encryption", "encrypt_binlog")),
+        binlog_transaction_compression=parse_switch(first("binlog_transaction_compression", "log_bin_compress")),
         report_host=variables.get("report_host", ""),
         report_port=number(first("report_port")),
         port=number(first("port")),
@@ -132,9 +124,9 @@ def server_settings(variables: Mapping[str, str], events: Rows = ()) -> ServerSe
         parallel_workers=number(
             first("replica_parallel_workers", "slave_parallel_workers", "slave_parallel_threads")
         ),
-        preserve_commit_order=switch(first("replica_preserve_commit_order", "slave_preserve_commit_order")),
+        preserve_commit_order=parse_switch(first("replica_preserve_commit_order", "slave_preserve_commit_order")),
         max_connections=number(first("max_connections")),
-        offline_mode=switch(first("offline_mode")),
+        offline_mode=parse_switch(first("offline_mode")),
         gtid_domain_id=number(first("gtid_domain_id")),
         enforce_gtid_consistency=variables.get("enforce_gtid_consistency", ""),
         idle_events=tuple(
@@ -164,7 +156,7 @@ def group_state(
     single = previous.single_primary if previous is not None else None
     if variables is not None:
         name = variables.get("group_replication_group_name", "")
-        single = switch(variables.get("group_replication_single_primary_mode"))
+        single = parse_switch(variables.get("group_replication_single_primary_mode"))
     all_members = tuple(sorted((_member(row) for row in members if row["MEMBER_ID"]), key=lambda member: member.key))
     own = next((member for member in all_members if member.server_uuid == server_uuid), None)
     if not name or own is None:
@@ -453,8 +445,8 @@ def _static(key: InstanceKey, row: Row) -> dict[str, Any]:
         "version": _short(row["version"]),
         "version_comment": _short(row["version_comment"]),
         "hostname": _short(row["hostname"]),
-        "log_bin": switch(row["log_bin"]),
-        "log_replica_updates": switch(row["log_replica_updates"]),
+        "log_bin": parse_switch(row["log_bin"]),
+        "log_replica_updates": parse_switch(row["log_replica_updates"]),
         "binlog_format": _short(row["binlog_format"]),
         "purged_gtid_set": _gtids(row.get("purged")),
         "has_complete_log": False,

@@ -35,6 +35,10 @@ class StillWritten(StepFailed):
     """A client writes to a server despite `tx_read_only`, so the server cannot be an ordinary replica."""
 
 
+class NotLocked(StillWritten):
+    """The global read lock could not be confirmed either, so the server may acknowledge the writes of that client."""
+
+
 def note_privileged_clients(work: AnyWork) -> None:
     if work.session.dialect.mariadb:
         with suppress(StatementFailed):  # The query may need a temporary file, and must not prevent a fence.
@@ -97,8 +101,9 @@ def _require_bound(work: AnyWork, start: Operations) -> None:
         # An applier cannot be stopped under this session's lock.
         is_kept = not is_applying(work.read()) and keep_read_lock(work)
         work.send(SetReadLock(False), work.limits.fence_statement)
-        effect = "stays locked and applies nothing" if is_kept or keep_read_lock(work) else "could not be locked"
-        raise StillWritten(
+        is_kept = is_kept or keep_read_lock(work)
+        effect = "stays locked and applies nothing" if is_kept else "could not be locked"
+        raise (StillWritten if is_kept else NotLocked)(
             f"{', '.join(overriding)} overrides tx_read_only, and the server {effect}:"
             f" point that client at the primary, then rejoin the server"
         )

@@ -19,12 +19,12 @@ from services.recovery.core.steps.operations import (
     Threads,
     started_threads,
 )
-from services.recovery.core.steps.repoint import BacklogResult, ErrantResult, RepointCommand
+from services.recovery.core.steps.repoint import BacklogResult, ErrantResult, RepointCommand, UnfencedResult
 from services.recovery.execute.applier import await_position, has_reached, is_exactly_at
 from services.recovery.execute.channels import receives, thread_errors, when_applied
 from services.recovery.execute.client_drain import close_sessions
 from services.recovery.execute.interpreter import Starter, await_replicating, interpret
-from services.recovery.execute.privileged_clients import lock_out_on_failure, release_as_replica
+from services.recovery.execute.privileged_clients import NotLocked, lock_out_on_failure, release_as_replica
 from services.recovery.execute.session import Ahead
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import (
@@ -48,6 +48,13 @@ def repoint(work: Work[RepointCommand]) -> StepResult:
     """Re-point a replica to the new primary; an old primary uses its configured channel."""
     if work.instance.key != work.command.source:
         return _await_backlog(work, _repoint_replica(work))
+    try:
+        return _repoint_old_primary(work)
+    except NotLocked as unlocked:
+        return UnfencedResult(work.number, StepState.FAILED, error=unlocked.error)
+
+
+def _repoint_old_primary(work: Work[RepointCommand]) -> StepResult:
     start = work.command.step.operations_of(StartReplica)
     extra = _errant_gtids(work)
     if extra:

@@ -2,7 +2,10 @@
 
 Options that the statement omits keep their values on both flavors, with one exception, measured on MySQL 9.7 and
 MariaDB 10.11: the heartbeat period is reset to half of the net timeout (MySQL: when host or port is given; MariaDB:
-always). So the heartbeat period must always be given. A new channel needs all options.
+always). So the heartbeat period must always be given.
+
+A new channel needs all options. MySQL's defaults for those left out are the same in every version. MariaDB's are not:
+since 11.4 it verifies the certificate of its source, and since 12.3 its option file can set every TLS default.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from services.shared.topology.key import InstanceKey
 _ACCOUNT: Final = re.compile(r"'(.+)'@'([^']*)'", re.DOTALL)
 """As MySQL shows it: a quote in the user name has a backslash before it, and a backslash has not."""
 _GTID_WORDS: Final = ("slave_pos", "current_pos")
+_MARIADB_RETRY_COUNT: Final = (12, 0, 1)
 _WITHOUT_SOURCE: Final = (
     "NETWORK_NAMESPACE",
     "REQUIRE_ROW_FORMAT",
@@ -148,14 +152,13 @@ def _positioning(dialect: Dialect, config: ChannelConfig) -> list[str]:
 
 
 def _settings(dialect: Dialect, settings: ChannelSettings) -> list[str]:
-    """Return the options of a new channel, without those that have the server's default."""
+    """Return the options of a new channel."""
     word = dialect.source_word
     options = [f"{word}_USER = {literal(settings.user)}"] if settings.user else []
     if settings.connect_retry is not None:
         options.append(f"{word}_CONNECT_RETRY = {int(settings.connect_retry.total_seconds())}")
-    if settings.tls_profile is not None:
-        options += _tls(dialect, settings.tls_profile)
-    return options + (_mariadb_settings(settings) if dialect.mariadb else _mysql_settings(dialect, settings))
+    options += _tls(dialect, settings.tls_profile or TlsProfile())
+    return options + (_mariadb_settings if dialect.mariadb else _mysql_settings)(dialect, settings)
 
 
 def _tls(dialect: Dialect, profile: TlsProfile) -> list[str]:
@@ -169,9 +172,9 @@ def _tls(dialect: Dialect, profile: TlsProfile) -> list[str]:
         f"{word}_SSL_CRL": profile.crl_file,
         f"{word}_SSL_CRLPATH": profile.crl_path,
     }
-    options = [f"{name} = {literal(value)}" for name, value in named.items() if value]
-    if profile.verify_server_certificate:
-        options.append(f"{word}_SSL_VERIFY_SERVER_CERT = 1")
+    options = [f"{name} = {literal(value)}" for name, value in named.items() if value or dialect.mariadb]
+    if profile.verify_server_certificate or dialect.mariadb:
+        options.append(f"{word}_SSL_VERIFY_SERVER_CERT = {int(profile.verify_server_certificate)}")
     if profile.versions and not dialect.mariadb:
         options.append(f"{word}_TLS_VERSION = {literal(profile.versions)}")
     if profile.cipher_suites is not None and dialect.has_channel_option("TLS_CIPHERSUITES"):
@@ -214,14 +217,17 @@ def _full_name(word: str, name: str) -> str:
     return f"GET_{word}_PUBLIC_KEY" if name == "GET_PUBLIC_KEY" else f"{word}_{name}"
 
 
-def _mariadb_settings(settings: ChannelSettings) -> list[str]:
+def _mariadb_settings(dialect: Dialect, settings: ChannelSettings) -> list[str]:
     filters = settings.filters
     lists = {} if filters is None else {
         "IGNORE_SERVER_IDS": filters.ignore_server_ids,
         "DO_DOMAIN_IDS": filters.do_domain_ids,
         "IGNORE_DOMAIN_IDS": filters.ignore_domain_ids,
     }  # fmt: skip
-    return [f"{name} = ({', '.join(str(number) for number in ids)})" for name, ids in lists.items() if ids]
+    options = [f"{name} = ({', '.join(str(number) for number in ids)})" for name, ids in lists.items() if ids]
+    if settings.retry_count is not None and dialect.version >= _MARIADB_RETRY_COUNT:
+        options.append(f"MASTER_RETRY_COUNT = {settings.retry_count}")
+    return options
 
 
 def _account(text: str) -> str:

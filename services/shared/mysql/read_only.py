@@ -33,16 +33,25 @@ _VALUES: Final = {
 }  # fmt: skip
 
 
+def parse_switch(value: object) -> bool | None:
+    """Return whether a variable is on, from the number or the text that a server returns; None = unknown."""
+    return _VALUES.get(_text(value))
+
+
+def is_on_sql(variable: str) -> str:
+    """Return the SQL condition that a global variable is on. MariaDB 12 returns a text, which is false in SQL."""
+    return f"CONCAT(@@GLOBAL.{variable}) NOT IN ('0', 'OFF')"
+
+
 def read_only_of(row: Mapping[str, Any]) -> tuple[bool | None, bool | None]:
     """Return whether a server refuses writes, and whether also from administrators; None = unknown."""
-    value = _text(row.get("read_only"))
-    complete = True if value == BINDS_ADMINISTRATORS else _VALUES.get(_text(row.get("super_read_only")))
-    return _VALUES.get(value), complete
+    value = row.get("read_only")
+    return parse_switch(value), _text(value) == BINDS_ADMINISTRATORS or parse_switch(row.get("super_read_only"))
 
 
 def tx_read_only_of(row: Mapping[str, Any]) -> bool | None:
     """Return whether new sessions of a server start read-only; None = unknown."""
-    return _VALUES.get(_text(row.get("tx_read_only")))
+    return parse_switch(row.get("tx_read_only"))
 
 
 def exempting_privilege(dialect: Dialect) -> str:
@@ -85,14 +94,14 @@ _INIT_FENCED_APPLIER: Final = "'SET SESSION tx_read_only = OFF'"
 _HAS_NO_OWN_INIT: Final = f"@@GLOBAL.init_slave IN ('', {_INIT_APPLIER}, {_INIT_FENCED_APPLIER})"
 
 LOCK_KEEPER: Final = "IS_USED_LOCK('primacy.fence')"
-"""The connection ID of the session that runs `KEEP_READ_LOCK`, once it has the lock; NULL if there is none."""
-_IS_FENCED: Final = "@@GLOBAL.read_only AND @@GLOBAL.tx_read_only"
+"""The connection ID of the session that runs `KEEP_READ_LOCK`, once it keeps the lock; NULL if there is none."""
+_IS_FENCED: Final = f"{is_on_sql('read_only')} AND @@GLOBAL.tx_read_only"
 HAS_REFUSED_WRITES: Final = f"IS_USED_LOCK('primacy.refused') = {LOCK_KEEPER}"
 """Whether that session has killed a writer within `REFUSALS_KEPT_S`."""
 REFUSALS_KEPT_S: Final = 15
 KEEP_READ_LOCK: Final = (
     "BEGIN NOT ATOMIC DECLARE refused_s BIGINT DEFAULT 0;"  # noqa: S608
-    " FLUSH TABLES WITH READ LOCK; IF GET_LOCK('primacy.fence', 1) THEN"
+    f" FLUSH TABLES WITH READ LOCK; IF {_IS_FENCED} AND GET_LOCK('primacy.fence', 1) THEN"
     f" BEGIN DECLARE CONTINUE HANDLER FOR SQLEXCEPTION BEGIN END; WHILE {_IS_FENCED} DO"
     " FOR found IN (SELECT id, user FROM information_schema.processlist WHERE state = 'Waiting for backup lock'"
     " AND user NOT IN ('event_scheduler', SUBSTRING_INDEX(USER(), '@', 1))) DO"

@@ -16,6 +16,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.read_only import parse_switch
 from services.shared.topology.channel import (
     ApplierWorker,
     BinlogPosition,
@@ -330,12 +331,12 @@ def _with_rows(
         bind=_text(connection.get("NETWORK_INTERFACE")),
         network_namespace=_text(connection.get("NETWORK_NAMESPACE")),
         public_key_path=_text(connection.get("PUBLIC_KEY_PATH")),
-        get_public_key=_switch(connection.get("GET_PUBLIC_KEY")),
+        get_public_key=parse_switch(connection.get("GET_PUBLIC_KEY")),
         privilege_checks_user=_text(applier.get("PRIVILEGE_CHECKS_USER")),
-        require_row_format=_switch(applier.get("REQUIRE_ROW_FORMAT")),
+        require_row_format=parse_switch(applier.get("REQUIRE_ROW_FORMAT")),
         require_primary_key_check=_text(applier.get("REQUIRE_TABLE_PRIMARY_KEY_CHECK")),
-        gtid_only=_switch(connection.get("GTID_ONLY")),
-        source_auto_failover=_switch(connection.get("SOURCE_CONNECTION_AUTO_FAILOVER")),
+        gtid_only=parse_switch(connection.get("GTID_ONLY")),
+        source_auto_failover=parse_switch(connection.get("SOURCE_CONNECTION_AUTO_FAILOVER")),
         assign_gtids=_assigned(applier),
     )
     delay, period = applier.get("DESIRED_DELAY"), connection.get("HEARTBEAT_INTERVAL")
@@ -359,7 +360,7 @@ def _mysql_tls(row: Row) -> TlsProfile:
         crl_path=_text(row.get("SSL_CRL_PATH")),
         versions=_text(row.get("TLS_VERSION")),
         cipher_suites=None if suites is None else _text(suites),
-        verify_server_certificate=bool(_switch(row.get("SSL_VERIFY_SERVER_CERTIFICATE"))),
+        verify_server_certificate=bool(parse_switch(row.get("SSL_VERIFY_SERVER_CERTIFICATE"))),
     )
 
 
@@ -413,12 +414,13 @@ def _status_settings(known: ChannelSettings, row: Row) -> ChannelSettings:
         ciphers=_text(columns.get("master_ssl_cipher")),
         crl_file=_text(columns.get("master_ssl_crl")),
         crl_path=_text(columns.get("master_ssl_crlpath")),
-        verify_server_certificate=bool(_switch(columns.get("master_ssl_verify_server_cert"))),
+        verify_server_certificate=bool(parse_switch(columns.get("master_ssl_verify_server_cert"))),
     )
     return replace(
         known,
         user=_text(columns.get("master_user")),
         connect_retry=_seconds(columns.get("connect_retry")),
+        retry_count=_whole(columns.get("master_retry_count", known.retry_count)),
         tls_profile=tls,
         filters=filters,
         parallel_mode=_text(columns.get("parallel_mode")),
@@ -431,10 +433,6 @@ def _whole(value: Any) -> int | None:
 
 def _seconds(value: Any) -> timedelta | None:
     return None if value is None else reported_span(int(value))
-
-
-def _switch(value: object) -> bool | None:
-    return None if value is None else str(value).upper() in ("YES", "1", "ON")
 
 
 def _ids(value: object) -> tuple[int, ...]:

@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
-from services.recovery.core.model.step import StepState
+from services.ctl.certificates import Authority
+from services.recovery.core.model.recovery import RecoveryOptions
+from services.recovery.core.model.step import RecoveryState, StepState
 from services.recovery.core.servers.positions import executed
 from services.recovery.core.steps.operations import StopReplica
 from services.recovery.core.steps.repoint import BacklogResult, RepointCommand, repoint_step
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.server import Flavor
 from tests.support.recovery.fakes import FakeLease
-from tests.support.recovery.lab_world import PATIENT, executor_for, key_of, snapshot_of
+from tests.support.recovery.lab_world import PATIENT, LabWorld, executor_for, key_of, snapshot_of, told
 from tests.support.recovery.topologies import RECOVERY
 
 MYSQL_TABLES = (
@@ -42,7 +46,20 @@ MARIADB_OTHERS = (
     " MASTER_SSL_CA = '/ca.pem', MASTER_SSL_CIPHER = 'AES', IGNORE_SERVER_IDS = (7, 8), DO_DOMAIN_IDS = (0, 1)"
 )
 SOURCE_COLUMNS = {"PORT", "Master_Port", "Master_Host", "Master_Server_Id"}
-STATE = ("_Log_", "Running", "_State", "Errno", "Error", "Behind", "Gtid_", "Executed_log", "received", "Remaining")
+STATE = (
+    "_Log_",
+    "Running",
+    "_State",
+    "Errno",
+    "Error",
+    "Behind",
+    "Gtid_",
+    "Executed_log",
+    "received",
+    "Remaining",
+    "_Groups",
+    "_time",
+)
 """Parts of the names of columns that say how a channel does, not how it is configured."""
 
 
@@ -160,3 +177,33 @@ async def test_frozen_replica_keeps_its_applier_and_its_settings(lab: Lab) -> No
     await fleet["p"].execute("CREATE DATABASE later")
     await fleet.caught_up()
     await eventually(has_left_the_former_log, within=30)
+
+
+@pytest.mark.parametrize(
+    ("flavor", "version"),
+    [
+        pytest.param(flavor, version, marks=getattr(pytest.mark, flavor.value))
+        for flavor, version in ((Flavor.MARIADB, "10.11"), (Flavor.MARIADB, "11.8"), (Flavor.MYSQL, ""))
+    ],
+)
+async def test_switchover_keeps_the_tls_options_of_new_and_repointed_channels(
+    lab: Lab, flavor: Flavor, version: str, tmp_path: Path
+) -> None:
+    files = Authority.create(tmp_path).issue("elsewhere", ("elsewhere",), timedelta(days=365), None)
+    options = (f"--ssl-cert={files.cert}", f"--ssl-key={files.key}")
+    p, r1, r2 = fleet = await lab.deploy("p -> r1 r2", flavor=flavor, version=version, options=options)
+    change, word = ("MASTER", "MASTER") if flavor is Flavor.MARIADB else ("REPLICATION SOURCE", "SOURCE")
+    tls = f"{word}_SSL = 1, {word}_SSL_CA = '{files.ca}', {word}_SSL_VERIFY_SERVER_CERT = 0"
+    for replica in fleet.replicas:
+        await replica.execute("STOP REPLICA", f"CHANGE {change} TO {tls}", "START REPLICA")
+    await p.execute("CREATE DATABASE last")
+    await fleet.caught_up()
+    before, world = await shown(r2), await LabWorld.of(fleet)
+    try:
+        finished = await world.switch_over(RecoveryOptions(key_of(r1)))
+    finally:
+        world.executor.stop()
+    assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+    assert await shown(r2) == before
+    for created, copied in zip(await shown(p), before, strict=True):  # An old primary starts at its own position.
+        assert created | {"Using_Gtid": ""} == copied | {"Using_Gtid": ""}

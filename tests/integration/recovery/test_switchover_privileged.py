@@ -18,7 +18,7 @@ from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
 from services.shared.mysql.privileges import Task
-from services.shared.mysql.read_only import REFUSALS_KEPT_S
+from services.shared.mysql.read_only import REFUSALS_KEPT_S, is_on_sql, parse_switch
 from services.shared.runtime.clock import utc_now
 from tests.support.recovery.change_world import changing
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, new_recovery, rows, told
@@ -151,6 +151,35 @@ async def test_client_that_overrides_tx_read_only_loses_nothing_in_a_switchover(
         await eventually(partial(has_all, p, {1}), within=10)
     finally:
         world.executor.stop()
+
+
+@pytest.mark.mariadb
+async def test_switchover_whose_fence_is_not_confirmed_has_an_unknown_loss(lab: Lab) -> None:
+    p, r1 = fleet = await lab.deploy("p -> r1", flavor=Flavor.MARIADB)
+    application = await overriding_writer(p)
+    lock_account = "UPDATE mysql.global_priv SET Priv = JSON_SET(Priv, '$.account_locked', true)"
+    await p.execute("SET sql_log_bin = 0", f"{lock_account} WHERE User = '{fleet.credentials.management.user}'")
+    world = await LabWorld.of(fleet)
+    world.after[StepKind.PROMOTE] = partial(p.execute, "FLUSH LOCAL PRIVILEGES")  # The lock needs a new session.
+    try:
+        with application:
+            await eventually(lambda: application.count, within=10)
+            finished = await world.switch_over(RecoveryOptions(key_of(r1)))
+    finally:
+        world.executor.stop()
+    assert "could not be locked" in step_text(finished, StepKind.REPOINT, p), told(finished)
+    assert finished.loss is not None
+    assert finished.loss.state is LossState.UNKNOWN
+
+
+@pytest.mark.mariadb
+async def test_switch_is_read_alike_as_a_number_and_as_text(lab: Lab) -> None:
+    (server,) = await lab.deploy("p", flavor=Flavor.MARIADB)
+    for name in ("read_only", "event_scheduler"):  # The second is a text, like `read_only` in MariaDB 12.
+        for is_on in (True, False):
+            await server.execute(f"SET GLOBAL {name} = {is_on:d}")
+            (row,) = await server.query(f"SELECT @@{name} AS value, {is_on_sql(name)} AND TRUE AS in_sql")
+            assert parse_switch(row["value"]) is bool(row["in_sql"]) is is_on
 
 
 @pytest.mark.mariadb

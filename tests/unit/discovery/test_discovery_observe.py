@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 
 from services.discovery.core.membership import mariadb_server_uuid
-from services.discovery.core.observe import ProbeRows, group_state, observe, switch
+from services.discovery.core.observe import ProbeRows, group_state, observe
 from services.discovery.core.replica_reports import MOST_IDLE, MOST_REPLICAS, reported_replicas
 from services.discovery.core.statements import select_dynamic, select_static
 from services.shared.mysql.dialect import Dialect
-from services.shared.mysql.read_only import read_only_of
+from services.shared.mysql.read_only import parse_switch, read_only_of
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance, ReportedReplica
 from services.shared.topology.key import InstanceKey
@@ -210,12 +210,13 @@ def test_binary_log_that_is_off_has_no_position() -> None:
         pytest.param("ON", True, id="on"),
         pytest.param(0, False, id="zero"),
         pytest.param("OFF", False, id="off"),
-        pytest.param("NO_LOCK", None, id="other"),
+        pytest.param("NO_LOCK", True, id="level of read_only"),
+        pytest.param("WARN", None, id="other"),
         pytest.param(None, None, id="absent"),
     ],
 )
 def test_switch_of_unknown_state_is_unknown(value: object, state: bool | None) -> None:
-    assert switch(value) is state
+    assert parse_switch(value) is state
 
 
 READ_ONLY = [

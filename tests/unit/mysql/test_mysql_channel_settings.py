@@ -138,8 +138,9 @@ NEW_CHANNELS = [
     pytest.param(
         MARIADB,
         "CHANGE MASTER '' TO MASTER_HOST = 'db1', MASTER_PORT = 3307, MASTER_USE_GTID = slave_pos,"
-        " MASTER_USER = 'repl', MASTER_CONNECT_RETRY = 7, MASTER_SSL_CA = '/ca.pem', MASTER_SSL_CERT = '/cert.pem',"
-        " MASTER_SSL_KEY = '/key.pem', MASTER_SSL_VERIFY_SERVER_CERT = 1",
+        " MASTER_USER = 'repl', MASTER_CONNECT_RETRY = 7, MASTER_SSL_CA = '/ca.pem', MASTER_SSL_CAPATH = '',"
+        " MASTER_SSL_CERT = '/cert.pem', MASTER_SSL_KEY = '/key.pem', MASTER_SSL_CIPHER = '', MASTER_SSL_CRL = '',"
+        " MASTER_SSL_CRLPATH = '', MASTER_SSL_VERIFY_SERVER_CERT = 1",
         id="mariadb",
     ),
     pytest.param(
@@ -156,6 +157,12 @@ NEW_CHANNELS = [
 @pytest.mark.parametrize(("dialect", "expected"), NEW_CHANNELS)
 def test_new_channel_is_written_with_all_settings(dialect: Dialect, expected: str) -> None:
     assert change_source(dialect, ChannelConfig(SOURCE, settings=read().settings)).sql() == expected
+
+
+def test_new_channel_of_mariadb_12_gets_the_retry_count() -> None:
+    (channel,) = with_status_settings([CHANNEL], [{"Connection_name": "", "Master_Retry_Count": 77}])
+    config = ChannelConfig(SOURCE, settings=channel.settings)
+    assert change_source(Dialect.of_session("12.3.3-MariaDB"), config).sql().endswith("MASTER_RETRY_COUNT = 77")
 
 
 POSITIONS = [

@@ -10,7 +10,7 @@ from services.analysis.core.checks.model import Fault, Subject, Verdict
 from services.shared.mysql.change_source import change_channel
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.inspection import VARIABLES
-from services.shared.mysql.read_only import BINDS_ADMINISTRATORS
+from services.shared.mysql.read_only import BINDS_ADMINISTRATORS, parse_switch
 from services.shared.topology.channel import ReplicationChannel
 
 
@@ -128,12 +128,12 @@ class Wanted:
 
 def is_on(value: str) -> bool:
     """Return whether a boolean variable is on."""
-    return value.upper() in ("ON", "1")
+    return parse_switch(value) is True
 
 
 def is_off(value: str) -> bool:
     """Return whether a boolean variable is off."""
-    return value.upper() in ("OFF", "0")
+    return parse_switch(value) is False
 
 
 def is_number(fine: Callable[[int], bool]) -> Callable[[str], bool]:

@@ -44,6 +44,7 @@ from services.recovery.core.steps.publish import PublishResult, RouteResult
 from services.recovery.core.steps.repoint import (
     ErrantResult,
     RepointCommand,
+    UnfencedResult,
     follow_step,
     repoint_step,
     swap_semi_sync,
@@ -457,6 +458,9 @@ def _record_errant(run: Run, result: StepResult) -> None:
     if isinstance(result, ErrantResult | DifferenceResult) and result.errant:
         proof = f"{run.recovery.failed} wrote these after the new primary had caught up with it"
         run.update(loss=Loss(LossState.BOUNDED, result.errant, proof).with_doubt_of(run.recovery.loss))
+    elif isinstance(result, UnfencedResult):
+        reason = f"a privileged client still writes to {run.recovery.failed}, whose fence could not be confirmed"
+        run.update(loss=Loss(LossState.UNKNOWN, "", reason).with_doubt_of(run.recovery.loss))
 
 
 def _remaining_settings(run: Run, promoted: StepResult | None) -> Iterator[Step]:

@@ -725,9 +725,6 @@ class StartRescue(Operation, frozen=True):
             source, RESCUE_CHANNEL, user=RESCUE_CHANNEL, password="", tls=True, settings=self.settings
         )
         change = str(change_source(dialect, config)).replace("_PORT = 0,", "_PORT = <port>,")
-        profile = self.settings.tls_profile
-        if dialect.mariadb and not (profile and profile.verify_server_certificate):  # On by default since 11.4.
-            change += ", MASTER_SSL_VERIFY_SERVER_CERT = 0"
         return change, str(dialect.start_replica(RESCUE_CHANNEL))
 
     def undo(self, before: Instance) -> Operations:

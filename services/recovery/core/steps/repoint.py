@@ -56,6 +56,11 @@ class ErrantResult(StepResult):
     errant: str
 
 
+@dataclass(frozen=True, slots=True)
+class UnfencedResult(StepResult):
+    """Result of REPOINT if a client writes to an old primary whose fence could not be confirmed."""
+
+
 def repoint_step(
     replica: Instance,
     failed: InstanceKey,

@@ -54,6 +54,7 @@ from services.shared.mysql.read_only import (
     LOCK_KEEPER,
     SELECT_LOCK_OUT,
     exempting_privilege,
+    parse_switch,
     read_only_of,
     tx_read_only_of,
 )
@@ -206,7 +207,6 @@ def _filled(channel: ReplicationChannel, before: ReplicationChannel) -> Replicat
     return replace(channel, heartbeat_period=period, settings=before.settings, idle_time=idle_time)
 
 
-_TRUE: Final = ("ON", "1")
 _VARIABLES: Final = "SHOW GLOBAL VARIABLES LIKE 'rpl\\_semi\\_sync\\_%'"
 _STATUS: Final = "SHOW GLOBAL STATUS LIKE 'Rpl\\_semi\\_sync\\_%'"
 
@@ -221,17 +221,17 @@ def read_semi_sync(session: SqlSession, instance: Instance) -> Instance:
     if not variables:
         return replace(instance, semi_sync=SemiSync(priority=instance.semi_sync.priority))
     timeout_ms = _number(words, "source_timeout")
-    enabled, taken_over = (_switch(words, f"replica_{name}") for name in ("enabled", "status"))
+    enabled, taken_over = (parse_switch(words.get(f"replica_{name}")) for name in ("enabled", "status"))
     semi_sync = replace(
         instance.semi_sync,
-        source_enabled=_switch(words, "source_enabled"),
-        source_status=_switch(words, "source_status"),
+        source_enabled=parse_switch(words.get("source_enabled")),
+        source_status=parse_switch(words.get("source_status")),
         replica_status=taken_over,
         replica_enabled=enabled and (taken_over or not instance.replicating),
         wait_for_replica_count=1 if session.dialect.mariadb else _number(words, "source_wait_for_replica_count"),
         timeout=None if timeout_ms is None else reported_span(timeout_ms / 1000),
         wait_point=words.get("source_wait_point", ""),
-        waits_without_replicas=_switch(words, "source_wait_no_replica"),
+        waits_without_replicas=parse_switch(words.get("source_wait_no_replica")),
         clients=_number(words, "source_clients"),
     )
     return replace(instance, semi_sync=semi_sync)
@@ -261,10 +261,6 @@ def read_configuration(session: SqlSession, instance: Instance) -> Instance:
 def _new_word(row: Row) -> str:
     name = str(row["Variable_name"]).lower().removeprefix("rpl_semi_sync_")
     return name.replace("master_", "source_").replace("slave", "replica")
-
-
-def _switch(words: Mapping[str, str], name: str) -> bool | None:
-    return words[name] in _TRUE if name in words else None
 
 
 def _number(words: Mapping[str, str], name: str) -> int | None:
@@ -298,7 +294,9 @@ def applier_activity(session: SqlSession) -> str:
     return next((state for state in states if not _NOT_EXECUTING.search(state)), "")
 
 
-_BINDS_ALL: Final = f"SELECT @@GLOBAL.tx_read_only OR @@GLOBAL.read_only = {literal(BINDS_ADMINISTRATORS)} AS all_bound"
+_BINDS_ALL: Final = (
+    f"SELECT @@GLOBAL.tx_read_only OR CONCAT(@@GLOBAL.read_only) = {literal(BINDS_ADMINISTRATORS)} AS all_bound"
+)
 _ACCOUNTS: Final = (
     "SELECT DISTINCT GRANTEE AS account FROM information_schema.user_privileges WHERE PRIVILEGE_TYPE = {privilege}"
     " AND GRANTEE <> CONCAT('''', REPLACE(CURRENT_USER(), '@', '''@'''), '''') ORDER BY GRANTEE"
@@ -688,7 +686,7 @@ def _ends_with_stop(session: SqlSession, file: Row) -> bool:
 def refusing_variables(session: SqlSession) -> list[str]:
     """Return the variables that are on and refuse the writes of applications."""
     row = session.query(_select_refusing(session.dialect))[0][0]
-    return [name for name in _refusing_names(session.dialect) if str(row[name]) not in ("0", "OFF")]
+    return [name for name in _refusing_names(session.dialect) if parse_switch(row[name]) is not False]
 
 
 def _refusing_names(dialect: Dialect) -> list[str]:
