@@ -29,7 +29,7 @@ class Exit(enum.IntEnum):
 EXIT_CODES: Final = (
     "Exit codes: 0 done; 1 refused or failed; 2 invalid usage or argument; 3 not found; "
     "4 no service responded in time, or only a node without a quorum; "
-    "5 there are problems (findings, status, a recovery with losses); "
+    "5 there are problems (findings, status, a partial success); "
     "70 internal error; 130 interrupted."
 )
 

@@ -279,7 +279,7 @@ def test_outage_stays_open_while_the_new_primary_cannot_commit() -> None:
         assert re.match(r"CRITICAL: \S+: writes FAIL for 3\d s\. Commits on r1\.dc2:3306 wait", status(fleet))
         assert status(fleet).endswith("Earlier: failed over just now, p.dc1 -> r1.dc2, nothing lost.")
         assert health_of(fleet).story.action == "start mysqld at p.dc1:3306 with its data"
-        assert "succeeded-with-losses (writes not confirmed)" in (await other_screens(fleet))["recoveries"]
+        assert "partly-succeeded (writes not confirmed)" in (await other_screens(fleet))["recoveries"]
 
     run(script, "p@dc1 -> r1@dc2", STRICT, node_count=1)
 

@@ -42,7 +42,9 @@ class State(enum.StrEnum):
 
     RUNNING = "running"
     SUCCEEDED = "succeeded"
+    PARTLY_SUCCEEDED = "partly-succeeded"
     SUCCEEDED_WITH_LOSSES = "succeeded-with-losses"
+    """The same, by its name in the API."""
     FAILED = "failed"
     OTHER_PROMOTED = "other-promoted"
     CANCELLED = "cancelled"
@@ -65,7 +67,10 @@ class RecoveryFilter(OptionGroup):
             bool, typer.Option("--unacknowledged", help="Only recoveries that are not acknowledged.")
         ] = False,
     ) -> RecoveryFilter:
-        states = [pb.Recovery.State.Value(f"STATE_{choice.name}") for choice in state or ()]
+        choices = (
+            State.SUCCEEDED_WITH_LOSSES if choice is State.PARTLY_SUCCEEDED else choice for choice in state or ()
+        )
+        states = [pb.Recovery.State.Value(f"STATE_{choice.name}") for choice in choices]
         automatic = None if requested is None else not requested
         return cls(pb.ListRecoveriesRequest(states=states, automatic=automatic, unacknowledged=unacknowledged))
 

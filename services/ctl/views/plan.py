@@ -281,7 +281,7 @@ def lost_replicas_lines(replicas: Sequence[str]) -> list[Line]:
     if not replicas:
         return []
     names = ", ".join(endpoint_text(replica) for replica in replicas)
-    return [line(strong("lost replicas"), " ", bad(names))]
+    return [line(strong("replicas left behind"), " ", bad(names))]
 
 
 def phases_line(recovery: recovery_pb2.Recovery) -> list[Line]:
@@ -301,14 +301,14 @@ def recovery_state(recovery: recovery_pb2.Recovery) -> Span:
     }
     word = enum_word(recovery_pb2.Recovery.State, recovery.state)
     if recovery.state == recovery_pb2.Recovery.STATE_SUCCEEDED_WITH_LOSSES:
-        word += f" ({_what_is_lost(recovery)})"
+        word = f"partly-succeeded ({_what_is_missing(recovery)})"
     return Span(word, moods.get(recovery.state, Mood.PLAIN))
 
 
-def _what_is_lost(recovery: recovery_pb2.Recovery) -> str:
+def _what_is_missing(recovery: recovery_pb2.Recovery) -> str:
     """Return what a partial success lacks. It is never data: the loss is stated separately."""
     if count := len(recovery.lost_replicas):
-        return f"{count} {'replica' if count == 1 else 'replicas'}"
+        return f"{count} {'replica' if count == 1 else 'replicas'} left behind"
     return "writes not confirmed" if recovery.outage_open else "a step failed"
 
 

@@ -29,7 +29,7 @@ from services.recovery.core.steps.operations import dialect_of
 from services.recovery.health.readiness import RECOVERY_BLOCKED
 from services.recovery.health.sentences import LossPhrase, Sentence, age_text, names_text, span_text
 from services.recovery.health.verdict import PENDING_FOR, cause_of, causes_of
-from services.shared.advice.advice import NO_ADVICE, Advice, WaitUntil, by_hand
+from services.shared.advice.advice import NO_ADVICE, Advice, Cost, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.items import moment
 from services.shared.registry.policy import Mode, Policy
@@ -47,8 +47,16 @@ _SECOND_WRITER: Final = (FindingKind.SEVERAL_PRIMARIES.code, FindingKind.UNPUBLI
 _PREVENT_FAILOVER: Final = ("failover-refused", "no-quorum")
 _HOLD: Final = "anti-flapping"
 _EXPIRED: Final = "server-certificate-expired"
-_LASTING: Final = (_HOLD, _EXPIRED, "no-fencing-hook", "no-replication-account", "starts-writable", "events-would-stop")
-"""Causes that a few seconds do not end, however new they are: they follow from settings."""
+_TRANSIENT: Final = ("no-quorum", "no-primary", "observers", "recovery-open", "router-failing", "router-silent")
+"""The causes of `FailoverReady` that an election or a new connection ends. Most others follow from settings."""
+_OF_DRY_RUN: Final = ("failover-refused", "silent-primary-refused", "commits-would-wait", "replica-would-be-lost")
+_PERMANENT: Final = (
+    FindingKind.REPLICA_BROKEN,
+    FindingKind.PROBER_REFUSED,
+    FindingKind.UPSTREAM_NOT_ACCEPTED,
+    FindingKind.DETACHED,
+)
+"""The findings that no restart or switchover explains, besides those of `Consistent`."""
 _LACK_OF_REPLICAS: Final = ("failover-refused", "commits-would-wait")
 _PROCEDURES: Final = {
     RecoveryKind.SWITCHOVER: "switchover",
@@ -99,6 +107,14 @@ class ClusterFacts:
         recovery_id = self.cluster.record.recovery_id if self.cluster.record else ""
         ended = (recovery for recovery in self.history if recovery.end_time)
         return next((recovery for recovery in ended if recovery.recovery_id == recovery_id), None)
+
+    @property
+    def current_promotion(self) -> Recovery | None:
+        """The promotion that is running, or has ended so recently that analysis may not have seen its result."""
+        running, last = self.running, self.promotion
+        if running and running.last_step(StepKind.PROMOTE):
+            return running
+        return last if last and last.end_time and self.now - last.end_time <= PENDING_FOR else None
 
     @property
     def running(self) -> Recovery | None:
@@ -224,7 +240,7 @@ def _without_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts
     if _is_resuming(health, facts):
         damage = (other for other in causes if other.type == Condition.TYPE_CONSISTENT)
         losses = [_evidence(other) for other in damage if other.severity == SEVERITY_CRITICAL]
-        by_urgency = [*waits, *losses, _Problem((), facts.promotion)]
+        by_urgency = [*waits, *losses, _Problem((), facts.current_promotion)]
         return _Present(pb.Story.WRITES_RESUMING, Sentence.WRITES_RESUME(), losses[:1], by_urgency)
 
     leading = _evidence(cause)
@@ -306,11 +322,18 @@ def _outage_start(health: pb.ClusterHealth, facts: ClusterFacts) -> datetime:
 
 
 def _is_resuming(health: pb.ClusterHealth, facts: ClusterFacts) -> bool:
-    """Return whether a promotion has just ended, and `Writable` still reports the failure of the old primary."""
-    promotion, writable = facts.promotion, _condition(health, Condition.TYPE_WRITABLE)
-    if promotion is None or promotion.end_time is None or facts.now - promotion.end_time > PENDING_FOR:
+    """Return whether `Writable` still reports the old primary's failure, or the roles from before a promotion."""
+    promotion, writable = facts.current_promotion, _condition(health, Condition.TYPE_WRITABLE)
+    if promotion is None:
         return False
-    return writable.instance == str(promotion.failed) and writable.reason not in _SECOND_WRITER
+    if writable.reason not in _SECOND_WRITER:
+        return promotion.end_time is not None and writable.instance == str(promotion.failed)
+    # Readings and the record reach analysis separately, so either server may briefly look like a second writer.
+    since = promotion.promotion_time or promotion.start_time or facts.now
+    writers = (server for server in facts.cluster.servers if server.takes_writes and server.key != promotion.successor)
+    if any((server.reading.last_seen_time or since) >= since for server in writers):
+        return False
+    return writable.pending and writable.instance in (str(promotion.failed), str(promotion.successor))
 
 
 def _condition(health: pb.ClusterHealth, condition_type: Condition.Type.ValueType) -> Condition:
@@ -505,19 +528,25 @@ def _outlook(health: pb.ClusterHealth, facts: ClusterFacts) -> Iterator[_Problem
 
 def _add_to_do(story: pb.Story, health: pb.ClusterHealth, by_urgency: Sequence[_Problem], facts: ClusterFacts) -> None:
     """Add the advice of the most urgent problem that needs an operator. A critical cluster always gets some."""
-    required = [_advice(problem, facts) for problem in by_urgency if not problem.is_optional]
+    causes = causes_of(health.conditions)
+    required = [_advice(problem, causes, facts) for problem in by_urgency if not problem.is_optional]
     if health.verdict == pb.VERDICT_CRITICAL:
-        required.append(_advice(_Problem((), facts.running or cause_of(health.conditions)), facts))
+        required.append(_advice(_Problem((), facts.running or cause_of(health.conditions)), causes, facts))
     if advice := min(filter(None, required), key=lambda advice: advice == _WAIT, default=NO_ADVICE):
+        if story.writes == pb.Story.WRITES_WORK and advice.options[0].cost > Cost.NOTHING:
+            # A server that is down may have the data, or provide the protection, that this advice would give up.
+            for cause in causes:
+                if _is_about_down(cause, facts) and not cause.accepted:
+                    advice |= advice_from_proto(cause.advice)
         story.action = advice.recommended.text
     else:
         for problem in by_urgency:
-            advice |= _advice(problem, facts)
+            advice |= _advice(problem, causes, facts)
     if advice:
         story.advice.CopyFrom(advice_to_proto(advice))
 
 
-def _advice(problem: _Problem, facts: ClusterFacts) -> Advice:
+def _advice(problem: _Problem, causes: Sequence[Condition], facts: ClusterFacts) -> Advice:
     cause = problem.source
     if cause is None:
         return NO_ADVICE
@@ -528,8 +557,24 @@ def _advice(problem: _Problem, facts: ClusterFacts) -> Advice:
     advice = advice_from_proto(cause.advice)
     if _is_about_down(cause, facts) and facts.is_replaced(cause.instance):
         return Advice(tuple(option for option in advice.options if option.condition or not problem.is_optional))
-    is_passing = cause.pending and cause.reason not in _LASTING and not _rejoin_error(cause, facts)
-    return _WAIT if is_passing else advice
+    return _WAIT if _is_transient(cause, causes, facts) else advice
+
+
+def _is_transient(cause: Condition, causes: Sequence[Condition], facts: ClusterFacts) -> bool:
+    """Return whether a cause is new, and of a kind that can end without an operator."""
+    if not cause.pending or _rejoin_error(cause, facts):
+        return False
+    if cause.status != Condition.STATUS_FALSE:
+        return True
+    if cause.type != Condition.TYPE_FAILOVER_READY:
+        return cause.type != Condition.TYPE_CONSISTENT and FindingKind.from_code(cause.reason) not in _PERMANENT
+    if cause.reason not in _OF_DRY_RUN:
+        return cause.reason in _TRANSIENT
+    # The dry run passes again if the servers are only changing.
+    is_changing = any(
+        not recovery.end_time or facts.now - recovery.end_time < PENDING_FOR for recovery in facts.history
+    )
+    return is_changing or any(_is_transient(other, (), facts) for other in causes if other.type != cause.type)
 
 
 # Earlier.

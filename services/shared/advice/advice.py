@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 import json
 import shlex
 from collections.abc import Mapping
@@ -13,6 +14,15 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
+class Cost(enum.IntEnum):
+    """What a step gives up, from least to most."""
+
+    NOTHING = 1
+    TIME = 2
+    PROTECTION = 3
+    DATA = 4
+
+
 @dataclass(frozen=True, slots=True)
 class Request:
     """A call of the public API, and the command that makes it."""
@@ -22,15 +32,16 @@ class Request:
     command: str
     effect: str = ""
     gives_up: str = ""
+    cost: Cost = Cost.NOTHING
 
     @classmethod
     def of(cls, method: str, fields: Mapping[str, object], *words: object) -> Request:
         """Return the call of a method with these fields, without empty texts, and the command of these words."""
         return cls(method, json.dumps(_as_json(fields)), shlex.join(map(str, words)))
 
-    def that(self, effect: str = "", *, gives_up: str = "") -> Request:
-        """Return the same call with what it does, and gives up, where it is advised."""
-        return replace(self, effect=effect, gives_up=gives_up)
+    def that(self, effect: str = "", *, gives_up: str = "", cost: Cost | None = None) -> Request:
+        """Return the same call with what it does, and what it gives up: data, unless `cost` says otherwise."""
+        return replace(self, effect=effect, gives_up=gives_up, cost=cost or (Cost.DATA if gives_up else self.cost))
 
     @property
     def result(self) -> str:
@@ -121,6 +132,7 @@ class ByHand:
 
     text: str
     instance: InstanceKey | None = None
+    cost: Cost = Cost.NOTHING
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,13 +158,18 @@ class Option:
     condition: str = ""
 
     @property
+    def cost(self) -> Cost:
+        """The most that one of its steps gives up."""
+        return max((step.cost for step in self.steps if isinstance(step, Request | ByHand)), default=Cost.NOTHING)
+
+    @property
     def text(self) -> str:
         return (self.condition and f"if {self.condition}: ") + "; then ".join(step.text for step in self.steps)
 
 
 @dataclass(frozen=True, slots=True)
 class Advice:
-    """The recommended option, then its alternatives. `first | second` has the options of both; it is false if empty."""
+    """The recommended option, then its alternatives. It is false if empty."""
 
     options: tuple[Option, ...] = ()
 
@@ -165,7 +182,13 @@ class Advice:
         return bool(self.options)
 
     def __or__(self, other: Advice) -> Advice:
-        return Advice(tuple(dict.fromkeys((*self.options, *other.options))))
+        """Return the options of both, by their cost; those of equal cost keep their order.
+
+        An option with a condition keeps its place: it applies to another situation, so its cost is not comparable.
+        """
+        options = dict.fromkeys((*self.options, *other.options))
+        by_cost = iter(sorted((option for option in options if not option.condition), key=lambda option: option.cost))
+        return Advice(tuple(option if option.condition else next(by_cost) for option in options))
 
     @property
     def steps(self) -> tuple[AdviceStep, ...]:

@@ -208,6 +208,7 @@ def verdict_on(
     drifts: Drifts | None = None,
     ban: str = "",
     peers: Peers | None = None,
+    primary: Instance | None = None,
 ) -> Verdict:
     """Return the verdict on a replica.
 
@@ -218,6 +219,7 @@ def verdict_on(
         drifts: Its drift, if more is known than discovery has taken from the record.
         ban: Why the policy or the record of its cluster excludes it.
         peers: None: it is not compared with them. A failover needs that only for its next source.
+        primary: If it does not respond, a lost connection to it is no flaw of the replica.
     """
     channels = replica.channels_in_use if channel is None else (channel,)
     drifts = replica.drift if drifts is None else drifts
@@ -233,7 +235,7 @@ def verdict_on(
         Flaw.PURGED: peers and peers.why_log_missing(replica),
         Flaw.ERRANT: replica.errant_gtid_set and "it has errant transactions",
         Flaw.DRIFT: handling_of(drifts).promoted is Use.LAST and drift_text(drifts),
-        Flaw.STOPPED: not all(channel.replicating for channel in channels) and "it does not replicate",
+        Flaw.STOPPED: any(_is_stopped(channel, primary) for channel in channels) and "it does not replicate",
         Flaw.LAGS: any(channel.lags() for channel in channels) and "it lags",
         Flaw.DELAYED: any(channel.sql_delay > REASONABLE_LAG for channel in channels) and "it is a delayed replica",
     }
@@ -254,6 +256,12 @@ def text_of(reasons: Iterable[Reason]) -> str:
 
 def any_by_gtid(replicas: Iterable[Instance]) -> bool:
     return any(channel.gtid_positioning for replica in replicas for channel in replica.channels)
+
+
+def _is_stopped(channel: ReplicationChannel, primary: Instance | None) -> bool:
+    if primary is not None and primary.reading.has_failed and channel.source == primary.key:
+        return channel.sql_state is not ThreadState.ON  # A failover also stops the IO thread.
+    return not channel.replicating
 
 
 def _own_ban(replica: Instance, drifts: Drifts) -> str:

@@ -135,7 +135,7 @@ async def test_advised_start_of_a_failed_applier_ends_the_outage(lab: Lab, flavo
         await status_with(operator, "error 1418")
         p.kill()
 
-        status = await status_with(operator, "writes FAIL", "remove the cause of error 1418")
+        status = await status_with(operator, "writes FAIL", "set log_bin_trust_function_creators = ON")
         await a.execute(trust)
         await operator.run(commands(status)[0])
         await operator.await_roles("shop", {"p": "deposed", "a": "primary"})

@@ -226,7 +226,7 @@ steps
        STOP REPLICA;
        SET GLOBAL super_read_only = OFF;
 loss bounded u:10: seen on p
-lost replicas r3:3306"""
+replicas left behind r3:3306"""
     )
 
 
@@ -251,7 +251,7 @@ def test_recovery_shows_what_came_of_each_step_and_what_remains() -> None:
     assert (
         text(recovery_lines(RECOVERY))
         == """
-recovery 7d0c succeeded-with-losses (1 replica): failover p:3306 -> r1:3306
+recovery 7d0c partly-succeeded (1 replica left behind): failover p:3306 -> r1:3306
   dead-primary, cluster orders, started automatically, on node1
   fencing token 41, epoch 2, started 2026-01-31 11:59:59.000Z, took 500 ms
 finding at 2026-01-31 11:59:58.900Z: The primary does not respond.
@@ -267,7 +267,7 @@ steps
        remains: START REPLICA;
 fence promoted unfenced: not reached
 loss none, proven: r1 has all
-lost replicas r3:3306
+replicas left behind r3:3306
 time confirm 40 ms
 trace 7d0c
 acknowledged by ada at 2026-01-31 12:00:00.000Z: seen"""
@@ -278,11 +278,11 @@ def test_summary_of_a_recovery_begins_with_its_result_and_keeps_what_remains() -
     assert (
         text(summary_lines(RECOVERY))
         == """
-failover p:3306 -> r1:3306: succeeded-with-losses (1 replica)
+failover p:3306 -> r1:3306: partly-succeeded (1 replica left behind)
   cluster orders, 2026-01-31 11:59:59Z, started automatically, took 500 ms
 fence promoted unfenced: not reached
 loss none, proven: r1 has all
-lost replicas r3:3306
+replicas left behind r3:3306
 finding The primary does not respond.
 done
   r1:3306: promote
@@ -310,7 +310,8 @@ def test_recoveries_are_one_line_each() -> None:
 2026-01-31 12:00:00Z  p:3306 -> ?
   running  ...  id  8e1d
 2026-01-31 11:59:59Z  failover p:3306 -> r1:3306
-  succeeded-with-losses (1 replica)  500 ms  loss none, proven  orders  7d0c"""
+  partly-succeeded (1 replica left behind)  500 ms  loss none, proven  orders
+    7d0c"""
     )
 
 

@@ -16,6 +16,7 @@ from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
     ByHand,
+    Cost,
     Request,
     RunSql,
     StartServer,
@@ -96,16 +97,24 @@ def test_switchover_is_advised_only_if_its_dry_run_passes() -> None:
 
 def test_advice_survives_its_message() -> None:
     value = (
-        Advice.of(Upgrade(A.key, "8.4"), RunSql(A.key, ("DO 1",)), advised.adopt(A.key), WaitUntil("it ends", NOW))
+        START
+        | Advice.of(Upgrade(A.key, "8.4"), RunSql(A.key, ("DO 1",)), advised.adopt(A.key), WaitUntil("it ends", NOW))
         | Advice.of(StopClients(A.key), ByHand("check it", A.key), when="it helps")
-        | START
     )
     assert advice_from_proto(advice_to_proto(value)) == value
     assert value.text == (
+        "start mysqld at a:3306 with its data; or "
         "upgrade a:3306 to version 8.4, that of the primary; then run `DO 1` on a:3306; then `primacy adopt a:3306"
         " --accept-loss` makes it the primary, and gives up what it lacks; then wait until it ends; if it helps:"
-        " stop the privileged clients that write to a:3306; then check it; or start mysqld at a:3306 with its data"
+        " stop the privileged clients that write to a:3306; then check it"
     )
+
+
+def test_options_are_ordered_by_their_cost_unless_they_have_a_condition() -> None:
+    data, time = Advice.of(advised.adopt(A.key)), Advice.of(advised.rebuild(A.key))
+    protection, conditional = time.after(ByHand("lower it", cost=Cost.PROTECTION)), START.when("it exists")
+    expected = (START, time, conditional, protection, data)
+    assert (data | protection | conditional | time | START).options == tuple(part.options[0] for part in expected)
 
 
 def test_step_of_a_later_version_makes_its_option_work_by_hand() -> None:

@@ -1045,7 +1045,7 @@ def test_failed_reopening_is_repeated_after_its_pause(left_s: int, blockers: lis
     ("old_primary", "target", "first"),
     [
         (READ_ONLY, None, "wait until the next attempt has adopted a:3306"),
-        (READ_ONLY, A.key, "remove the cause"),
+        (READ_ONLY, A.key, "correct the error"),
         (replace(READ_ONLY, executed_gtid_set=gtids(105)), None, "`primacy server read-only a:3306 on`"),
     ],
     ids=["adoption is next", "adoption has failed", "adoption would be refused"],

@@ -81,8 +81,8 @@ _USELESS: Final = frozenset({FailureKind.REFUSED, FailureKind.NOT_UNDERSTOOD})
 """Probe failures of a server that does respond, such as one in offline mode."""
 
 
-def _remove_cause(server: InstanceKey) -> ByHand:
-    return ByHand("remove the cause that the error names", server)
+def _make_readable(server: InstanceKey) -> ByHand:
+    return ByHand(f"correct that error on {server}, so that primacy can read it", server)
 
 
 def _answer(instance: Instance, name: str = "it") -> str:
@@ -225,7 +225,7 @@ def down(view: ClusterView) -> Iterator[Seen]:
         if view.context.judged.get(instance.key) in _SAY_NO_ANSWER:
             continue
         if instance.reading.failure_kind in _USELESS:
-            yield Seen(instance.key, _answer(instance), Advice.of(_remove_cause(instance.key)))
+            yield Seen(instance.key, _answer(instance), Advice.of(_make_readable(instance.key)))
         elif instance.reading.last_seen_time is None:
             yield Seen(instance.key, f"{_answer(instance)}, and never did", by_hand("check its address"))
         elif instance.role in REPLACED and not instance.sources and view.recorded_primary is not None:
@@ -265,7 +265,7 @@ def unmonitored(view: ClusterView) -> Iterator[Seen]:
                 missing += [key for key in members if key in unread]
         if missing:
             why = unread[missing[0]].reason if missing[0] in unread else "another server is known at that endpoint"
-            first = [_remove_cause(missing[0])] if why and missing[0] in unread else []
+            first = [_make_readable(missing[0])] if why and missing[0] in unread else []
             yield Seen(
                 server.key,
                 f"it replicates to {names_of(missing)}, which primacy has not read and a failover would leave behind"

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from services.analysis.core.view import ClusterView, Seen
 from services.shared.advice.advice import NO_ADVICE, Advice, by_hand
+from services.shared.advice.replication import stopped_thread_remedy
 from services.shared.topology.channel import ACCOUNT_ERRORS, BINLOG_UNAVAILABLE, ReplicationChannel, UpstreamState
 from services.shared.topology.instance import Instance
 from services.shared.topology.upstreams import changed_options, channel_of, described, is_stopped_by_hand, why_immovable
@@ -88,7 +89,7 @@ def not_running(view: ClusterView) -> Iterator[Seen]:
                 (channel.sql_errno, channel.sql_error) if channel.sql_errno else (channel.io_errno, channel.io_error)
             )
             cause = f" (error {number}: {error})" if number else ""
-            repair = "remove the cause"
+            repair = stopped_thread_remedy(primary.key, channel)
             if number == channel.io_errno and number in ACCOUNT_ERRORS:
                 repair = (
                     f"check the password in the file upstream-{upstream.password_name} on every node"

@@ -73,7 +73,9 @@ def _of_later_rebuilds(known: DecisionInput, server: Member) -> Advice:
     policy = known.policy_of(server.key)
     if policy.rebuild_unacknowledged or not policy.rejoin_automatically:
         return NO_ADVICE
-    return Advice.of(rehearsed.policy_change(known, rebuild_unacknowledged=True).that("makes such rebuilds automatic"))
+    return Advice.of(
+        rehearsed.policy_change(known, rebuild_unacknowledged=True), when="such rebuilds should be automatic"
+    )
 
 
 def of_drift(_: Problem, replica: Instance, known: DecisionInput) -> Advice:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from services.recovery.core.advice import rehearsed, rejoin
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.candidates.outcome import why_no_acknowledger
@@ -21,7 +19,6 @@ from services.recovery.core.servers.positions import by_position
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
-    StartServer,
     WaitUntil,
     by_hand,
 )
@@ -30,18 +27,9 @@ from services.shared.registry.policy import Durability, Mode
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 
-_MOST_NAMED: Final = 3
-"""The largest number of servers for which advice has a step or an option each."""
-
 
 def of_waiting_commits(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:
-    """Return first the start of each server that is down and would acknowledge: replicas, then former primaries."""
-    advice, replicas = NO_ADVICE, known.cluster.snapshot.direct_replicas(primary.key)
-    starts = [StartServer.of(replica) for replica in replicas if replica.reading.has_failed]
-    formers = (instance_of(known.cluster.snapshot, former) for former in rejoin.rejoining(known))
-    starts += (StartServer.of(former, with_data=True) for former in formers)
-    for start in starts[:_MOST_NAMED]:
-        advice |= Advice.of(start)
+    """Return the ways to get a replica that acknowledges, and the way to do without one."""
     awaited = awaited_servers(known.situation(primary.key)) if known.open is None else []
     roles = {known.cluster.role_of(server.key) for server in awaited}
     is_unusable = awaited and all(
@@ -52,7 +40,8 @@ def of_waiting_commits(problem: Problem, primary: Instance, known: DecisionInput
     repair = rejoin.attachment(known, awaited[0].key) if is_unusable or is_indirect else problem.manual
     if known.open is not None and known.open.kind is RecoveryKind.REBUILD:
         repair = Advice.of(WaitUntil(f"the rebuild of {known.open.failed} has ended"))
-    return advice | repair | Advice.of(rehearsed.without_durability(known), *rehearsed.restoring(known, "durability"))
+    lowering = Advice.of(rehearsed.without_durability(known), *rehearsed.restoring(known, "durability"))
+    return rejoin.start_of_members(known) | repair | lowering
 
 
 def of_durability(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:

@@ -22,10 +22,12 @@ from services.shared.advice.advice import (
     Advice,
     AdviceStep,
     ByHand,
+    Cost,
     Request,
     WaitUntil,
     by_hand,
 )
+from services.shared.advice.replication import stopped_thread_remedy
 from services.shared.registry.policy import Durability, LossRule
 from services.shared.topology.key import InstanceKey
 
@@ -56,7 +58,8 @@ def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, split_brain.of_other_writer(known, action))
     if reopens and (holders := evidence.ahead_of_primary(known)):
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_refused_reopening(known, holders))
-    advice = _of_failed_applier(known, plan) | _of_no_candidate(action.server)
+    start = outage.revival(known, action.server) if plan.kind.counts_as_promotion else NO_ADVICE
+    advice = _of_failed_applier(known, plan) | start | _of_no_candidate(action.server)
     if any(candidate.refusal is Refusal.MULTI_SOURCE for candidate in plan.candidates):
         advice |= rehearsed.failover(known, action.server).when("its replication from other sources may stop")
     return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
@@ -219,7 +222,8 @@ def _of_refused_reopening(known: DecisionInput, holders: Sequence[Member]) -> Ad
     best = split_brain.most_complete(holders)[0]
     names = ", ".join(str(holder.key) for holder in holders)
     promotion = rehearsed.failover(known, known.primary.key) or rehearsed.adoption(known, best)
-    return promotion | by_hand(f"back up and stop {names}, which gives up what {known.primary.key} lacks")
+    stop = ByHand(f"back up and stop {names}, which gives up what {known.primary.key} lacks", cost=Cost.DATA)
+    return promotion | Advice.of(stop)
 
 
 def _of_failed_applier(known: DecisionInput, plan: Plan) -> Advice:
@@ -229,7 +233,7 @@ def _of_failed_applier(known: DecisionInput, plan: Plan) -> Advice:
         for channel in replica.channels:
             may_start = channel.sql_errno and not why_not_start(channel, replica, known)
             if may_start and (start := rehearsed.start_channel(channel.name, replica, known)):
-                return by_hand(f"remove the cause of error {channel.sql_errno} on {replica.key}").then(*start.steps)
+                return by_hand(stopped_thread_remedy(replica.key, channel)).then(*start.steps)
     return NO_ADVICE
 
 

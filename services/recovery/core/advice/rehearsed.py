@@ -28,6 +28,7 @@ from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
     AdviceStep,
+    Cost,
     Request,
     StartServer,
     WaitUntil,
@@ -65,7 +66,8 @@ def policy_change(known: DecisionInput, **values: object) -> Request:
 
 
 def without_durability(known: DecisionInput) -> Request:
-    return policy_change(known, durability=Durability.ASYNC).that(gives_up="the protection of new writes")
+    request = policy_change(known, durability=Durability.ASYNC)
+    return request.that(gives_up="the protection of new writes", cost=Cost.PROTECTION)
 
 
 def present_durability(known: DecisionInput) -> Durability:
@@ -148,7 +150,7 @@ def writes(known: DecisionInput, primary: InstanceKey) -> Advice:
         alone = known.cluster.with_readings([replace(server, channels=(), co_primary=False)])
         if server.co_primary and not why_refused(replace(known, cluster=alone), opening):
             is_automatic = known.policy_of(primary).recover_read_only_primary
-            reset = advised.reset_replication(primary).that("ends the pair", gives_up=CHANNEL)
+            reset = advised.reset_replication(primary).that("ends the pair", gives_up=CHANNEL, cost=Cost.TIME)
             separation = Advice.of(reset, WaitUntil("primacy has made it writable") if is_automatic else request)
             return by_hand(f"switch read_only off on {primary} by SQL") | allowed(known, primary, separation)
         if server.sources and not why_refused(replace(known, cluster=alone), opening):
@@ -191,7 +193,7 @@ def adoption(known: DecisionInput, member: Member) -> Advice:
     if not _may_adopt(known, server):
         if not _may_adopt(known, replace(server, channels=())):
             return NO_ADVICE
-        steps.insert(0, advised.reset_replication(member.key).that(gives_up=CHANNEL))
+        steps.insert(0, advised.reset_replication(member.key).that(gives_up=CHANNEL, cost=Cost.TIME))
     is_reopened = member.role is Role.PRIMARY and member.has_restarted
     if member.is_read_only and not (is_reopened or known.cluster.is_closed):
         steps.append(advised.read_only(member.key, on=False).that("opens it"))

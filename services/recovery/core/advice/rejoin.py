@@ -24,6 +24,7 @@ from services.shared.advice.advice import (
     Advice,
     AdviceStep,
     ByHand,
+    Cost,
     RunSql,
     StartServer,
     StopClients,
@@ -39,6 +40,7 @@ from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import Flavor
 
 _WORKING_PRIMARY: Final = WaitUntil("the cluster has a working primary")
+_MAX_STARTS: Final = 3
 _SILENT: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
 
 
@@ -65,7 +67,7 @@ def attachment(known: DecisionInput, key: InstanceKey) -> Advice:
     if steps is None:
         return _instead(known, server, primary, plan)
     if not steps and record is not None and record.failed_kind is RecoveryKind.REJOIN:
-        steps = [ByHand("remove the cause of its failed rejoin")]
+        steps = [ByHand(f"correct the error with which the last rejoin of {key} has failed")]
     return rehearsed.allowed(known, key, Advice.of(*steps, advised.rejoin(key)))
 
 
@@ -90,7 +92,7 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
     if is_delayed_by_commits:
         durability = rehearsed.present_durability(known)
         restore = [] if durability is Durability.ASYNC else [rehearsed.policy_change(known, durability=durability)]
-        further_replica = advice.after(ByHand("start or add a replica that acknowledges"))
+        further_replica = advice.after(ByHand("add a replica that acknowledges")).when("you have a spare server")
         advice = advice.after(rehearsed.without_durability(known)).then(*restore) | further_replica
     is_by_hook = plan.refusal is PlanRefusal.NO_DONOR and _only_hook_copies(known, server, primary)
     if is_by_hook:
@@ -100,7 +102,8 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
         return _instead(known, server, primary, plan)
     clients = [StopClients(key)] if _is_written_after_copy(server, known) else []
     backup = [ByHand(f"back up {key}")] if may_lose_rows else []
-    return rehearsed.allowed(known, key, advice.after(*clients, *_start(server), *backup, *steps))
+    advice = rehearsed.allowed(known, key, advice.after(*clients, *_start(server), *backup, *steps))
+    return advice | (start_of_members(known) if is_delayed_by_commits else NO_ADVICE)
 
 
 def _only_hook_copies(known: DecisionInput, server: Instance, primary: Instance) -> bool:
@@ -178,7 +181,7 @@ def _start(server: Instance) -> list[StartServer]:
 
 def _against_refusal(known: DecisionInput, server: Instance, primary: Instance) -> Iterator[AdviceStep]:
     if server.key in primary.sources:
-        yield advised.reset_replication(primary.key).that("ends the pair", gives_up=rehearsed.CHANNEL)
+        yield advised.reset_replication(primary.key).that("ends the pair", gives_up=rehearsed.CHANNEL, cost=Cost.TIME)
     if not known.cluster.is_comparable(primary) and primary.setback is not None:
         yield advised.acknowledge_setback(primary.key)
     for source in server.sources:
@@ -208,7 +211,18 @@ def _account(known: DecisionInput, server: Instance, kind: RecoveryKind) -> list
     return [ByHand("set mysql.replication_user and its password file on every node, and restart the nodes")]
 
 
-# Replaced servers that are down.
+# Servers that are down.
+
+
+def start_of_members(known: DecisionInput) -> Advice:
+    """Return an option for each of a few members that are down and could replicate again, former primaries last."""
+    usable = filter(None, (member.instance for member in known.cluster.others if not member.record.needs_rebuild))
+    down = [server for server in usable if server.reading.has_failed]
+    advice = NO_ADVICE
+    for server in sorted(down, key=lambda server: is_replaced_and_down(server, known))[:_MAX_STARTS]:
+        is_replaced = is_replaced_and_down(server, known)
+        advice |= restart(known, server).recommended if is_replaced else Advice.of(StartServer.of(server))
+    return advice
 
 
 def _is_down(server: Instance) -> bool:

@@ -15,6 +15,7 @@ from services.shared.advice.advice import (
     WaitUntil,
     by_hand,
 )
+from services.shared.advice.replication import stopped_thread_remedy
 from services.shared.mysql.extra_transactions import Same, compare, why_cannot_catch_up
 from services.shared.topology.channel import (
     ACCOUNT_ERRORS,
@@ -59,7 +60,9 @@ def of_stopped_channel(problem: Problem, replica: Instance, known: DecisionInput
         return problem.manual.then(*start.steps)
     if problem.kind is not FindingKind.REPLICA_BROKEN:
         return start
-    return by_hand("remove the cause").then(*start.steps) | _past_error(channel, replica, known)
+    return by_hand(stopped_thread_remedy(replica.key, channel)).then(*start.steps) | _past_error(
+        channel, replica, known
+    )
 
 
 def why_not_start(channel: ReplicationChannel, replica: Instance, known: DecisionInput) -> str:

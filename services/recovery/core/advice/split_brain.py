@@ -18,6 +18,7 @@ from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
+    Cost,
     by_hand,
 )
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown
@@ -92,7 +93,7 @@ def _separation(top: Instance, known: DecisionInput) -> Advice:
     """Return how a branch becomes a cluster. This comes first, because every other choice discards writes."""
     advice = Advice.of(advised.split(top.key))
     if top.sources:
-        reset = advised.reset_replication(top.key).that("detaches it", gives_up=rehearsed.CHANNEL)
+        reset = advised.reset_replication(top.key).that("detaches it", gives_up=rehearsed.CHANNEL, cost=Cost.TIME)
         advice = rehearsed.change(known, ChangeRequest(ChangeKind.RESET_REPLICA, top.key), reset)
         advice = advice or by_hand(f"remove the channel from {top.sources[0]} on {top.key} by SQL")
         if known.cluster.role_of(top.key) is not None:  # A forgotten server may need no split once it is detached.

@@ -331,7 +331,9 @@ class Cluster:
         record = self._record_of(replica)
         if record is not None and any(is_held_back(record, replica, channel) for channel in replica.channels):
             ban = ban or STOPPED
-        return verdict_on(replica, by_gtid=by_gtid, flavor=primary.flavor, drifts=drifts, ban=ban, peers=self._peers)
+        return verdict_on(
+            replica, by_gtid=by_gtid, flavor=primary.flavor, drifts=drifts, ban=ban, peers=self._peers, primary=primary
+        )
 
     @cached_property
     def _peers(self) -> Peers:

@@ -22,7 +22,7 @@ from services.recovery.core.decision.registry_gates import Closed, GateContext
 from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.registry.items import moment
 from services.shared.registry.policy import value_text
@@ -156,7 +156,8 @@ def _after_starts(finding: Finding, context: GateContext) -> Closed | None:
         return None
     count = "once" if len(times) == 1 else f"{len(times)} times"
     reason = f"its replication was started {count} within {value_text(START_PERIOD)}, and has stopped again"
-    start = by_hand("remove the cause").then(advised.start_replication(finding.instance))
+    repair = by_hand(f"correct the replication error that the error log of {finding.instance} describes")
+    start = repair.then(advised.start_replication(finding.instance))
     return Closed(BlockerKind.ANTI_FLAPPING, reason, start | Advice.of(WaitUntil("the next start", until)), until)
 
 
@@ -197,10 +198,11 @@ def back_off(finding: Finding, context: GateContext) -> Closed | None:
     outcome, acknowledge = "the last attempt did not succeed", advised.acknowledge(finding.instance)
     if (last := last_attempt(finding, context)) is not None:
         acknowledge = advised.acknowledge(last.recovery_id)
-        outcome = f"recovery {last.recovery_id} {last.state.value} ({last.error or 'it has not lasted'})"
+        state = "partly succeeded" if last.state is RecoveryState.SUCCEEDED_WITH_LOSSES else last.state.value
+        outcome = f"recovery {last.recovery_id} {state} ({last.error or 'it has not lasted'})"
     if until == UNTIL_ACKNOWLEDGED:
         return Closed(BlockerKind.LAST_ATTEMPT_FAILED, outcome, Advice.of(acknowledge.that("allows the next attempt")))
-    cure = by_hand("remove the cause").then(WaitUntil("the next attempt", until))
+    cure = by_hand("correct the error of the last attempt").then(WaitUntil("the next attempt", until))
     return Closed(
         BlockerKind.LAST_ATTEMPT_FAILED,
         f"{outcome}, and the next attempt is at {moment(until)} ({member.failures} failed in a row)",

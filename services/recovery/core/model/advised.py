@@ -8,7 +8,7 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from services.shared.advice.advice import Request
+from services.shared.advice.advice import Cost, Request
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import option_name, policy_json, value_text
 from services.shared.topology.key import InstanceKey
@@ -47,7 +47,7 @@ def rejoin(server: InstanceKey) -> Request:
 
 def rebuild(server: InstanceKey, *, from_primary: bool = False) -> Request:
     fields, donor = {"instance": server, "primary_donor": from_primary}, ("--from-primary",) * from_primary
-    return Request.of(_RECOVERY + "StartRebuild", fields, "server", "rebuild", server, *donor)
+    return Request.of(_RECOVERY + "StartRebuild", fields, "server", "rebuild", server, *donor).that(cost=Cost.TIME)
 
 
 def acknowledge(target: str | InstanceKey) -> Request:
@@ -145,7 +145,7 @@ def adopt(server: InstanceKey) -> Request:
 def split(server: InstanceKey) -> Request:
     fields = {"instance": server, "alias": "NEW"}
     request = Request.of(_CLUSTER + "SplitCluster", fields, "cluster", "split", server, "--name", "NEW")
-    return request.that("keeps it as a cluster of its own")
+    return request.that("keeps it as a cluster of its own", cost=Cost.DATA)  # Its writes leave this cluster.
 
 
 def set_partner(server: InstanceKey) -> Request:
@@ -154,7 +154,8 @@ def set_partner(server: InstanceKey) -> Request:
 
 
 def forget(server: InstanceKey) -> Request:
-    return Request.of(_CLUSTER + "ForgetMembers", {"instance": server}, "server", "forget", server)
+    request = Request.of(_CLUSTER + "ForgetMembers", {"instance": server}, "server", "forget", server)
+    return request.that(cost=Cost.DATA)  # It may have the only copy of a transaction.
 
 
 def resume(cluster: str) -> Request:

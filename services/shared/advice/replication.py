@@ -1,0 +1,31 @@
+"""What an operator corrects before a replication thread that has stopped with an error can start again. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel
+from services.shared.topology.key import InstanceKey
+
+_UNLOGGED: Final = "on {replica}, with sql_log_bin = 0"
+_REMEDIES: Final = {
+    (1062, 1586): f"save and delete the row with the duplicate key {_UNLOGGED}",
+    (1032, 1452): f"insert the missing row {_UNLOGGED}",
+    (1007, 1050, 1060, 1061): f"rename or drop the object that already exists {_UNLOGGED}",
+    (1008, 1049, 1051, 1054, 1091, 1146): f"create the missing object {_UNLOGGED}",
+    (1677, 13146): f"give the column the type that it has on the source, {_UNLOGGED}",
+    (1133, 1396, 1410): f"create or drop the account that the statement names {_UNLOGGED}",
+    (1021, 1114): "free disk space on {replica}",
+    (1205, 1213): "end the session on {replica} that locks the rows",
+    (1418, 1419): "set log_bin_trust_function_creators = ON on {replica}",
+    (1950,): "undo the direct write on {replica}, and switch its gtid_strict_mode off until it has caught up",
+    tuple(BINLOG_UNAVAILABLE): "restore the binary logs that {replica} needs on {source}",
+}
+
+
+def stopped_thread_remedy(replica: InstanceKey, channel: ReplicationChannel) -> str:
+    """Return the work for the error of a channel; for an error without a usual remedy, where it is described."""
+    number = channel.sql_errno or channel.io_errno
+    unknown = "correct the replication error that the error log of {replica} describes"
+    remedy = next((remedy for numbers, remedy in _REMEDIES.items() if number in numbers), unknown)
+    return remedy.format(replica=replica, source=channel.source)
