@@ -19,14 +19,14 @@ from services.consensus.core.errors import (
 )
 from services.consensus.core.raft.model import NO_MEMBER, RaftMember, RaftRole
 from services.consensus.core.raft.status import LocalConditions, Unreached
-from services.consensus.core.state.commands import Command
+from services.consensus.core.state.commands import Command, require_readable
 from services.consensus.core.state.directory import PublishedPrimary
-from services.consensus.core.state.group import MAX_GROUP_VERSION
 from services.consensus.core.state.machine import Result, begins_work, runs_step
 from services.consensus.core.state.recovery_record import RecoveryRecord
 from services.consensus.member_loop import MemberLoop
 from services.consensus.member_view import ChangeSignal
 from services.consensus.pending import MemberChangeRefused, NotLeading, Outcome
+from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, DomainError, NoLeader
 
 T = TypeVar("T")
@@ -121,6 +121,7 @@ class ConsensusApp:
     async def propose(self, command: Command) -> Result:
         """Commit a command like `ask`, and return the result unchecked: some commands have none."""
         self.require_leader()
+        require_readable(command, self.loop.machine.group.version)
         begins = begins_work(command)
         if begins and self.loop.view.draining:
             raise NoLeader(RETRY_SOON_MS)

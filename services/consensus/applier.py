@@ -6,20 +6,17 @@ changed rows for the store, and complete the pending proposal. This is the hot p
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from services.consensus.core.raft.digests import DIGEST_INTERVAL
 from services.consensus.core.raft.events import StateDigest
-from services.consensus.core.raft.model import Configuration, Entry, EntryKind
-from services.consensus.core.state.commands import Command, UnknownCommand, decode_entry
+from services.consensus.core.raft.model import Entry, EntryKind
+from services.consensus.core.state.commands import decode_entry
 from services.consensus.core.state.machine import Machine
 from services.consensus.core.state.rows import LEASES, Change
 from services.consensus.pending import PendingProposals
 from services.consensus.store_writes import UnwrittenRows
-
-log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
@@ -74,13 +71,13 @@ class Applier:
         self._untold_index = 0
 
     def apply(self, entries: Sequence[Entry], now: int) -> Effects:
-        """Apply entries in order, complete their proposals; raise `UnknownCommand` at one of a newer version (A3)."""
+        """Apply entries in order, complete their proposals; raise `UnknownCommand` at an unreadable one (A3)."""
         machine, effects = self.machine, Effects()
         changes: list[Change] = []
         for entry in entries:
             write = self._writes.committed(entry)
             known = None if write is None else write.command
-            applied = machine.apply(entry.index, entry.term, entry.stamp_ms, known or _read(entry))
+            applied = machine.apply(entry.index, entry.term, entry.stamp_ms, known or decode_entry(entry))
             changes += applied.changes
             if write is not None:
                 write.complete(applied.result)
@@ -92,16 +89,3 @@ class Applier:
         self._untold_index = entries[-1].index
         effects.leases_changed = LEASES in {change.table for change in changes}
         return effects
-
-
-def _read(entry: Entry) -> Command | Configuration | None:
-    """Return the content of an entry; None for a NOOP and for an unreadable command.
-
-    The group never uses a version that this member does not know, so a working leader writes nothing unreadable. All
-    members skip such an entry alike: if they stopped here, the whole group would stop, again at each start.
-    """
-    try:
-        return decode_entry(entry)
-    except UnknownCommand as error:
-        log.error("consensus.entry_unreadable", extra={"index": entry.index, "problem": str(error)})
-        return None

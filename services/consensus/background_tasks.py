@@ -66,7 +66,7 @@ class BackgroundTasks:
             peer_infos: Returns what each member reported in its newest handshake, this one included, by id.
             auto_promote: Promote learners that were added to become voters.
             version_stable_ns: How long all voters must support a newer group version before it is activated
-                automatically.
+                automatically, unless the group is new.
         """
         self._app = app
         self._loop = app.loop
@@ -77,7 +77,8 @@ class BackgroundTasks:
         self._peer_infos = peer_infos
         self._wall_clock = wall_clock
         self._auto_promote = auto_promote
-        self._version_stable_ns = version_stable_ns
+        # Only the founders of a group start with one entry. They have no earlier release to roll back to.
+        self._version_stable_ns = 0 if self._loop.status().last_index == 1 else version_stable_ns
         self._version_since: tuple[int, int] = (0, 0)
 
     async def run(self) -> None:
@@ -113,12 +114,12 @@ class BackgroundTasks:
         if not self._app.leads:
             return
         peer_infos = self._peer_infos()
+        await self._raise_version(peer_infos)
         incarnations = {member_id: peer.incarnation for member_id, peer in peer_infos.items()}
         for change in wanted_changes(self._loop.view.configuration, incarnations, auto_promote=self._auto_promote):
             if self._loop.judge_change(change) is None:
                 await self._loop.change_members(change, self._app.commit_s)
                 return
-        await self._raise_version(peer_infos)
 
     async def _raise_version(self, peer_infos: Mapping[int, PeerInfo]) -> None:
         spoken = {member_id: known.version for member_id, known in peer_infos.items()}

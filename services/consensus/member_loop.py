@@ -234,7 +234,9 @@ class MemberLoop(MemberRequests):
         except InvariantViolated as violation:
             self._halt_once(EXIT_HALTED, f"invariant {violation}")
         except UnknownCommand as error:
-            self._halt_once(EXIT_HALTED, f"the log has a command of a newer group version: {error}")
+            index = self.machine.mark.applied_index + 1
+            log.error("consensus.entry_unreadable", extra={"index": index, "problem": str(error)})
+            self._halt_once(EXIT_HALTED, f"log entry {index} needs a release with a newer group version: {error}")
         except Exception as error:
             # The iteration may be half done, so the state in memory can no longer be relied upon (C4).
             log.exception("consensus.iteration_failed")

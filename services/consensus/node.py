@@ -15,7 +15,7 @@ from services.consensus.app import MemberIdentity
 from services.consensus.assemble import ConsensusPorts, assemble
 from services.consensus.core.raft.core import RaftCore
 from services.consensus.core.raft.model import BootState
-from services.consensus.core.state.group import FIRST_GROUP_VERSION, PeerInfo
+from services.consensus.core.state.group import PeerInfo
 from services.consensus.core.state.machine import Machine
 from services.consensus.member_loop import EXIT_HALTED, MemberLoop
 from services.consensus.member_trust import MemberTrust
@@ -28,6 +28,7 @@ from services.consensus.tracing import CommandSpans, Trace
 from services.consensus.transport.forward import MethodTable
 from services.consensus.transport.grpc_transport import PeerTransport
 from services.consensus.transport.handshake import group_versions
+from services.shared.group_version import FIRST_GROUP_VERSION
 from services.shared.runtime.clock import boot_id, boottime_ns, wall_clock_ms
 from services.shared.runtime.errors import DomainError
 from services.shared.runtime.grpc_client import open_channel

@@ -13,8 +13,8 @@ import pytest
 from google.protobuf.json_format import MessageToDict
 
 from services.consensus.api import convert
-from services.consensus.core.raft.model import Entry
-from services.consensus.core.state.commands import decode_entry
+from services.consensus.core.raft.model import Entry, EntryKind
+from services.consensus.core.state.commands import decode_command, decode_entry, encode_command
 from services.consensus.core.state.machine import Machine, Mark
 from services.consensus.ports import StoredState
 from services.consensus.store.loading import BOOTSTRAP, StoreIdentity
@@ -22,6 +22,8 @@ from services.consensus.store.store import StoreOptions, open_store
 from services.discovery.store import SqlStore
 from services.recovery.messages.convert import record_from_proto, recovery_to_proto
 from tests.support.release_stores import STORES
+
+pytestmark = pytest.mark.quick
 
 
 @pytest.fixture(params=sorted(STORES.iterdir()), ids=lambda directory: directory.name)
@@ -85,6 +87,11 @@ def test_log_has_the_same_effect(stored: StoredState) -> None:
     start = Mark(BOOTSTRAP.index, BOOTSTRAP.term, configuration=stored.mark.configuration, configuration_index=1)
     entries = tuple(entry for entry in stored.entries if entry.index <= stored.mark.applied_index)
     assert applied(Machine(start), entries).mark.digest == stored.mark.digest != start.digest
+
+
+def test_commands_are_encoded_as_the_release_encodes_them(stored: StoredState) -> None:
+    commands = [entry.data for entry in stored.entries if entry.kind is EntryKind.COMMAND]
+    assert [encode_command(decode_command(data)) for data in commands] == commands
 
 
 def test_discovery_knows_the_cluster_of_each_server(release: Path, content: Any, tmp_path: Path) -> None:

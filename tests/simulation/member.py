@@ -19,7 +19,7 @@ from services.consensus.core.raft.core import RaftCore
 from services.consensus.core.raft.model import BootState, Configuration, LogMark
 from services.consensus.core.raft.outputs import Outgoing
 from services.consensus.core.raft.status import Unreached
-from services.consensus.core.state.group import PeerInfo
+from services.consensus.core.state.group import GroupTable, PeerInfo
 from services.consensus.core.state.machine import Machine, Mark
 from services.consensus.member_loop import MemberLoop
 from services.consensus.ports import Probed, Written
@@ -39,9 +39,11 @@ _SYNC_S: Final = 0.001
 
 
 def new_store(settings: ConsensusSettings) -> ModelStore:
-    """Return the store of a member of a new group."""
+    """Return the store of a member of a new group, which has activated its newest version."""
     mark = Mark(BOOTSTRAP.index, BOOTSTRAP.term, configuration=settings.configuration(), configuration_index=1)
-    return ModelStore(mark, BOOTSTRAP, BOOTSTRAP.term)
+    store = ModelStore(mark, BOOTSTRAP, BOOTSTRAP.term)
+    store.rows.apply(GroupTable({}).raise_version(BOOTSTRAP.index, settings.max_group_version)[0])
+    return store
 
 
 class Member:

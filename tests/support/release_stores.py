@@ -22,6 +22,7 @@ from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
 from lab.nodes.suite import Suite, SuiteNode
+from tests.support.stored_schema import schema_of, schema_text
 
 STORES: Final = Path(__file__).parents[1] / "testdata/stores"
 """One directory per release."""
@@ -82,6 +83,7 @@ def main() -> None:
             (target / f"{service}.db.gz").write_bytes(gzip.compress(copy.read_bytes(), mtime=0))
             copy.unlink()
     (target / "content.json").write_text(json.dumps(content, indent=1) + "\n", encoding="utf-8")
+    (target / "schema.json").write_text(schema_text(schema_of()), encoding="utf-8")
     print(f"wrote {target}")
 
 

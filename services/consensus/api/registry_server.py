@@ -36,8 +36,9 @@ from services.consensus.api.registry_requests import (
 from services.consensus.app import ConsensusApp
 from services.consensus.core.errors import IndexNotApplied
 from services.consensus.core.state.commands import RegistryCommand
-from services.consensus.core.state.registry import TRUST_KINDS, Item, ItemKey, Registry
+from services.consensus.core.state.registry import POLICY, TRUST_KINDS, Item, ItemKey, Registry
 from services.consensus.member_loop import MemberLoop
+from services.shared.registry.policy import require_supported
 from services.shared.runtime.assembly import OpenChannel
 from services.shared.runtime.callers import current_caller
 from services.shared.runtime.clock import monotonic_s
@@ -92,6 +93,7 @@ class RegistryDelta:
     changed: Sequence[Item]
     removed: Sequence[Item]
     policy_revision: int
+    group_version: int
 
 
 class RegistryCursor:
@@ -136,10 +138,13 @@ async def watch_registry(loop: MemberLoop) -> AsyncIterator[RegistryDelta]:
     while True:
         count, registry, looked = loop.applied.count, loop.machine.registry, loop.machine.registry.revision
         changed, removed = cursor.differences(registry)
-        yield RegistryDelta(loop.machine.mark.applied_index, changed, removed, registry.policy_revision)
+        version = loop.machine.group.version
+        yield RegistryDelta(loop.machine.mark.applied_index, changed, removed, registry.policy_revision, version)
         # Entries about something else send no message; without a keep-alive, the client would consider the stream dead.
         silent_until_s = monotonic_s() + PROGRESS_S
-        while loop.machine.registry is registry and registry.revision == looked:
+        while (
+            loop.machine.registry is registry and registry.revision == looked and loop.machine.group.version == version
+        ):
             left_s = silent_until_s - monotonic_s()
             if left_s <= 0 or not await loop.applied.wait_beyond(count, left_s):
                 break
@@ -298,6 +303,8 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
     async def put(self, kind: Kind, request: Any) -> Item:
         """Write an item; raise `InstanceUnknown` or `ClusterUnknown` for what is probably misspelled."""
         command = put_from_request(kind, request)
+        if kind.name == POLICY:
+            require_supported(registry_pb2.Policy.FromString(command.data), self._app.loop.machine.group.version)
         instances, cluster_id = subjects_of(item_from_request(kind, request, kind.key))
         if (instances or cluster_id) and not request.force:
             published = self._app.loop.machine.directory.get(cluster_id) is not None
@@ -349,5 +356,6 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
                     complete=not first or number == len(parts),
                     policy_revision=delta.policy_revision,
                     staleness=staleness,
+                    group_version=delta.group_version,
                 )
             first = False

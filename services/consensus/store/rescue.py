@@ -55,6 +55,7 @@ from services.consensus.store.loading import (
 )
 from services.consensus.store.statements import Statements, StoredMember, entry_row, member_checksum, vote_row
 from services.consensus.store.store import StoreOptions, acknowledged_position, make_backend
+from services.shared.group_version import MAX_GROUP_VERSION
 
 _PAGES: int = 1_000
 """Number of pages copied at a time; the member can write in between."""
@@ -294,9 +295,11 @@ def _after_whole_log(reading: LoadedStore) -> Machine:
         if entry.index > machine.mark.applied_index:
             try:
                 command = decode_entry(entry)
-            except UnknownCommand:  # A running member skips it too.
+            except UnknownCommand:  # It stops every member (A3), so a restore is the only way past it.
                 command = None
             machine.apply(entry.index, entry.term, entry.stamp_ms, command)
+    if machine.group.version > MAX_GROUP_VERSION:
+        raise StoreRefused(f"the store has group version {machine.group.version}: use the release that wrote it")
     return machine
 
 

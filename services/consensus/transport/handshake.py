@@ -15,7 +15,7 @@ from typing import Final
 from primacy.consensus.v1 import raft_pb2 as pb
 
 from services.consensus.core.raft.model import NO_MEMBER, NO_MEMBERS, Configuration, RaftMember
-from services.consensus.core.state.group import FIRST_GROUP_VERSION
+from services.shared.group_version import FIRST_GROUP_VERSION
 from services.shared.runtime.errors import DomainError
 
 PROTOCOL: Final = 1

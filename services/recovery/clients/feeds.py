@@ -29,7 +29,6 @@ from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.core.servers.positions import executed
 from services.recovery.messages.convert import judged_in, leadership_from_proto, primary_from_proto, record_from_proto
-from services.shared.registry.items import changes_registry
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.grpc_client import follow, resubscribe
 from services.shared.runtime.system import in_thread
@@ -235,7 +234,7 @@ class Feeds:
 
     def _take_registry(self, message: registry_pb2.WatchRegistryResponse, first: bool) -> None:
         self._apply_keys(message, first)
-        if first or changes_registry(message) or "registry" not in self._node_state.synced:
+        if first or self._node_state.registry.is_changed_by(message) or "registry" not in self._node_state.synced:
             registry = self._node_state.registry.after(message, first=first)
             self._node_state.change_registry(registry, complete=message.complete)
             self._changed()

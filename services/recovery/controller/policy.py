@@ -106,6 +106,7 @@ class Policies:
             state.registry.durability.get(cluster_id) or pb.DurabilityState(),
             state.changed_times,
             state.previous_readings,
+            group_version=state.registry.group_version,
         )
 
     def require(self, cluster_id: str = "", instance: InstanceKey | None = None) -> None:

@@ -109,7 +109,8 @@ def _union_of_subclasses(base: type) -> Any:
     return reduce(or_, map(_union_of_subclasses, base.__subclasses__()), base)
 
 
-_Stored: Any = GenericAlias(tuple, (_union_of_subclasses(Operation), ...))
+StoredOperation: Any = _union_of_subclasses(Operation)
+_Stored: Any = GenericAlias(tuple, (StoredOperation, ...))
 _OPERATIONS: Final = msgspec.msgpack.Decoder(tuple[Dialect, _Stored, _Stored])
 
 

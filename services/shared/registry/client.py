@@ -10,7 +10,7 @@ import grpc
 from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.consensus.v1 import registry_pb2_grpc
 
-from services.shared.registry.items import Registry, changes_registry
+from services.shared.registry.items import Registry
 from services.shared.runtime.grpc_client import follow
 
 
@@ -29,7 +29,7 @@ class RegistryClient:
         call = self._stub.WatchRegistry(pb.WatchRegistryRequest())
         async with aclosing(follow(call, self._name, self._silence)) as messages:
             async for message in messages:
-                changed = changed or first or changes_registry(message)
+                changed = changed or first or registry.is_changed_by(message)
                 registry = registry.after(message, first=first)
                 first = False
                 if message.complete and changed:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from primacy.consensus.v1 import registry_pb2 as pb
 
+from services.shared.group_version import FIRST_GROUP_VERSION
 from services.shared.topology.convert import key_from_proto, rule_from_proto
 from services.shared.topology.instance import Downtime, Instance, PromotionRule, Tag
 from services.shared.topology.key import InstanceKey
@@ -60,17 +61,13 @@ _PLACES: Final[Mapping[str, tuple[str, Callable[[Any], Any]]]] = {
 """Attribute of `Registry` and key there, by field of `RegistryItem`."""
 
 
-def changes_registry(message: pb.WatchRegistryResponse) -> bool:
-    """Return whether a message has items that `Registry` keeps; only recovery's logins need the keys of servers."""
-    return any(item.WhichOneof("item") in _PLACES for item in (*message.changed, *message.removed))
-
-
 @dataclass(frozen=True)
 class Registry:
     """The items of the registry, by key. The messages are shared: do not change them.
 
     Attributes:
         policy_revision: Log index of the last change of any policy; 0 = there never was one.
+        group_version: The active `GroupVersion`.
     """
 
     downtimes: Mapping[Scope, pb.Downtime] = field(default_factory=dict)
@@ -83,6 +80,12 @@ class Registry:
     durability: Mapping[str, pb.DurabilityState] = field(default_factory=dict)
     sites: Mapping[InstanceKey, pb.InstanceSite] = field(default_factory=dict)
     policy_revision: int = 0
+    group_version: int = FIRST_GROUP_VERSION
+
+    def is_changed_by(self, message: pb.WatchRegistryResponse) -> bool:
+        """Return whether a message has a newer group version, or items of a kind that is kept here."""
+        items = (*message.changed, *message.removed)
+        return message.group_version > self.group_version or any(item.WhichOneof("item") in _PLACES for item in items)
 
     def after(self, message: pb.WatchRegistryResponse, *, first: bool = False) -> Registry:
         """Return the items after a message of `WatchRegistry`.
@@ -102,7 +105,8 @@ class Registry:
             table.pop(key_of(value), None)
             if stays:
                 table[key_of(value)] = value
-        return replace(before, policy_revision=message.policy_revision, **tables)
+        version = max(before.group_version, message.group_version)
+        return replace(before, policy_revision=message.policy_revision, group_version=version, **tables)
 
     def scopes_changed_since(self, before: Registry) -> set[Scope]:
         """Return the scopes of all items that have changed, except policies and settings."""

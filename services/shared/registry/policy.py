@@ -17,6 +17,7 @@ from typing import Any, Final
 from google.protobuf.json_format import MessageToDict
 from primacy.consensus.v1 import registry_pb2 as pb
 
+from services.shared.group_version import GroupVersion
 from services.shared.registry.items import Scope, author, scopes_of
 from services.shared.runtime.mapping import mapping
 from services.shared.topology.key import InstanceKey
@@ -67,9 +68,12 @@ _STRICT_FAILURE_TIMEOUT: Final = timedelta(seconds=3)
 a probe that times out, and leaves a gateway time to withdraw the primary."""
 
 
-def _field(default: Any, summary: str, option: str = "") -> Any:
-    """Declare a field with the help of its command-line option, and the option's name if that differs."""
-    return field(default=default, metadata={"summary": summary, "option": option})
+def _field(default: Any, summary: str, option: str = "", *, since: GroupVersion = GroupVersion.V0_1) -> Any:
+    """Declare a field with the help of its command-line option, and the option's name if that differs.
+
+    The field can be set from group version `since` on: a leader of an earlier release would ignore it.
+    """
+    return field(default=default, metadata={"summary": summary, "option": option, "since": since})
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +182,12 @@ def values_of(stored: pb.Policy) -> dict[str, Any]:
     names |= {_COMPANIONS[name] for name in names & _COMPANIONS.keys()}
     policy = _from_proto(stored)
     return {name: getattr(policy, name) for name in FIELDS if name in names}
+
+
+def require_supported(stored: pb.Policy, group_version: int) -> None:
+    """Raise `UpgradeUnfinished` if a policy sets a field that needs a newer group version."""
+    for name in values_of(stored):
+        FIELDS[name].metadata["since"].require(group_version, f"the policy field `{name}`")
 
 
 def stored_policy(**values: Any) -> pb.Policy:

@@ -166,3 +166,18 @@ class EpochChanged(DomainError):
 
     def __str__(self) -> str:
         return f"the primary has changed: the cluster is in epoch {self.current}, not {self.expected}; nothing was done"
+
+
+@dataclass
+class UpgradeUnfinished(DomainError):
+    """A feature needs a newer group version than the active one."""
+
+    feature: str
+    required: int
+    active: int
+
+    def __str__(self) -> str:
+        return (
+            f"{self.feature} needs group version {self.required}, and the group uses {self.active}: finish the upgrade"
+            " first. The version rises ten minutes after the last upgrade, or with `primacy node raise-version`"
+        )

@@ -84,6 +84,7 @@ COMMON_ERRORS: Final[ErrorTable] = {
     errors.InstanceUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "INSTANCE_UNKNOWN"),
     errors.ClusterUnknown: ErrorRule(grpc.StatusCode.NOT_FOUND, "CLUSTER_UNKNOWN"),
     errors.NotLeader: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "NOT_LEADER"),
+    errors.UpgradeUnfinished: ErrorRule(grpc.StatusCode.FAILED_PRECONDITION, "UPGRADE_UNFINISHED"),
     errors.NoLeader: ErrorRule(grpc.StatusCode.UNAVAILABLE, "NO_LEADER", _retry_info),
     errors.StaleFencingToken: ErrorRule(grpc.StatusCode.ABORTED, "STALE_FENCING_TOKEN"),
     errors.DependencyUnavailable: ErrorRule(grpc.StatusCode.UNAVAILABLE, "DEPENDENCY_UNAVAILABLE", _retry_info),

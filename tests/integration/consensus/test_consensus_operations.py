@@ -267,7 +267,7 @@ async def test_nothing_changes_when_a_change_is_only_validated(group: Group, sta
     assert moved.term == 0
     assert (
         await leader.group.RaiseGroupVersion(pb.RaiseGroupVersionRequest(validate_only=True), timeout=5)
-    ).version == 1
+    ).version == 2
     too_new = pb.RaiseGroupVersionRequest(version=9)
     assert (await refused(leader.group.RaiseGroupVersion(too_new, timeout=5)))[0] == "VERSION_NOT_SUPPORTED"
 

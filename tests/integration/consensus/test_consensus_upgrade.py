@@ -103,10 +103,10 @@ async def test_group_speaks_a_newer_version_once_all_voters_do_and_refuses_who_i
 
 @pytest.mark.timeout(300)
 async def test_member_that_is_too_old_is_not_taken_in(tmp_path: Path) -> None:
-    extra = {"profile": "wan", "version_stable": "500ms", "max_group_version": NEW}
+    extra = {"profile": "wan", "max_group_version": NEW}
     async with contextlib.AsyncExitStack() as stack, consensus_group(tmp_path, extra=extra) as group:
         leader = await group.start()
-        await speaks(leader, 2)
+        await speaks(leader, 2)  # A new group does not wait for `version_stable`.
         late = await group.joiner(stack, 4)
         late.environment[SPOKEN] = OLD
         late.start()

@@ -60,7 +60,7 @@ async def test_raise_version_reports_the_version(tmp_path: Path) -> None:
     async with consensus_group(tmp_path, 1) as group:
         group.members[0].start()
         await group.leader()
-        assert (await node_command(group.members[0], "raise-version")).out == "the group uses version 1\n"
+        assert (await node_command(group.members[0], "raise-version")).out == "the group uses version 2\n"
 
 
 async def test_last_survivor_becomes_a_new_group_and_takes_new_members(tmp_path: Path) -> None:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from services.consensus.core.errors import VersionNotSupported
-from services.consensus.core.state.commands import RaiseGroupVersion, UnknownCommand
-from services.consensus.core.state.machine import Machine, Mark
-from services.consensus.core.state.rows import GROUP_VERSIONS
+from services.consensus.core.state.commands import EndDue, RaiseGroupVersion, UnknownCommand, require_readable
+from services.consensus.core.state.machine import Machine
+from services.shared.runtime.errors import UpgradeUnfinished
 from tests.support.machine_script import Script
 
 
@@ -27,8 +27,16 @@ def test_member_that_does_not_speak_the_version_halts_before_it_applies_it() -> 
     assert script.index == 0
 
 
-def test_command_of_a_version_the_group_does_not_speak_yet_changes_nothing() -> None:
-    below_the_first = Machine(Mark(), {GROUP_VERSIONS: [(1, 0, 1)]})
-    applied = below_the_first.apply(1, 1, 0, RaiseGroupVersion(1))
-    assert (applied.changes, applied.result) == ((), None)
-    assert below_the_first.mark.applied_index == 1
+def test_command_of_an_inactive_version_is_neither_proposed_nor_applied() -> None:
+    command, script = EndDue(version=2), Script()
+    require_readable(command, 2)
+    with pytest.raises(UpgradeUnfinished, match="finish the upgrade first"):
+        require_readable(command, 1)
+    with pytest.raises(UnknownCommand):
+        script.apply(command)
+    assert script.index == 0
+
+
+def test_command_that_followers_could_not_decode_is_not_proposed() -> None:
+    with pytest.raises(UnknownCommand):
+        require_readable(RaiseGroupVersion("2"), 1)  # type: ignore[arg-type]

@@ -309,16 +309,9 @@ async def test_broken_store_halts_and_answers_nothing_more() -> None:
         assert not alone.loop.leads_with_lease()
 
 
-async def test_entry_that_is_no_command_is_passed_over() -> None:
-    unreadable = Entry(1, 1, EntryKind.COMMAND, 0, b'{"kind":"fly","version":2}')
-    with world(1, boot=BootState(HardState(1, 1), (unreadable,))) as alone:
-        await alone.lead()
-        assert isinstance(await alone.loop.propose(GRANT, 5), LeaseGrant)
-        assert alone.halted == []
-
-
-async def test_group_that_speaks_a_newer_version_halts_a_member_before_it_applies_that() -> None:
-    newer = Entry(1, 1, EntryKind.COMMAND, 0, encode_command(RaiseGroupVersion(99)))
+@pytest.mark.parametrize("data", [b"no command", encode_command(RaiseGroupVersion(99))], ids=["unreadable", "version"])
+async def test_member_halts_before_an_entry_that_it_does_not_know(data: bytes) -> None:
+    newer = Entry(1, 1, EntryKind.COMMAND, 0, data)
     with world(1, boot=BootState(HardState(1, 1), (newer,))) as alone:
         await eventually(lambda: alone.halted, within=5)
         assert alone.halted[0][0] == EXIT_HALTED

@@ -11,6 +11,7 @@ from primacy.consensus.v1 import primary_pb2
 
 from services.consensus.api.journal_server import PROGRESS_S, watch_changes
 from services.consensus.api.registry_server import watch_registry
+from services.consensus.core.state.group import GroupTable
 from services.consensus.core.state.registry import Registry
 from services.consensus.member_view import ChangeSignal
 
@@ -22,7 +23,7 @@ def watch_primaries(loop: Any) -> Any:
 
 @pytest.mark.parametrize("watch", [watch_primaries, watch_registry])
 async def test_quiet_stream_sends_progress_while_entries_are_applied(watch: Any) -> None:
-    machine = SimpleNamespace(mark=SimpleNamespace(applied_index=1), registry=Registry({}))
+    machine = SimpleNamespace(mark=SimpleNamespace(applied_index=1), group=GroupTable({}), registry=Registry({}))
     loop = SimpleNamespace(applied=ChangeSignal(), machine=machine)
 
     async def apply_entries() -> None:

@@ -14,6 +14,7 @@ import msgspec
 from msgspec import UNSET, Struct
 from msgspec.structs import replace
 
+from services.consensus.core.state.added_fields import without_unused_fields
 from services.consensus.core.state.commands import (
     Closure,
     ClusterMember,
@@ -107,7 +108,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
         return {name: [member for member in self.members if member.subcluster == name] for name in names}
 
     def to_row(self) -> Row:
-        return self.cluster_id, msgspec.msgpack.encode(self)
+        return self.cluster_id, msgspec.msgpack.encode(without_unused_fields(self))
 
     def restored(self) -> ClusterRecord:
         """Return what remains of the record in an outdated copy of the state."""

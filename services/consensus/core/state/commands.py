@@ -1,8 +1,8 @@
-"""Commands of the state machine, and their encoding in the log: MessagePack with a name and a version.
+"""Commands of the state machine, and their encoding in the log: MessagePack with a tag and a version.
 
 The encoding is deterministic (sorted keys), so that equal commands have equal bytes. Protobuf messages, such as the
 steps of a recovery, are stored as they are; in JSON they would be base64, a third longer. A member that does not know
-the name or version of a command must stop before it applies the entry (A3).
+the tag or a field of a command must stop before it applies the entry (A3).
 
 Times are Unix milliseconds, durations milliseconds. Durations are relative to the time of their entry, so that a
 repeated request has the same content.
@@ -10,7 +10,6 @@ repeated request has the same content.
 
 from __future__ import annotations
 
-import re
 from enum import IntEnum
 from typing import Final, Literal
 
@@ -18,23 +17,21 @@ import msgspec
 from msgspec import UNSET, Struct, UnsetType
 
 from services.consensus.core.raft.model import Configuration, Entry, EntryKind, decode_configuration
+from services.consensus.core.state.added_fields import used_fields, without_unused_fields
+from services.shared.group_version import GroupVersion
 
 
-def _name_of(class_name: str) -> str:
-    return re.sub(r"(?<!^)(?=[A-Z])", "_", class_name).lower()
-
-
-class LogCommand(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, tag_field="command", tag=_name_of):
-    """An immutable command, encoded under the name of its class.
+class LogCommand(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, tag_field="command"):
+    """An immutable command, encoded under an explicit tag that never changes.
 
     Commands and all other values that are created for each entry are msgspec structs, not dataclasses: creating one
     takes a sixth of the time, and msgspec encodes them for the log.
 
     Attributes:
-        version: Group version that introduced this form; others are not decoded.
+        version: Group version that introduced this command. For later fields, see `added_fields`.
     """
 
-    version: Literal[1] = 1
+    version: Literal[1, 2] = 1
 
 
 class AuditRecord(Struct, frozen=True):
@@ -45,7 +42,7 @@ class AuditRecord(Struct, frozen=True):
     data: bytes
 
 
-class AddAuditRecords(LogCommand, frozen=True):
+class AddAuditRecords(LogCommand, frozen=True, tag="add_audit_records"):
     """Add records, and delete those that are older than `keep_ms`. Existing records are not added again."""
 
     records: tuple[AuditRecord, ...]
@@ -60,7 +57,7 @@ class Origin(Struct, frozen=True):
     reason: str = ""
 
 
-class RaiseGroupVersion(LogCommand, frozen=True):
+class RaiseGroupVersion(LogCommand, frozen=True, tag="raise_group_version"):
     """Activate a newer group version; the leader has checked that every voter supports it."""
 
     group_version: int
@@ -80,7 +77,7 @@ class ItemMask(Struct, frozen=True):
     may_create: bool
 
 
-class PutItem(LogCommand, frozen=True):
+class PutItem(LogCommand, frozen=True, tag="put_item"):
     """Write an item, in place of the one with the same kind and key.
 
     Attributes:
@@ -105,7 +102,7 @@ class PutItem(LogCommand, frozen=True):
     expected_index: int | UnsetType = UNSET
 
 
-class RemoveItem(LogCommand, frozen=True):
+class RemoveItem(LogCommand, frozen=True, tag="remove_item"):
     """Delete an item.
 
     Attributes:
@@ -118,7 +115,7 @@ class RemoveItem(LogCommand, frozen=True):
     expected_index: int | UnsetType = UNSET
 
 
-class EndDue(LogCommand, frozen=True):
+class EndDue(LogCommand, frozen=True, tag="end_due"):
     """Delete expired items. Every entry does so; the leader proposes this one if there is no other."""
 
 
@@ -138,7 +135,7 @@ class Phase(IntEnum):
     UNKNOWN = 4
 
 
-class GrantLease(LogCommand, frozen=True):
+class GrantLease(LogCommand, frozen=True, tag="grant_lease"):
     """Grant a lease to a session on a member's node (F1)."""
 
     name: str
@@ -146,7 +143,7 @@ class GrantLease(LogCommand, frozen=True):
     session_id: str
 
 
-class ReleaseLease(LogCommand, frozen=True):
+class ReleaseLease(LogCommand, frozen=True, tag="release_lease"):
     """Release a lease."""
 
     name: str
@@ -154,7 +151,7 @@ class ReleaseLease(LogCommand, frozen=True):
     fencing_token: int
 
 
-class ExpireLease(LogCommand, frozen=True):
+class ExpireLease(LogCommand, frozen=True, tag="expire_lease"):
     """End the lease of an expired session (F3); no effect if there is a newer grant."""
 
     name: str
@@ -246,7 +243,7 @@ class Closure(Struct, frozen=True, array_like=True):
     begin_ms: int
 
 
-class UpdateCluster(LogCommand, frozen=True):
+class UpdateCluster(LogCommand, frozen=True, tag="update_cluster"):
     """Change the record of a cluster; fields as in `UpdateClusterRequest`, unset = unchanged."""
 
     fencing_token: int
@@ -262,7 +259,7 @@ class UpdateCluster(LogCommand, frozen=True):
     merged_cluster_id: str = ""
 
 
-class RegisterRecovery(LogCommand, frozen=True):
+class RegisterRecovery(LogCommand, frozen=True, tag="register_recovery"):
     """Open a recovery, with its first steps; a cluster has at most one that is open (F7).
 
     Attributes:
@@ -289,14 +286,14 @@ class RegisterRecovery(LogCommand, frozen=True):
     closure: Closure | UnsetType | None = UNSET
 
 
-class AdoptRecovery(LogCommand, frozen=True):
+class AdoptRecovery(LogCommand, frozen=True, tag="adopt_recovery"):
     """Take over an open recovery with a newer fencing token (F10)."""
 
     recovery_id: str
     fencing_token: int
 
 
-class RecordSteps(LogCommand, frozen=True):
+class RecordSteps(LogCommand, frozen=True, tag="record_steps"):
     """Write steps of a recovery, all or none. Empty `recovery_data` leaves the data of the record unchanged.
 
     Attributes:
@@ -311,7 +308,7 @@ class RecordSteps(LogCommand, frozen=True):
     drain_ms: int | None = None
 
 
-class CloseRecovery(LogCommand, frozen=True):
+class CloseRecovery(LogCommand, frozen=True, tag="close_recovery"):
     """Close a recovery."""
 
     recovery_id: str
@@ -321,7 +318,7 @@ class CloseRecovery(LogCommand, frozen=True):
     notes: tuple[ClusterMember, ...] = ()
 
 
-class NoteStop(LogCommand, frozen=True):
+class NoteStop(LogCommand, frozen=True, tag="note_stop"):
     """Record that a recovery stopped within a step because it had lost its lease (F8).
 
     Attributes:
@@ -338,7 +335,7 @@ class NoteStop(LogCommand, frozen=True):
     stop_ms: int
 
 
-class AcknowledgeRecoveries(LogCommand, frozen=True):
+class AcknowledgeRecoveries(LogCommand, frozen=True, tag="acknowledge_recoveries"):
     """Acknowledge recoveries, so that they block no others, by id, cluster or instance; all empty = every one."""
 
     owner: str
@@ -348,7 +345,7 @@ class AcknowledgeRecoveries(LogCommand, frozen=True):
     failed_instance: str = ""
 
 
-class PublishPrimary(LogCommand, frozen=True):
+class PublishPrimary(LogCommand, frozen=True, tag="publish_primary"):
     """Publish the primary of a cluster.
 
     Attributes:
@@ -391,7 +388,7 @@ _DECODER: Final[msgspec.msgpack.Decoder[Command]] = msgspec.msgpack.Decoder(Comm
 
 
 def encode_command(command: Command) -> bytes:
-    return _ENCODER.encode(command)
+    return _ENCODER.encode(without_unused_fields(command))
 
 
 def decode_command(data: bytes) -> Command:
@@ -400,6 +397,19 @@ def decode_command(data: bytes) -> Command:
         return _DECODER.decode(data)
     except msgspec.MsgspecError as error:
         raise UnknownCommand(f"the entry has no command that this version knows: {error}") from error
+
+
+def require_readable(command: Command, group_version: int) -> None:
+    """Check that every member can read a command; once committed, an unreadable one would stop them (A3).
+
+    Raises:
+        UpgradeUnfinished: The command, or a field that it uses, needs a newer group version.
+        UnknownCommand: A value does not have the type of its field, which is a bug of the caller.
+    """
+    GroupVersion(command.version).require(group_version, "this request")
+    for name, since in used_fields(command):
+        since.require(group_version, f"`{name}`")
+    decode_command(encode_command(command))
 
 
 def decode_entry(entry: Entry) -> Command | Configuration | None:

@@ -10,12 +10,9 @@ from services.consensus.core.errors import VersionNotSupported
 from services.consensus.core.raft.events import MemberChange, PromoteMember, UpdateMember
 from services.consensus.core.raft.model import Configuration, MemberKind
 from services.consensus.core.state.rows import GROUP_VERSIONS, Change, Row, put
+from services.shared.group_version import FIRST_GROUP_VERSION
 from services.shared.runtime.errors import DomainError
 
-FIRST_GROUP_VERSION: Final = 1
-MAX_GROUP_VERSION: Final = 1
-"""Newest group version that this release supports. It increases with every command or behaviour that an older
-release does not know."""
 _ONLY: Final = 1
 
 

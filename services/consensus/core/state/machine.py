@@ -46,10 +46,7 @@ from services.consensus.core.state.commands import (
     UpdateCluster,
 )
 from services.consensus.core.state.directory import PrimaryDirectory, PublishedPrimary, is_same_server
-from services.consensus.core.state.group import (
-    MAX_GROUP_VERSION,
-    GroupTable,
-)
+from services.consensus.core.state.group import GroupTable
 from services.consensus.core.state.journal import Journal
 from services.consensus.core.state.lease_table import LeaseGrant, LeaseTable
 from services.consensus.core.state.recovery_record import (
@@ -81,6 +78,7 @@ from services.consensus.core.state.rows import (
     canonical,
 )
 from services.consensus.core.state.trust import revocations_of
+from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.runtime.errors import DomainError, EpochChanged, RecordChanged, StaleFencingToken
 from services.shared.topology.key import InstanceKey
 
@@ -168,8 +166,8 @@ class Machine:
             command: None for a NOOP, a configuration for a CONFIG entry.
 
         Raises:
-            UnknownCommand: From this entry on, the group uses a version that this member does not support; nothing was
-                applied (A3).
+            UnknownCommand: The entry activates a version that this member does not support, or needs one that is not
+                active; nothing was applied (A3).
         """
         assert index == self.mark.applied_index + 1, "entries are applied in order, each once"
         now_ms = max(self.mark.time_ms, stamp_ms)
@@ -178,8 +176,7 @@ class Machine:
         if isinstance(command, RaiseGroupVersion) and command.group_version > self._max_group_version:
             raise UnknownCommand(f"the group now uses version {command.group_version}: upgrade this member")
         if command is not None and command.version > self.group.version:
-            # A working leader only writes commands of the active version. Every member ignores others alike.
-            command = None
+            raise UnknownCommand(f"the command needs group version {command.version}, which is not active")
         begun = self._begin(index, term, now_ms)
         changes, result = self._execute(index, term, now_ms, command)
         if begun:

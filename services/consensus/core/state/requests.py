@@ -32,17 +32,18 @@ from services.shared.runtime.errors import DomainError
 StoredAnswer = Item | PublishedPrimary | DomainError
 """Results that can be stored."""
 
-_VALUES: Final[dict[str, Any]] = {
-    kind.__name__: kind
-    for kind in (
-        RequestIdReused,
-        AliasTaken,
-        Contradiction,
-        ItemChanged,
-        ItemUnknown,
-        RegistryFull,
-    )
+ANSWER_TYPES: Final[dict[str, Any]] = {
+    "Item": Item,
+    "PublishedPrimary": PublishedPrimary,
+    "RequestIdReused": RequestIdReused,
+    "AliasTaken": AliasTaken,
+    "Contradiction": Contradiction,
+    "ItemChanged": ItemChanged,
+    "ItemUnknown": ItemUnknown,
+    "RegistryFull": RegistryFull,
 }
+"""The types of results by their stored tags, which never change."""
+_TAGS: Final = {kind: tag for tag, kind in ANSWER_TYPES.items()}
 
 
 def encode_answer(answer: StoredAnswer) -> str:
@@ -54,16 +55,17 @@ def encode_answer(answer: StoredAnswer) -> str:
             values = answer.to_row()
         case _:
             values = [getattr(answer, field.name) for field in fields(answer)]  # type: ignore[arg-type]  # All are.
-    return json.dumps([type(answer).__name__, *values], separators=(",", ":"))
+    return json.dumps([_TAGS[type(answer)], *values], separators=(",", ":"))
 
 
 def decode_answer(text: str) -> StoredAnswer:
-    kind, *values = json.loads(text)
-    if kind == Item.__name__:
+    tag, *values = json.loads(text)
+    kind = ANSWER_TYPES[tag]
+    if kind is Item:
         return msgspec.convert(values[0], Item)
-    if kind == PublishedPrimary.__name__:
+    if kind is PublishedPrimary:
         return PublishedPrimary.from_row(*values)
-    error: DomainError = _VALUES[kind](*map(_with_tuples, values))
+    error: DomainError = kind(*map(_with_tuples, values))
     return error
 
 

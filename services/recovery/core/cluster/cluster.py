@@ -25,6 +25,7 @@ from services.recovery.core.cluster.record import ClusterRecord, EffectKind, Mem
 from services.recovery.core.cluster.stops import STOPPED, is_held_back, stopped_by_operator
 from services.recovery.core.servers.replicate_from import has_filters
 from services.recovery.core.steps.operations import NO_THREADS, Threads
+from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.topology.channel import ReplicationChannel, Upstream
 from services.shared.topology.convert import key_from_proto
@@ -49,6 +50,7 @@ class Cluster:
         changed_times: When each server was last changed, claimed, or given another primary, by this node's clock.
         previous_readings: Of each semi-synchronous MariaDB source, the last reading before its present position, or
             before the commits that still wait.
+        group_version: The active `GroupVersion`; no plan or note may use a feature of a newer one.
         chosen_standby, adopted, leaving: What a plan assumes instead of the record; see the last three methods.
     """
 
@@ -60,6 +62,7 @@ class Cluster:
     remembered: DurabilityState = field(default_factory=DurabilityState)
     changed_times: Mapping[InstanceKey, datetime] = field(default_factory=dict)
     previous_readings: Mapping[InstanceKey, Instance] = field(default_factory=dict)
+    group_version: int = MAX_GROUP_VERSION
     chosen_standby: str = ""
     adopted: InstanceKey | None = None
     leaving: frozenset[InstanceKey] = frozenset()

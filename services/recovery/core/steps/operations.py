@@ -51,8 +51,8 @@ def dialect_of(instance: Instance) -> Dialect:
         return Dialect(flavor, DEFAULT_DIALECT.version)
 
 
-class Operation(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
-    """One change of one server, or a wait. The journal stores it under the name of its class."""
+class Operation(msgspec.Struct, frozen=True, tag="Operation", omit_defaults=True):
+    """One change of one server, or a wait. The journal stores it under its own tag, which never changes."""
 
     repeatable: ClassVar[bool] = True
     """Whether it may be sent again if its outcome is unknown."""
@@ -99,7 +99,7 @@ def undo_of(operations: Iterable[Operation], before: Instance) -> Operations:
     return undo
 
 
-class SetReadOnly(Operation, frozen=True):
+class SetReadOnly(Operation, frozen=True, tag="SetReadOnly"):
     """Refuses or accepts writes. Refusing waits for running statements and commits.
 
     Attributes:
@@ -135,7 +135,7 @@ class SetReadOnly(Operation, frozen=True):
         return not self.read_only
 
 
-class RefuseAllWrites(SetReadOnly, frozen=True):
+class RefuseAllWrites(SetReadOnly, frozen=True, tag="RefuseAllWrites"):
     """MariaDB: kills the sessions of applications and binds all new ones, in one statement; see `lock_out`."""
 
     read_only: bool = True
@@ -148,14 +148,14 @@ class RefuseAllWrites(SetReadOnly, frozen=True):
         return altered(super().apply(instance), read_only_write_time=None)
 
 
-class AdmitWrites(Operation, frozen=True):
+class AdmitWrites(Operation, frozen=True, tag="AdmitWrites"):
     """MariaDB: ends the part of `RefuseAllWrites` that goes beyond `read_only`, and would also bind the applier."""
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         return (ADMIT,)
 
 
-class SetOfflineMode(Operation, frozen=True):
+class SetOfflineMode(Operation, frozen=True, tag="SetOfflineMode"):
     """MySQL: disconnects and refuses all clients except administrators. Waits for no lock."""
 
     offline: bool
@@ -167,14 +167,14 @@ class SetOfflineMode(Operation, frozen=True):
         return (SetOfflineMode(False),) if self.offline else ()
 
 
-class AllowWriteTransactions(Operation, frozen=True):
+class AllowWriteTransactions(Operation, frozen=True, tag="AllowWriteTransactions"):
     """Lets new sessions start transactions that write; `read_only` still applies."""
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         return (f"SET GLOBAL {dialect.transaction_read_only_variable} = OFF",)
 
 
-class RefuseWriteTransactions(Operation, frozen=True):
+class RefuseWriteTransactions(Operation, frozen=True, tag="RefuseWriteTransactions"):
     """Makes new sessions start read-only, whatever their privileges. Waits for no lock."""
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
@@ -184,7 +184,7 @@ class RefuseWriteTransactions(Operation, frozen=True):
         return AllowWriteTransactions(), KillSessions()
 
 
-class SetReadLock(Operation, frozen=True):
+class SetReadLock(Operation, frozen=True, tag="SetReadLock"):
     """Takes or releases the global read lock, which blocks all writes while the executor's session exists."""
 
     held: bool
@@ -193,14 +193,14 @@ class SetReadLock(Operation, frozen=True):
         return ("FLUSH TABLES WITH READ LOCK" if self.held else "UNLOCK TABLES",)
 
 
-class KeepReadLock(Operation, frozen=True):
+class KeepReadLock(Operation, frozen=True, tag="KeepReadLock"):
     """MariaDB: leaves a session that holds the global read lock until the effect of `RefuseAllWrites` ends."""
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         return (KEEP_READ_LOCK,)
 
 
-class PersistReadOnly(Operation, frozen=True):
+class PersistReadOnly(Operation, frozen=True, tag="PersistReadOnly"):
     """MySQL: keeps a server read-only after its next start, whatever its configuration file says."""
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
@@ -208,7 +208,7 @@ class PersistReadOnly(Operation, frozen=True):
         return ("SET PERSIST super_read_only = ON",)
 
 
-class SetSemiSync(Operation, frozen=True):
+class SetSemiSync(Operation, frozen=True, tag="SetSemiSync"):
     """Changes semi-synchronous replication; None = unchanged.
 
     Attributes:
@@ -263,7 +263,7 @@ def _value(value: object) -> str:
     return "ON" if value is True else "OFF" if value is False else str(value)
 
 
-class InstallSemiSync(Operation, frozen=True):
+class InstallSemiSync(Operation, frozen=True, tag="InstallSemiSync"):
     """MySQL: installs the plugin of the source side or of the replica side; `super_read_only` must be off."""
 
     source: bool
@@ -276,7 +276,7 @@ class InstallSemiSync(Operation, frozen=True):
         return (SetSemiSync(source=False) if self.source else SetSemiSync(replica=False)).apply(instance)
 
 
-class PersistOptions(Operation, frozen=True):
+class PersistOptions(Operation, frozen=True, tag="PersistOptions"):
     """MySQL: sets variables for the next start, over the option file; the running server is not changed."""
 
     options: dict[str, str]
@@ -285,7 +285,7 @@ class PersistOptions(Operation, frozen=True):
         return tuple(f"SET PERSIST_ONLY {name} = {value}" for name, value in self.options.items())
 
 
-class PersistVariable(Operation, frozen=True):
+class PersistVariable(Operation, frozen=True, tag="PersistVariable"):
     """MySQL: sets a variable now, and for the next start."""
 
     name: str
@@ -295,7 +295,7 @@ class PersistVariable(Operation, frozen=True):
         return (dialect.set_lasting(self.name, self.value),)
 
 
-class SetGtidConsistency(Operation, frozen=True):
+class SetGtidConsistency(Operation, frozen=True, tag="SetGtidConsistency"):
     """MySQL: accepts, warns of (`WARN`) or rejects (`ON`) statements that are unsafe with GTIDs."""
 
     level: str
@@ -304,7 +304,7 @@ class SetGtidConsistency(Operation, frozen=True):
         return (dialect.set_lasting("enforce_gtid_consistency", self.level),)
 
 
-class SetGtidMode(Operation, frozen=True):
+class SetGtidMode(Operation, frozen=True, tag="SetGtidMode"):
     """MySQL: changes `gtid_mode` to a neighbour in `GTID_MODES`, which begins a new binary log."""
 
     mode: str
@@ -316,7 +316,7 @@ class SetGtidMode(Operation, frozen=True):
         return altered(instance, gtid_mode=self.mode)
 
 
-class ReleaseCommits(Operation, frozen=True):
+class ReleaseCommits(Operation, frozen=True, tag="ReleaseCommits"):
     """Logs an event that changes nothing; its acknowledgement also covers all commits that wait.
 
     A replica that starts to acknowledge has already received those commits, and with GTID never acknowledges them.
@@ -344,7 +344,7 @@ class Threads(enum.Flag):
 NO_THREADS: Final = Threads(0)
 
 
-class StopReplica(Operation, frozen=True):
+class StopReplica(Operation, frozen=True, tag="StopReplica"):
     """Stops threads of one channel, or of all (None)."""
 
     threads: Threads = Threads.BOTH
@@ -361,7 +361,7 @@ class StopReplica(Operation, frozen=True):
         return _switch_back(StartReplica, self, before)
 
 
-class StartReplica(Operation, frozen=True):
+class StartReplica(Operation, frozen=True, tag="StartReplica"):
     """Starts threads of one channel, or of all (None)."""
 
     threads: Threads = Threads.BOTH
@@ -444,7 +444,7 @@ class PositionOf:
     own_log: bool = False
 
 
-class StartReplicaUntil(StartReplica, frozen=True, kw_only=True):
+class StartReplicaUntil(StartReplica, frozen=True, kw_only=True, tag="StartReplicaUntil"):
     """Starts the only channel; its applier stops at a position in the log of its source."""
 
     position_of: PositionOf
@@ -457,7 +457,7 @@ class StartReplicaUntil(StartReplica, frozen=True, kw_only=True):
         return altered(self, position=position)
 
 
-class ChangeSource(Operation, frozen=True):
+class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
     """Sets the source of a stopped channel, or creates the channel.
 
     Attributes:
@@ -562,7 +562,7 @@ class ChangeSource(Operation, frozen=True):
         return not (self.config.keep_position and channel is not None and channel.sql_state is ThreadState.ON)
 
 
-class ConnectUpstream(ChangeSource, frozen=True, kw_only=True):
+class ConnectUpstream(ChangeSource, frozen=True, kw_only=True, tag="ConnectUpstream"):
     """Creates a channel from outside the cluster, with the password that the nodes have under a name."""
 
     password_name: str
@@ -572,7 +572,7 @@ class ConnectUpstream(ChangeSource, frozen=True, kw_only=True):
         return altered(instance, upstreams=super().apply(others).channels)
 
 
-class ExpectPassword(Operation, frozen=True):
+class ExpectPassword(Operation, frozen=True, tag="ExpectPassword"):
     """Fails its step unless this node has the password of an upstream.
 
     Attributes:
@@ -585,7 +585,7 @@ class ExpectPassword(Operation, frozen=True):
     login: ChannelConfig | None = None
 
 
-class SetPassword(Operation, frozen=True):
+class SetPassword(Operation, frozen=True, tag="SetPassword"):
     """Gives an upstream the password that the nodes have under a name. Its IO thread is stopped; on MariaDB, both are.
 
     Attributes:
@@ -605,7 +605,7 @@ def _kept_heartbeat(dialect: Dialect, period: timedelta | None) -> list[str]:
     return [f"MASTER_HEARTBEAT_PERIOD = {period.total_seconds():.3f}"] if dialect.mariadb and period is not None else []
 
 
-class SetFilters(Operation, frozen=True):
+class SetFilters(Operation, frozen=True, tag="SetFilters"):
     """Sets the filters of a stopped channel until the server restarts."""
 
     channel: str
@@ -615,7 +615,7 @@ class SetFilters(Operation, frozen=True):
         return change_filters(dialect, self.channel, self.filters)
 
 
-class SetDelay(Operation, frozen=True):
+class SetDelay(Operation, frozen=True, tag="SetDelay"):
     """Changes the delay of a stopped applier.
 
     Attributes:
@@ -643,7 +643,7 @@ class SetDelay(Operation, frozen=True):
         return not self.receiving
 
 
-class SetChannelTimers(Operation, frozen=True):
+class SetChannelTimers(Operation, frozen=True, tag="SetChannelTimers"):
     """Sets how soon a stopped IO thread will notice a lost connection, and connect again."""
 
     channel: str
@@ -671,7 +671,7 @@ class SetChannelTimers(Operation, frozen=True):
         return not any(_running(channel) for channel in before.channels if channel.name == self.channel)
 
 
-class RequestPublicKey(Operation, frozen=True):
+class RequestPublicKey(Operation, frozen=True, tag="RequestPublicKey"):
     """Lets a channel without TLS request the key of its source, which `caching_sha2_password` needs for a new login."""
 
     channel: str
@@ -680,7 +680,7 @@ class RequestPublicKey(Operation, frozen=True):
         return (change_channel(dialect, self.channel, f"GET_{dialect.source_word}_PUBLIC_KEY = 1"),)
 
 
-class ResetReplica(Operation, frozen=True):
+class ResetReplica(Operation, frozen=True, tag="ResetReplica"):
     """Removes a stopped channel with its account and its settings."""
 
     channel: str = ""
@@ -695,7 +695,7 @@ class ResetReplica(Operation, frozen=True):
         return True
 
 
-class ResetRelayLog(Operation, frozen=True):
+class ResetRelayLog(Operation, frozen=True, tag="ResetRelayLog"):
     """Deletes the relay log and the file positions of a stopped channel, which keeps its source and its account."""
 
     channel: str = ""
@@ -707,7 +707,7 @@ class ResetRelayLog(Operation, frozen=True):
         return True
 
 
-class StartRescue(Operation, frozen=True):
+class StartRescue(Operation, frozen=True, tag="StartRescue"):
     """Creates and starts the temporary channel from the agent of a dead primary. No `Instance` shows that channel.
 
     Attributes:
@@ -731,14 +731,14 @@ class StartRescue(Operation, frozen=True):
         return (EndRescue(),)
 
 
-class EndRescue(Operation, frozen=True):
+class EndRescue(Operation, frozen=True, tag="EndRescue"):
     """Removes that channel, if it exists. Its relay log is only a copy of the primary's files."""
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         return str(dialect.stop_replica(RESCUE_CHANNEL)), str(dialect.reset_replica_all(RESCUE_CHANNEL))
 
 
-class SkipEventGroup(Operation, frozen=True):
+class SkipEventGroup(Operation, frozen=True, tag="SkipEventGroup"):
     """Makes a stopped applier without GTID skip its next transaction."""
 
     repeatable: ClassVar[bool] = False
@@ -751,7 +751,7 @@ MAX_INJECTED: Final = 200
 """Maximum number of empty transactions in one step; beyond that, a rebuild is less work and gives equal data."""
 
 
-class InjectEmpty(Operation, frozen=True):
+class InjectEmpty(Operation, frozen=True, tag="InjectEmpty"):
     """MySQL: commits an empty transaction with the GTID of another server."""
 
     gtid: str
@@ -764,7 +764,7 @@ class InjectEmpty(Operation, frozen=True):
         return altered(instance, executed_gtid_set=str(executed))
 
 
-class EnableEvent(Operation, frozen=True):
+class EnableEvent(Operation, frozen=True, tag="EnableEvent"):
     """Enables a scheduled event. Without its definer (`user@host`), it would run as primacy's account.
 
     Attributes:
@@ -782,14 +782,14 @@ class EnableEvent(Operation, frozen=True):
         return (alter,) if self.logged else ("SET sql_log_bin = 0", alter, "SET sql_log_bin = 1")
 
 
-class KillSessions(Operation, frozen=True):
+class KillSessions(Operation, frozen=True, tag="KillSessions"):
     """Kills the sessions of applications. The statements depend on the sessions, so its SQL is a description."""
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         return ("KILL each application session",)
 
 
-class Kill(Operation, frozen=True):
+class Kill(Operation, frozen=True, tag="Kill"):
     """Kills sessions, or only their statements; also those that follow one which has ended already."""
 
     repeatable: ClassVar[bool] = False
@@ -801,7 +801,7 @@ class Kill(Operation, frozen=True):
         return tuple(f"{verb} {connection_id:d}" for connection_id in self.connection_ids)
 
 
-class KillIdle(Operation, frozen=True):
+class KillIdle(Operation, frozen=True, tag="KillIdle"):
     """Kills sessions, each only if it has received no command since it was read. The server checks that itself.
 
     Attributes:
@@ -814,7 +814,7 @@ class KillIdle(Operation, frozen=True):
         return kill_idle(dialect, self.sessions)
 
 
-class PurgeBinaryLogs(Operation, frozen=True):
+class PurgeBinaryLogs(Operation, frozen=True, tag="PurgeBinaryLogs"):
     """Deletes the binary logs before one."""
 
     oldest_kept: str
@@ -830,7 +830,7 @@ PLUGIN_LIBRARIES: Final = {
 """The plugins that may be installed."""
 
 
-class InstallPlugin(Operation, frozen=True):
+class InstallPlugin(Operation, frozen=True, tag="InstallPlugin"):
     """MySQL: loads a plugin, now and at every start."""
 
     name: str
@@ -839,7 +839,7 @@ class InstallPlugin(Operation, frozen=True):
         return (f"INSTALL PLUGIN {self.name} SONAME {literal(PLUGIN_LIBRARIES[self.name])}",)
 
 
-class AllowDonor(Operation, frozen=True):
+class AllowDonor(Operation, frozen=True, tag="AllowDonor"):
     """MySQL: names the only server from which this one may be cloned."""
 
     donor: InstanceKey
@@ -848,7 +848,7 @@ class AllowDonor(Operation, frozen=True):
         return (f"SET GLOBAL clone_valid_donor_list = {literal(str(self.donor))}",)
 
 
-class Clone(Operation, frozen=True):
+class Clone(Operation, frozen=True, tag="Clone"):
     """MySQL: replaces all data with that of a donor, and restarts the server. The executor fills in the account."""
 
     donor: InstanceKey
@@ -862,14 +862,14 @@ class Clone(Operation, frozen=True):
         return True
 
 
-class ExpectSource(Operation, frozen=True):
+class ExpectSource(Operation, frozen=True, tag="ExpectSource"):
     """Fails its step unless a channel has the source that the plan saw, or already the new source of the step."""
 
     channel: str
     source: InstanceKey
 
 
-class Wait(Operation, frozen=True, kw_only=True):
+class Wait(Operation, frozen=True, kw_only=True, tag="Wait"):
     """Waits for a state of a channel (None: the only one), and fails its step at the timeout."""
 
     channel: str | None = None
@@ -881,7 +881,7 @@ class Wait(Operation, frozen=True, kw_only=True):
         raise NotImplementedError
 
 
-class WaitForClients(Wait, frozen=True):
+class WaitForClients(Wait, frozen=True, tag="WaitForClients"):
     """Announces a drain, and ends each session of applications between two transactions. Its timeout fails nothing."""
 
     @property
@@ -889,7 +889,7 @@ class WaitForClients(Wait, frozen=True):
         return "has closed each application session between two transactions"
 
 
-class WaitForLongWrites(Wait, frozen=True):
+class WaitForLongWrites(Wait, frozen=True, tag="WaitForLongWrites"):
     """Waits until a primary has no write that would delay a block, or that a kill would cost much work.
 
     Attributes:
@@ -903,7 +903,7 @@ class WaitForLongWrites(Wait, frozen=True):
         return "has no long write"
 
 
-class WaitForReplication(Wait, frozen=True):
+class WaitForReplication(Wait, frozen=True, tag="WaitForReplication"):
     """Waits until both threads run."""
 
     source: InstanceKey
@@ -913,7 +913,7 @@ class WaitForReplication(Wait, frozen=True):
         return f"replicates from {self.source}"
 
 
-class WaitForLogin(Wait, frozen=True):
+class WaitForLogin(Wait, frozen=True, tag="WaitForLogin"):
     """Waits until a source has accepted the IO thread, even if it cannot send from the requested position."""
 
     source: InstanceKey
@@ -923,7 +923,7 @@ class WaitForLogin(Wait, frozen=True):
         return f"has logged in to {self.source}"
 
 
-class WaitForSource(Wait, frozen=True):
+class WaitForSource(Wait, frozen=True, tag="WaitForSource"):
     """Waits until the next source of a channel has executed all that the stopped channel has received."""
 
     source: InstanceKey
@@ -933,7 +933,7 @@ class WaitForSource(Wait, frozen=True):
         return f"has nothing that {self.source} lacks"
 
 
-class WaitForApplier(Wait, frozen=True):
+class WaitForApplier(Wait, frozen=True, tag="WaitForApplier"):
     """Waits until all received transactions are applied."""
 
     @property
@@ -941,7 +941,7 @@ class WaitForApplier(Wait, frozen=True):
         return "has applied its relay log"
 
 
-class WaitForAnonymous(Wait, frozen=True):
+class WaitForAnonymous(Wait, frozen=True, tag="WaitForAnonymous"):
     """MySQL: waits until no open transaction lacks a GTID. Once is enough, if all new ones get one."""
 
     @property
@@ -949,7 +949,7 @@ class WaitForAnonymous(Wait, frozen=True):
         return "has no open transaction without a GTID"
 
 
-class ObserveWorkload(Wait, frozen=True):
+class ObserveWorkload(Wait, frozen=True, tag="ObserveWorkload"):
     """MySQL: lasts for its whole timeout, and fails as soon as the server has counted an unsafe statement."""
 
     @property
@@ -958,7 +958,7 @@ class ObserveWorkload(Wait, frozen=True):
         return f"has counted no statement that is unsafe with GTIDs{period}"
 
 
-class WaitForTransactions(Wait, frozen=True):
+class WaitForTransactions(Wait, frozen=True, tag="WaitForTransactions"):
     """Waits for the GTID set that another server has executed when the wait begins."""
 
     of: InstanceKey
@@ -968,7 +968,7 @@ class WaitForTransactions(Wait, frozen=True):
         return f"has caught up with {self.of}"
 
 
-class WaitForPosition(Wait, frozen=True):
+class WaitForPosition(Wait, frozen=True, tag="WaitForPosition"):
     """Waits until the applier has reached a position, or with `exact`, has stopped there."""
 
     position_of: PositionOf
