@@ -186,6 +186,7 @@ def health_row(cluster: health_pb2.ClusterHealth) -> Row:
         roles=_roles(cluster) or None,
         replicas={replica.endpoint: _verdict(replica) for replica in cluster.replicas} or None,
         lastPromotion=MessageToDict(cluster.last_promotion) or None,
+        drained=[server.endpoint for server in cluster.planned_work.drained],
         drill=MessageToDict(cluster.planned_work.drill) or None,
         verifications=list(map(MessageToDict, cluster.planned_work.verifications)) or None,
     )

@@ -158,6 +158,7 @@ class HealthMonitor:
         self._now = now
         self.fleet = pb.FleetHealth(verdict=pb.VERDICT_UNKNOWN)
         self.clusters: dict[str, pb.ClusterHealth] = {}
+        self.router_reports: Sequence[RouterReport] = ()
         self.assessment_count = self.rehearsal_count = 0
         self._watchers = Watchers[pb.WatchHealthResponse](_MOST_UNREAD)
         self._is_late = False
@@ -338,6 +339,7 @@ class HealthMonitor:
         # A node without readings does not lead, and the group's conditions report it.
         self._logins = readiness.login_problems([node for node in view.reports if node.has_readings], topology.clusters)
         self._rebuild_refusals = view.rebuild_refusals
+        self.router_reports = [router for report in view.reports for router in report.routers]
         self._routes = doubtful_routes(view.routers)
         self._blocked = blocked = defaultdict[str, list[BlockedFinding]](list)
         self._held = held = defaultdict[str, list[BlockedFinding]](list)

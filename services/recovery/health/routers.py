@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.recovery.v1.health_pb2 import Router
 from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.recovery.core.model import advised
@@ -27,6 +28,11 @@ _BY_CLARITY: Final = (_FAILING, _UNMATCHED, RouterReport.STATE_REFUSED, RouterRe
 """Of several reports on a router, the first of these states explains most."""
 _CHECK_SETTINGS: Final = "check its address and account in the settings of recovery, or remove it there"
 _UNINFORMED: Final = ", so it would not learn of a new primary"
+_KINDS: Final = {
+    RouterReport.KIND_HAPROXY: "HAProxy",
+    RouterReport.KIND_PROXYSQL: "ProxySQL",
+    RouterReport.KIND_PUBLISHED: "key-value store",
+}
 _not_ready: Final = partial(problem, Condition.TYPE_FAILOVER_READY)
 
 
@@ -49,6 +55,19 @@ def chooses_writers(proxy: str, statements: str) -> Condition:
         "makes any online reader with read_only = 0 a second writer"
     )
     return _not_ready("router-chooses-writers", evidence, f"run `{statements}` on its admin interface, one by one")
+
+
+def listed_routers(reports: Iterable[RouterReport]) -> Iterator[Router]:
+    """Yield each router once, by name, with its main problem according to the reports of all nodes."""
+    for of_router in _by_name(reports):
+        report = _clearest(of_router)
+        has_problem = report.state in (_FAILING, _UNMATCHED) or not _follows(of_router)
+        yield Router(
+            name=report.name,
+            kind=_KINDS.get(report.kind, ""),
+            site=max(other.site for other in of_router),
+            problem=_problem(report, "").evidence if has_problem else "",
+        )
 
 
 def update_problems(node: str, reports: Iterable[RouterReport]) -> Iterator[Condition]:

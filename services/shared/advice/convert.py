@@ -37,7 +37,7 @@ def advice_to_proto(advice: Advice) -> pb.Advice:
 
 def _step_to_proto(step: AdviceStep) -> pb.AdviceStep:
     kind = _KINDS[type(step)]
-    return pb.AdviceStep(**{kind: _PAIRS[kind][0](step)})
+    return pb.AdviceStep(text=step.text, **{kind: _PAIRS[kind][0](step)})
 
 
 def advice_from_proto(message: pb.Advice) -> Advice:

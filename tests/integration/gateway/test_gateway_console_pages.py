@@ -26,7 +26,7 @@ from services.gateway.rpc import Method, public_methods
 from services.recovery.core.model import advised
 from services.shared.advice.advice import Advice, Request
 from services.shared.registry.items import Scope
-from services.shared.registry.policy import Mode
+from services.shared.registry.policy import Durability, Mode
 from services.shared.runtime.mapping import time_to_proto
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.key import InstanceKey
@@ -325,6 +325,7 @@ def _advised(cluster_id: str) -> list[Request]:
         advised.rebuild(_REPLICA, from_primary=True),
         discovery_of(_REPLICA),
         advised.forget(_REPLICA),
+        advised.verify(_REPLICA),
         advised.resume("shop"),
         advised.skip_transaction(_REPLICA, "import"),
         advised.stop_waiting_for_replicas(_REPLICA),
@@ -346,12 +347,45 @@ async def test_advised_requests_are_buttons_and_names_lack_their_common_domain(p
         await expect(page.locator(".problems button")).to_have_count(len(requests))
         for request in requests:
             await page.get_by_title(f"primacy {request.command}").click()
-            await page.get_by_label("Reason").fill("test")
+            if not request.method.endswith(("/Discover", "/Verify")):  # These requests have no reason.
+                await page.get_by_label("Reason").fill("test")
             async with page.expect_request(f"**/{request.method}") as sent:
-                await page.keyboard.press("Enter")
+                await page.locator("dialog button.primary").click()
             await expect(page.locator("dialog .result"), request.command).to_have_text("Done.")
             await page.keyboard.press("Escape")
             assert json.loads(request.body).items() <= json.loads((await sent.value).post_data or "").items()
+
+
+async def test_steps_of_advice_are_numbered_and_their_buttons_name_their_effects(page: Page) -> None:
+    fleet = cluster_named("shop", 2)
+    node, scope = ScriptedNode(fleet), Scope(fleet[0].cluster_id)
+    lower = advised.set_policy(scope, "shop", durability=Durability.ASYNC).that(gives_up="the second copy of writes")
+    restore = advised.set_policy(scope, "shop", durability=Durability.STRICT)
+    async with node.behind_gateway() as port:
+        await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
+        await expect(page.locator(".card.good")).to_have_count(3)
+        node.find(fleet[0], "writes FAIL.", Advice.of(lower, restore))
+        buttons = page.locator(".action ol > li > button")
+        await expect(buttons).to_have_text(["Set durability to async", "Set durability to strict"])
+        await expect(page.locator(".action ol")).to_have_css("list-style-type", "decimal")
+        await expect(buttons.first, "it is not highlighted").to_have_css("background-color", "rgb(255, 255, 255)")
+        await buttons.first.click()
+        await expect(page.locator("dialog")).to_contain_text("This gives up the second copy of writes.")
+
+
+async def test_phases_cover_the_time_from_the_failure_to_the_end(page: Page) -> None:
+    recovery = recovery_pb2.Recovery(
+        kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, state=recovery_pb2.Recovery.STATE_SUCCEEDED, instance="shop-1"
+    )
+    recovery.failure_time.seconds, recovery.start_time.seconds, recovery.end_time.seconds = 100, 105, 110
+    recovery.phases.add(phase="confirm", elapsed=Duration(seconds=1))
+    recovery.phases.add(phase="promote", elapsed=Duration(seconds=2))
+    node = ScriptedNode(cluster_named("shop", 1))
+    node.answers["GetRecovery"] = lambda _: recovery_pb2.GetRecoveryResponse(recovery=recovery)
+    async with node.behind_gateway() as port:
+        await page.goto(f"http://127.0.0.1:{port}/#/recovery/1")
+        await expect(page.locator(".phases span")).to_have_text(["detect", "confirm", "promote", "finish"])
+        await expect(page.locator(".phases b")).to_have_text(["4.0 s", "1.0 s", "2.0 s", "3.0 s"])
 
 
 async def test_every_action_sends_requests_that_its_service_accepts(page: Page) -> None:

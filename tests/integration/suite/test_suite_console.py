@@ -65,6 +65,58 @@ async def test_console_moves_a_replica_switches_over_and_shows_a_failover(lab: L
         await expect(page.locator(f"[data-server='{killed.endpoint}'] .details")).to_contain_text("refused")
 
 
+async def _finish(page: Page, verb: str, note: str = "") -> None:
+    """Confirm a dialog, and close it when it is done and shows the note."""
+    await page.get_by_role("button", name=verb).click()
+    await expect(page.locator("dialog .result")).to_have_text("Done.")
+    await expect(page.locator("dialog")).to_contain_text(note)
+    await page.get_by_role("button", name="Close").click()
+
+
+async def test_console_discovers_checks_verifies_and_drains_a_cluster(lab: Lab, tmp_path: Path) -> None:
+    expect.set_options(timeout=4 * _WITHIN_MS)
+    fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
+    await fleet["r1"].execute("SET GLOBAL sync_binlog = 0")
+    async with Suite(fleet, tmp_path, nodes=1, seeds=()) as suite, chromium() as browser:
+        node, page = suite.node(1).node, await browser.new_page()
+
+        async def set_strict() -> bool:
+            policy = ("policy", "set", "fleet", "--durability", "strict", "--reason", "no loss")
+            return (await primacy(*policy, "--nodes", str(node))).code == 0
+
+        await eventually(set_strict, within=90, message=suite.logs)
+        await page.goto(f"http://{node.endpoint(Service.GATEWAY)}/")
+        await page.get_by_role("button", name="Discover …").click()
+        await page.get_by_label("Any of its servers").fill(fleet.primary.endpoint)
+        await _finish(page, "Discover it", "Found 3 servers")
+        await suite.settled(fleet)
+        await page.locator(".cluster-row").click()
+        await expect(page.locator(".toolbar")).to_contain_text("durability: strict")
+
+        await page.get_by_role("button", name="Verify …").click()
+        await _finish(page, "Start the comparison")
+        await expect(page.get_by_text(": equal")).to_have_count(2)
+
+        await page.locator(f"[data-server='{fleet['r2'].endpoint}'] a").click()
+        await page.get_by_role("button", name="Drain …", exact=True).click()
+        await page.get_by_label("Reason").fill("new disks")
+        await _finish(page, "Drain it")
+        await page.get_by_role("button", name="Undrain …").click()
+        await _finish(page, "Undrain it")
+        await expect(page.get_by_role("button", name="Undrain …")).to_have_count(0)
+
+        await page.get_by_role("link", name="Preflight").click()
+        await expect(page.get_by_label("Failed checks")).to_contain_text("sync_binlog")
+
+        await page.get_by_role("link", name="Audit").click()
+        await page.get_by_role("searchbox").fill("new disks")
+        await expect(page.locator("tbody tr").first).to_contain_text("Drain")
+
+        await page.get_by_role("link", name="Group").click()
+        await expect(page.get_by_label("Policies")).to_contain_text("durability: strict")
+        await expect(page.get_by_text("No router follows the nodes.")).to_be_visible()
+
+
 async def test_dialog_that_was_opened_before_a_failover_does_not_depose_the_new_primary(
     lab: Lab, tmp_path: Path
 ) -> None:

@@ -4,7 +4,8 @@ import { call, stream } from './api.js';
 import { h } from './dom.js';
 import { asWords, clusterId, fleet, get, sentence, shorten } from './fleet.js';
 import { candidates, lossNotice, stepList } from './plan.js';
-import { facts, href, mark } from './show.js';
+import { policyEffect } from './policy.js';
+import { facts, href, mark, plural, prose } from './show.js';
 import { update } from './updates.js';
 
 /** What the dialog shows; null = it is closed. */
@@ -50,10 +51,14 @@ async function confirm(event) {
   const given = Object.fromEntries(new FormData(event.target));
   mine.phase = 'running';
   update();
+  const report = (notes) => {
+    mine.notes = notes;
+    update();
+  };
   mine.watching = new AbortController();
   if (mine.isRecorded) watch(mine, mine.watching.signal);
   try {
-    const answer = await mine.run({ request_id: mine.id, reason: given.reason, ...mine.expected }, given, mine.planned);
+    const answer = await mine.run({ request_id: mine.id, reason: given.reason, ...mine.expected }, { fields: given, planned: mine.planned, report });
     if (!mine.isRecorded) mine.phase = 'ended';
     else if (answer.change) finish(mine, answer.change.state, answer.change.error);
   } catch (error) {
@@ -129,10 +134,12 @@ function content(action) {
 const refusal = (action) =>
   h('p', { class: 'notice critical', role: 'alert' }, h('b', null, 'Not possible. '), action.problem || action.planned.reason);
 
+const notesView = (notes) => notes?.map((note) => h('p', { class: 'quiet' }, prose(note)));
+
 function planView(plan) {
   return [
     plan.facts && facts(...plan.facts),
-    plan.notes?.map((note) => h('p', { class: 'quiet' }, note)),
+    notesView(plan.notes),
     candidates(plan.candidates ?? []),
     plan.steps?.length ? [h('h3', null, 'What will be done'), stepList(plan.steps)] : null,
   ];
@@ -143,8 +150,7 @@ const form = (action) =>
     'form',
     { onsubmit: confirm },
     action.fields,
-    h('label', { for: 'reason' }, 'Reason, for the record'),
-    h('input', { id: 'reason', name: 'reason', required: true, autocomplete: 'off', maxlength: 500 }),
+    !action.hasNoReason && [h('label', { for: 'reason' }, 'Reason, for the record'), h('input', { id: 'reason', name: 'reason', required: true, autocomplete: 'off', maxlength: 500 })],
     h('footer', null, closeButton('Cancel'), h('button', { class: action.isRisky ? 'primary danger' : 'primary' }, action.verb)),
   );
 
@@ -155,6 +161,7 @@ function progress(action) {
   const state = { running: 'working', ended: 'good', failed: 'critical' }[action.phase];
   return [
     h('p', { class: `result ${state}`, role: 'status' }, mark(state, ''), ' ', done),
+    notesView(action.notes),
     lossNotice(action.record?.endTime && action.record.loss),
     stepList(action.record?.steps ?? [], action.record),
   ];
@@ -190,7 +197,7 @@ const recovery = (method, title, verb, request, more = {}) =>
     isRecorded: true,
     cluster: clusterId(request.cluster),
     plan: async (expected) => fromRecoveryPlan(await call(method, { ...request, ...expected, validate_only: true })),
-    run: (given, _, { successor }) => call(method, { ...request, ...given, expected_successor: successor, owner: operator() }),
+    run: (given, { planned: { successor } }) => call(method, { ...request, ...given, expected_successor: successor, owner: operator() }),
     ...more,
   });
 
@@ -203,7 +210,7 @@ export const switchover = (cluster, alias, successor) =>
 export const failover = (cluster, alias, successor, standby) =>
   recovery('RecoveryService/StartFailover', `Failover of ${alias}`, 'Force the failover', { cluster, successor, standby }, {
     isRisky: true,
-    text: 'It ignores downtimes and anti-flapping. If the primary is healthy, use a switchover: that loses nothing.',
+    text: 'It ignores downtimes and the failover cooldown. If the primary is healthy, use a switchover: that loses nothing.',
   });
 
 const planFailure = async (name) => fromRecoveryPlan(await call('RecoveryService/Plan', { instance: name }));
@@ -282,13 +289,60 @@ export const startReplication = (name) =>
 export const stopReplication = (name) =>
   change('StopReplication', `Stop replication of ${name}`, 'Stop it', { instance: name });
 
+/** Without a name, the dialog asks for one. */
 export const discover = (name) =>
   begin({
-    title: `Discover ${name}`,
-    text: `primacy will log in to ${name} with its MySQL accounts. Continue only if this server is yours.`,
+    title: `Discover ${name ?? 'a cluster'}`,
+    text: `primacy will log in to ${name ?? 'this server'} with its MySQL accounts. Continue only if the server is yours.`,
     verb: 'Discover it',
     isRisky: true,
-    run: () => call('DiscoveryService/Discover', { instance: name }),
+    hasNoReason: true,
+    fields: !name && [h('label', { for: 'server' }, 'Any of its servers'), h('input', { id: 'server', name: 'server', required: true, autocomplete: 'off', placeholder: 'host:3306' })],
+    run: async (_, { fields: { server }, report }) => {
+      const { found = [], refused = [] } = await call('DiscoveryService/Discover', { instance: name ?? server.trim() });
+      report([`Found ${plural(found.length, 'server')}: ${found.join(', ')}.`, ...refused.map(({ endpoint, reason }) => `${endpoint} was not added: ${reason}`)]);
+    },
+  });
+
+/** Repeat a call of planned work until it is done, or its dialog is closed. Each call waits for some seconds. */
+async function untilDone(method, request, report) {
+  const [action, effects] = [current, []];
+  while (current === action) {
+    const { progress = {} } = await call(`PlannedWorkService/${method}`, { ...request, owner: operator() });
+    effects.push(...(progress.effects ?? []));
+    report(progress.done ? effects : [...effects, `Waiting: ${progress.waitsFor ?? 'the next step'}`, 'Keep this dialog open. If you close it, start the action again to continue.']);
+    if (progress.done) return;
+  }
+}
+
+export const drain = (name) =>
+  begin({
+    title: `Drain ${name}`,
+    text: 'Takes the server out of service, so that it can be stopped.',
+    verb: 'Drain it',
+    plan: async () => ({ notes: (await call('PlannedWorkService/Drain', { instance: name, validate_only: true })).progress?.effects }),
+    run: ({ reason }, { report }) => untilDone('Drain', { instance: name, reason }, report),
+  });
+
+export const undrain = (name) =>
+  begin({
+    title: `Undrain ${name}`,
+    text: 'Returns the server to service when it has caught up.',
+    verb: 'Undrain it',
+    hasNoReason: true,
+    run: (_, { report }) => untilDone('Undrain', { instance: name }, report),
+  });
+
+export const verify = (request, name) =>
+  begin({
+    title: `Verify ${name}`,
+    text: 'Compares rows and definitions with the primary. It only reads, and takes no locks.',
+    verb: 'Start the comparison',
+    hasNoReason: true,
+    run: async (_, { report }) => {
+      await call('PlannedWorkService/Verify', { ...request, owner: operator() });
+      report(['The comparison has started. The page of the cluster shows its result under "Verified rows".']);
+    },
   });
 
 export const forget = (name) =>
@@ -317,10 +371,10 @@ export const deleteServerKey = (name) =>
     run: (given) => call('RegistryService/DeleteServerKey', { ...given, owner: operator(), instance: name }),
   });
 
-export const setPolicy = (request, command) =>
+export const setPolicy = (request, command, givesUp) =>
   begin({
-    title: 'Change the policy',
-    text: `This is the same as ${command}. Its other fields are kept.`,
+    title: policyEffect(request),
+    text: `${givesUp ? `This gives up ${givesUp}. ` : ''}The change is the same as ${command}. Its other fields are kept.`,
     verb: 'Set it',
     isRisky: true,
     run: (given) => call('RegistryService/SetPolicy', { ...given, ...request, owner: operator() }),
@@ -335,7 +389,7 @@ export const beginDowntime = (name) =>
       h('label', { for: 'hours' }, 'Hours'),
       h('input', { id: 'hours', name: 'hours', type: 'number', min: 0.25, max: 8760, step: 0.25, required: true, initial: 2 }),
     ],
-    run: (given, { hours }) =>
+    run: (given, { fields: { hours } }) =>
       call('RegistryService/BeginDowntime', { ...given, owner: operator(), ...scopeOf(name), duration: `${Math.round(hours * 3_600)}s` }),
   });
 

@@ -1,8 +1,9 @@
-/** Advice: its sentence, followed by a button for each of its requests that opens the dialog of that request. */
+/** Advice as numbered steps. A step that is a request has a button, which names its effect and opens its dialog. */
 
 import * as actions from './actions.js';
 import { h } from './dom.js';
-import { clusterId, shorten, summary } from './fleet.js';
+import { capitalised, clusterId, shorten, summary } from './fleet.js';
+import { policyEffect } from './policy.js';
 import { prose } from './show.js';
 
 const aliasOf = (cluster) => (clusterId(cluster) ? summary(clusterId(cluster)).alias : cluster);
@@ -37,22 +38,30 @@ const BUTTONS = {
   DeleteServerKey: onServer('Delete the pinned key of', actions.deleteServerKey),
   ResumeCluster: ({ cluster, accept_loss: acceptsLoss }) => (acceptsLoss ? [] : [`Resume ${cluster}`, () => actions.resume(cluster)]), // Its dialog accepts no loss.
   EndDowntime: ({ instance, cluster }) => [`End the downtime of ${instance ?? aliasOf(cluster)}`, () => actions.endDowntime(instance ?? cluster)],
-  SetPolicy: (request, command) => ['Change the policy', () => actions.setPolicy(request, command)],
+  SetPolicy: (request, command, givesUp) => [policyEffect(request), () => actions.setPolicy(request, command, givesUp)],
+  Undrain: onServer('Undrain', actions.undrain),
+  Verify: (request) => [`Verify ${request.cluster}`, () => actions.verify(request, request.cluster)],
   SetSetting: ({ value }) => [`Switch recoveries ${value}`, () => actions.switchRecoveries(value)],
 };
 
 function button({ method, body, command, givesUp }) {
   const title = `primacy ${command}`;
   const [label, action] = BUTTONS[method.split('/')[1]]?.(JSON.parse(body), title, givesUp) ?? [];
-  return label && h('button', { type: 'button', class: 'advised', title, onclick: action }, shorten(label));
+  return label && h('button', { type: 'button', class: givesUp ? 'advised gives-up' : 'advised', title, onclick: action }, shorten(label));
 }
 
-function view(text, options) {
-  const requests = new Map(options.flatMap(({ steps = [] }) => steps.filter(({ request }) => request).map(({ request }) => [request.command, request])));
-  const buttons = [...requests.values()].map(button).filter(Boolean);
-  return [prose(text), buttons.length > 0 && h('span', { class: 'advised-requests' }, buttons)];
-}
+/** Nodes of 0.1.0 send no text for a step. */
+const stepsOf = ({ steps = [], text }) => (steps.every((step) => step.text) ? steps : [{ text }]);
 
-export const optionView = (option) => view(option.text, [option]);
+const optionView = (option, index) =>
+  h(
+    'div',
+    { key: index, class: 'option' },
+    (option.condition || index > 0) && h('p', null, prose(option.condition ? `If ${option.condition}:` : 'Or:')),
+    h('ol', null, stepsOf(option).map(({ text, request }) => h('li', null, h('p', null, prose(capitalised(text))), request && button(request)))),
+  );
 
-export const adviceView = (advice) => advice?.options && view(advice.text, advice.options);
+/** Return options as alternatives of each other. */
+export const optionsView = (options) => options.map(optionView);
+
+export const adviceView = (advice) => advice?.options && optionsView(advice.options);

@@ -45,6 +45,8 @@ const PACKAGES = {
   ClusterService: 'recovery',
   HealthService: 'recovery',
   TopologyService: 'recovery',
+  PlannedWorkService: 'recovery',
+  AuditService: 'consensus',
   GroupService: 'consensus',
   RegistryService: 'consensus',
 };

@@ -1,12 +1,13 @@
 /** One cluster: its replication tree, live, what is wrong with it, and what a failover would do now. */
 
-import { beginDowntime, detach, endDowntime, failover, reattach, rejoin, relocate, setReadOnly, showPlan, startReplication, stopReplication, switchover } from './actions.js';
+import { beginDowntime, detach, drain, endDowntime, failover, reattach, rejoin, relocate, setReadOnly, showPlan, startReplication, stopReplication, switchover, undrain, verify } from './actions.js';
 import { adviceView } from './advice.js';
 import { call } from './api.js';
 import { h } from './dom.js';
 import { all, asWords, clusterId, conditionOf, fleet, get, isReplica, isRoutine, serversOf, serverState, shorten, summary } from './fleet.js';
 import { metConditions, problem, story, unmetConditions } from './health.js';
 import { lossNotice } from './plan.js';
+import { policyFields } from './policy.js';
 import { recoveryLine } from './recoveries.js';
 import { ago, duration, facts, href, longName, mark, plural, prose, span, STATES, unbroken } from './show.js';
 import { timeline } from './timeline.js';
@@ -40,6 +41,8 @@ export function clusterView(name, selected) {
       h(
         'div',
         { class: 'actions' },
+        h('a', { class: 'button', href: href('preflight', id) }, 'Preflight'),
+        h('button', { type: 'button', onclick: () => verify({ cluster: id }, cluster.alias) }, 'Verify …'),
         h('button', { type: 'button', onclick: () => switchover(id, cluster.alias) }, 'Switchover …'),
         h('button', { type: 'button', onclick: () => failover(id, cluster.alias) }, 'Failover …'),
       ),
@@ -58,7 +61,15 @@ export function clusterView(name, selected) {
 function subtitle(cluster, id) {
   const primary = get('primary', id);
   const since = primary?.epoch > 1 ? `, promoted ${ago(primary.since)}` : '';
-  return `${shorten(cluster.primary) ?? 'No primary'}${since} · ${plural(cluster.liveReplicas, 'replica')}${cluster.down ? `, ${cluster.down} down` : ''}`;
+  return `${shorten(cluster.primary) ?? 'No primary'}${since} · ${plural(cluster.liveReplicas, 'replica')}${cluster.down ? `, ${cluster.down} down` : ''}${durability(id)}`;
+}
+
+/** Return the durability that the policy demands. If it is not in force, the summary of the cluster states that. */
+function durability(id) {
+  const policy = answerTo(`policy ${id}`, Math.floor(Date.now() / 5_000), () => call('RecoveryService/GetPolicy', { cluster: id })).value?.effective;
+  if (!policy) return '';
+  const { durability: level = 'not managed', 'degrade after': degradeAfter } = Object.fromEntries(policyFields(policy));
+  return ` · durability: ${level}${duration(policy.degradeAfter) ? `, degrades after ${degradeAfter}` : ''}`;
 }
 
 function problems({ health, state }) {
@@ -164,7 +175,7 @@ function card(id, node, servers, cluster, state, colours, selected) {
       mark(state, state === 'good' ? 'no findings' : undefined),
       h('b', null, longName(server.alias || name)),
       h('span', { class: 'role' }, role(name, server, cluster)),
-      h('span', { class: 'details' }, details(server)),
+      h('span', { class: 'details', title: details(server) }, details(server)),
       server.sources?.map((source) => h('span', { key: source.at, class: 'unseen' }, `replicates from ${source.at}`)),
     ),
   );
@@ -349,6 +360,8 @@ function menu(id, cluster, name, server, servers) {
     source && button('Detach …', () => detach(name)),
     !isPrimary && (!source || source.stopped) && button('Attach …', () => reattach(name)),
     button(server.readOnly ? 'Make writable …' : 'Make read-only …', () => setReadOnly(name, !server.readOnly)),
+    cluster.health?.drained?.includes(name) && button('Undrain …', () => undrain(name)),
+    button('Drain …', () => drain(name)),
     server.downtime ? button('End downtime …', () => endDowntime(name)) : button('Downtime …', () => beginDowntime(name)),
   ];
 }

@@ -1,11 +1,12 @@
-/** The nodes of primacy: who leads, who is in contact, policies, and the global off switch. */
+/** The nodes of primacy: their roles and contact, routers, policies, and the global off switch. */
 
 import { switchRecoveries } from './actions.js';
 import { call } from './api.js';
 import { h } from './dom.js';
-import { asWords, fleet } from './fleet.js';
+import { asWords, fleet, summary } from './fleet.js';
 import { metConditions, unmetConditions } from './health.js';
-import { ago, duration, facts, mark, span } from './show.js';
+import { policyFields } from './policy.js';
+import { ago, duration, facts, mark, prose, span, table } from './show.js';
 import { answerTo } from './updates.js';
 
 const SILENT_MS = 1_000;
@@ -15,6 +16,7 @@ export function groupView() {
   const status = answerTo('group', now, () => call('GroupService/GetStatus'));
   const policies = answerTo('policies', Math.floor(now / 5), () => call('RegistryService/ListPolicies', { page_size: 200 }));
   const settings = answerTo('settings', Math.floor(now / 5), () => call('RegistryService/ListSettings', { page_size: 200 }));
+  const health = answerTo('routers', Math.floor(now / 2), () => call('HealthService/GetHealth', { page_size: 1, with_routers: true }));
   const { off } = fleet.group;
   return [
     h('div', { class: 'toolbar' }, h('h1', null, 'Group')),
@@ -29,10 +31,11 @@ export function groupView() {
     ),
     status.error && h('p', { class: 'notice critical' }, status.error.message),
     status.value && nodes(status.value),
+    health.value && routerTable(health.value.routers ?? []),
     policies.value && policyTable(policies.value.policies ?? []),
     settings.value?.settings?.length > 0 && [
       h('h2', null, 'Settings'),
-      table(['Name', 'Value', 'Set by', 'Reason'], settings.value.settings.map((each) => [each.name, each.value, each.written?.owner, each.written?.reason])),
+      table('Settings', ['Name', 'Value', 'Set by', 'Reason'], settings.value.settings.map((each) => [each.name, each.value, each.written?.owner, each.written?.reason])),
     ],
   ];
 }
@@ -45,6 +48,7 @@ function nodes(status) {
     h('p', { class: 'quiet' }, `${status.quorumHave ?? 0} in contact, ${status.quorumNeed} needed${isLeader ? '' : ` · as seen by ${status.member.name}, which only knows its leader`}`),
     (status.blockers ?? []).map((each) => h('p', { key: each, class: 'notice warning' }, asWords(each.replace('BLOCKER_', '').toLowerCase()))),
     table(
+      'Nodes',
       ['Node', 'Role', 'Contact', 'Address'],
       (status.peers ?? []).map((peer) => {
         const { member } = peer;
@@ -74,31 +78,28 @@ const nameOf = (status, id) => (status.peers ?? []).find((peer) => peer.member.m
 const versionText = ({ groupVersion, maxGroupVersion }) =>
   maxGroupVersion > groupVersion ? `${groupVersion}; this node supports ${maxGroupVersion}` : groupVersion;
 
+const routerTable = (routers) => [
+  h('h2', null, 'Routers'),
+  routers.length === 0
+    ? h('p', { class: 'quiet' }, prose('No router follows the nodes. `primacy router join` sets up an HAProxy.'))
+    : table(
+        'Routers',
+        ['Router', 'Kind', 'Site', 'State'],
+        routers.map(({ name, kind, site, problem }) => [[mark(problem ? 'warning' : 'good', ''), ' ', name], kind, site, h('p', null, prose(problem) ?? 'follows the nodes')]),
+      ),
+];
+
 const policyTable = (policies) =>
   policies.length > 0 && [
     h('h2', null, 'Policies'),
     table(
-      ['Scope', 'Mode', 'Loss', 'Set by', 'Reason'],
-      policies.map((each) => [
-        each.fleet ? 'whole fleet' : each.clusterId || each.instance,
-        word(each.mode, 'MODE_'),
-        word(each.lossRule, 'LOSS_RULE_'),
-        each.written?.owner,
-        each.written?.reason,
+      'Policies',
+      ['Scope', 'Sets', 'Set by', 'Reason'],
+      policies.map((policy) => [
+        policy.fleet ? 'whole fleet' : policy.instance || summary(policy.clusterId).alias,
+        policyFields(policy).map((field) => h('p', null, field.join(': '))),
+        policy.written?.owner,
+        policy.written?.reason,
       ]),
     ),
   ];
-
-const word = (value, prefix) => (value ? value.replace(prefix, '').replaceAll('_', ' ').toLowerCase() : 'inherited');
-
-const table = (names, rows) =>
-  h(
-    'div',
-    { class: 'scroll' },
-    h(
-      'table',
-      null,
-      h('thead', null, h('tr', null, names.map((name) => h('th', { scope: 'col' }, name)))),
-      h('tbody', null, rows.map((cells, index) => h('tr', { key: index }, cells.map((cell) => h('td', null, cell))))),
-    ),
-  );

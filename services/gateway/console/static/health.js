@@ -1,6 +1,6 @@
 /** The conditions of a cluster or of the group, as recovery reports them. */
 
-import { adviceView, optionView } from './advice.js';
+import { adviceView, optionsView } from './advice.js';
 import { h } from './dom.js';
 import { asWords, capitalised, conditionOf } from './fleet.js';
 import { ago, mark, prose } from './show.js';
@@ -23,19 +23,19 @@ export const problem = ({ key, state, title, code, since, evidence, advice }) =>
     h('p', null, h('b', null, title), code && h('span', { class: 'quiet' }, ` · ${code}`)),
     h('time', null, since && ago(since)),
     h('p', { class: 'body' }, prose(evidence)),
-    advice && h('p', { class: 'body quiet' }, advice),
+    advice && h('div', { class: 'body quiet' }, advice),
   );
 
 /** Return the story of a cluster: the present, why, the one recommended action, and what happened earlier. */
 export function story({ now, why = [], action, advice, earlier }, state) {
-  const options = (advice?.options ?? []).slice(action ? 1 : 0).map((option, index) => h('p', { key: index }, optionView(option)));
+  const options = (advice?.options ?? []).slice(action ? 1 : 0);
   return h(
     'article',
     { class: `story-of-cluster ${state}` },
     h('h2', null, prose(capitalised(now))),
     why.map((text, index) => h('p', { key: index }, prose(text))),
-    action ? h('p', { class: 'action' }, h('b', null, 'To do: '), optionView(advice.options[0])) : state !== 'good' && h('p', { class: 'action' }, h('b', null, 'Nothing to do.')),
-    options.length > 0 && h('details', { key: 'options' }, h('summary', null, action ? 'Other options' : 'Optional'), options),
+    action ? h('div', { class: 'action' }, h('b', null, 'To do'), optionsView(advice.options.slice(0, 1))) : state !== 'good' && h('p', { class: 'action' }, h('b', null, 'Nothing to do.')),
+    options.length > 0 && h('details', { key: 'options' }, h('summary', null, action ? 'Other options' : 'Optional'), optionsView(options)),
     earlier && h('p', { key: 'earlier', class: 'earlier quiet' }, 'Earlier: ', prose(earlier)),
   );
 }

@@ -2,11 +2,13 @@
 
 import { feed, forgetToken, hasToken, keepToken, sameViewAt, takeToken } from './api.js';
 import { actionDialog } from './actions.js';
+import { auditView } from './audit.js';
 import { clusterView } from './cluster.js';
 import { h, render } from './dom.js';
 import { all, fleet, take, withdrawVerdict } from './fleet.js';
 import { fleetView } from './overview.js';
 import { groupView } from './group.js';
+import { preflightView } from './preflight.js';
 import { recoveriesView, recoveryView } from './recoveries.js';
 import { ago, href, prose, timeText } from './show.js';
 import { onChange, update } from './updates.js';
@@ -22,6 +24,8 @@ const VIEWS = {
   cluster: clusterView,
   recoveries: recoveriesView,
   recovery: recoveryView,
+  preflight: preflightView,
+  audit: auditView,
   group: groupView,
 };
 
@@ -40,8 +44,9 @@ function page() {
         'nav',
         { 'aria-label': 'Views' },
         !isStranger && [
-          link('Fleet', href(''), name === '' || name === 'cluster'),
+          link('Fleet', href(''), ['', 'cluster', 'preflight'].includes(name)),
           link('Recoveries', href('recoveries'), name.startsWith('recover')),
+          link('Audit', href('audit'), name === 'audit'),
           link('Group', href('group'), name === 'group'),
         ],
       ),

@@ -1,5 +1,6 @@
 /** The whole fleet: a row for each cluster, those that need attention first. Only the rows in sight exist. */
 
+import { discover } from './actions.js';
 import { h } from './dom.js';
 import { clusters, fleet, stateOfVerdict, WORST_FIRST } from './fleet.js';
 import { unmetConditions } from './health.js';
@@ -53,6 +54,7 @@ export function fleetView() {
           update();
         },
       }),
+      h('button', { type: 'button', onclick: () => discover() }, 'Discover …'),
     ),
     h('section', { class: 'problems', 'aria-label': 'Conditions of the group' }, unmetConditions(fleet.verdict)),
     rows.length ? table(rows) : h('p', { class: 'empty' }, prose(emptyText(summaries))),

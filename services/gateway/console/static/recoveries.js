@@ -120,6 +120,7 @@ const blockedRecovery = ([name, { blocker, reason, advice, since }]) =>
   problem({ key: name, state: 'warning', title: `${shorten(name)} is not recovered`, code: blocker.replaceAll('_', '-'), since, evidence: reason, advice: adviceView(advice) });
 
 const PHASES = {
+  detect: 'detect',
   suspect: 'suspect',
   confirm: 'confirm',
   decide: 'decide',
@@ -133,6 +134,7 @@ const PHASES = {
   publish: 'publish',
   repoint: 're-point',
   restore: 'roll back',
+  finish: 'finish',
 };
 
 export function recoveryView(id) {
@@ -157,7 +159,7 @@ export function recoveryView(id) {
     recovery.error && h('p', { class: 'notice critical' }, prose(recovery.error)),
     lossNotice(recovery.loss),
     recovery.description && h('p', { class: 'story' }, prose(recovery.description)),
-    recovery.phases?.length > 0 && phases(recovery.phases),
+    recovery.phases?.length > 0 && phases(withGaps(recovery)),
     facts(
       ['Without writes for', recovery.outageOpen ? 'longer than this recovery' : recovery.outage && span(duration(recovery.outage))],
       ['Requested by', recovery.startedBy !== 'automatic' && recovery.startedBy],
@@ -181,15 +183,34 @@ function traceOf({ traceId }) {
   return url ? h('a', { href: url, rel: 'noreferrer' }, traceId) : traceId;
 }
 
+const BEFORE_START = ['suspect', 'confirm', 'decide'];
+
+/**
+ * Return `[phase, milliseconds]` from the failure to the end of a recovery.
+ *
+ * The record has no phase for the failure timeout, nor for the last steps: routers, hooks and the final check.
+ */
+function withGaps({ phases: timings, failureTime, startTime, endTime }) {
+  const recorded = timings.map(({ phase, elapsed }) => [phase, duration(elapsed) ?? 0]);
+  const beforeStart = totalOf(recorded.filter(([phase]) => BEFORE_START.includes(phase)));
+  const gap = (phase, length) => (length >= 1 ? [[phase, length]] : []);
+  return [
+    ...gap('detect', Date.parse(startTime) - Date.parse(failureTime) - beforeStart),
+    ...recorded,
+    ...gap('finish', Date.parse(endTime) - Date.parse(startTime) - (totalOf(recorded) - beforeStart)),
+  ];
+}
+
+const totalOf = (timings) => timings.reduce((sum, [, length]) => sum + length, 0);
+
 /** Return the phases as one bar; a short one keeps a visible width. */
-function phases(found) {
-  const lengths = found.map((each) => duration(each.elapsed) ?? 0);
-  const total = lengths.reduce((sum, each) => sum + each, 0) || 1;
+function phases(timings) {
+  const total = totalOf(timings) || 1;
   return h(
     'ol',
-    { class: 'phases', 'aria-label': 'Phases' },
-    found.map((each, index) =>
-      h('li', { key: index, class: each.phase, style: { '--share': String(Math.max(lengths[index] / total, 0.02)) } }, h('i'), h('b', null, span(lengths[index])), h('span', null, PHASES[each.phase] ?? asWords(each.phase))),
+    { class: 'phases', 'aria-label': 'Phases', tabindex: 0 },
+    timings.map(([phase, length], index) =>
+      h('li', { key: index, class: phase, style: { '--share': String(Math.max(length / total, 0.02)) } }, h('i'), h('b', null, span(length)), h('span', null, PHASES[phase] ?? asWords(phase))),
     ),
   );
 }

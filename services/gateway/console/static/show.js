@@ -27,7 +27,7 @@ export const STATES = {
 export const mark = (state, word = STATES[state]) =>
   h('svg', { class: `mark ${state}`, viewBox: '0 0 16 16', ...(word ? { role: 'img', 'aria-label': word } : { 'aria-hidden': 'true' }) }, h(...SHAPES[state]));
 
-const units = [
+export const UNITS = [
   [86_400_000, 'd'],
   [3_600_000, 'h'],
   [60_000, 'min'],
@@ -39,7 +39,7 @@ export function span(milliseconds) {
   if (milliseconds === null || milliseconds === undefined) return '–';
   if (milliseconds < 1_000) return `${Math.round(milliseconds)} ms`;
   if (milliseconds < 10_000) return `${(milliseconds / 1_000).toFixed(1)} s`;
-  const [size, unit] = units.find(([each]) => milliseconds >= each);
+  const [size, unit] = UNITS.find(([each]) => milliseconds >= each);
   return `${Math.floor(milliseconds / size)} ${unit}`;
 }
 
@@ -59,7 +59,7 @@ const SHORT = 22;
 /** Return a name without the common domain, and shortened in the middle if there is still no room: names may differ at either end. */
 export function longName(name) {
   const short = shorten(name);
-  return name && h('span', { class: 'long', title: name }, short.length <= SHORT ? short : [h('span', null, short.slice(0, -TAIL)), short.slice(-TAIL)]);
+  return name && h('span', { class: 'long', title: name }, short.length <= SHORT ? h('span', null, short) : [h('span', null, short.slice(0, -TAIL)), short.slice(-TAIL)]);
 }
 
 /** Return a text whose host names are not broken at their hyphens, and whose arrows stay with the next name. */
@@ -80,4 +80,20 @@ export const facts = (...rows) =>
     rows
       .filter(([, value]) => value !== undefined && value !== null && value !== '' && value !== false)
       .map(([name, value]) => h('div', { key: name }, h('dt', null, name), h('dd', null, value))),
+  );
+
+/** Return the value of a protobuf enum in words, without its prefix. */
+export const enumWords = (value, prefix) => value?.replace(prefix, '').replaceAll('_', ' ').toLowerCase();
+
+/** Return a table that scrolls sideways on a narrow screen, also by keyboard. */
+export const table = (label, names, rows) =>
+  h(
+    'div',
+    { class: 'scroll', role: 'region', 'aria-label': label, tabindex: 0 },
+    h(
+      'table',
+      null,
+      h('thead', null, h('tr', null, names.map((name) => h('th', { scope: 'col' }, name)))),
+      h('tbody', null, rows.map((cells, index) => h('tr', { key: index }, cells.map((cell) => h('td', null, cell))))),
+    ),
   );
