@@ -8,11 +8,12 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks simulate transcripts simulate-raft mutants guard-mutants rule-mutants simulator-mutants consensus-mutants mutant-seeds chaos faults fuzz search release-data release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks charts diagrams simulate transcripts simulate-raft mutants guard-mutants rule-mutants simulator-mutants consensus-mutants mutant-seeds chaos faults fuzz search release-data release clean
 
 UV_VERSION := 0.13.8
 API_LINTER_VERSION := 2.1.0
 NFPM_VERSION := 2.48.0
+MATPLOTLIB_VERSION := 3.11.2
 TOOLS := .tools
 UV := $(TOOLS)/bin/uv
 VENV := .venv
@@ -48,7 +49,7 @@ HELP := "Try it: demo playground examples" \
   "Test: test test-unit test-full test-versions test-compose test-install test-helm lab stores" \
   "Search for faults: simulate transcripts faults mutants mutant-seeds search" \
   "Search for faults in consensus alone: simulate-raft chaos fuzz" \
-  "Measure and draw: bench benchmarks console-picture demo-picture" \
+  "Measure and draw: bench benchmarks charts diagrams console-picture demo-picture" \
   "Release: protos packages release-data release"
 
 help:
@@ -178,8 +179,15 @@ bench: setup default-lab ## Measure: make bench NAME=failover|node|idle|consensu
 	@RUNS=$(RUNS) PROFILE=$(PROFILE) MODE=$(MODE) INSTANCES=$(INSTANCES) $(PYTHON) -m $(if $(BEFORE),benchmarks.checkouts $(NAME),benchmarks.$(NAME))
 
 benchmarks: RUNS = 3
-benchmarks: setup default-lab ## Measure on an idle machine, as root, and write docs/concepts/benchmarks.md [RUNS=3] [BEFORE=commit] [FULL=1] [SECTIONS=outages,node,fleet]
+benchmarks: setup default-lab ## Measure on an idle machine, as root, and write docs/concepts/benchmarks.md [RUNS=3] [FULL=1] [SECTIONS=outages,node,fleet]
 	@TMPDIR=$(SCRATCH) RUNS=$(RUNS) $(PYTHON) -m benchmarks.publish
+	@$(MAKE) --silent charts
+
+charts: $(UV) ## Draw the charts of the benchmarks page into docs/pictures
+	@$(UV) run --quiet --no-project --isolated --with matplotlib==$(MATPLOTLIB_VERSION) python -m docs.pictures.charts
+
+diagrams: ## Draw docs/pictures/*.d2 as SVG; needs D2 (https://d2lang.com)
+	@for source in docs/pictures/*.d2; do d2 --pad 16 --scale 0.8 $$source && chmod 644 $${source%.d2}.svg || exit; done
 
 simulate: setup ## Simulate the whole suite with faults: make simulate SEEDS=100 [FROM=0] [DAY=ordinary|rare] [FAMILY=name] [JOBS=2] [REPORTS=dir], or REPLAY=seed [VERBOSE=1], or COMPARE=commit
 ifdef COMPARE

@@ -10,6 +10,7 @@ validation:
   anchors: warn
 exclude_docs: |
   *.py
+  *.d2
   __pycache__/
 hooks: [docs/site_hooks.py]
 theme:
@@ -29,9 +30,11 @@ nav:
   - Home: index.md
   - Tutorials:
       - tutorials/getting-started.md
+      - tutorials/own-servers.md
       - tutorials/staging.md
   - How-to:
       - how-to/operations.md
+      - how-to/troubleshooting.md
       - Install:
           - how-to/install.md
           - how-to/configure.md
@@ -88,6 +91,7 @@ nav:
       - concepts/simulator.md
       - concepts/benchmarks.md
   - Reference:
+      - reference/glossary.md
       - reference/commands.md
       - reference/json.md
       - reference/settings.md

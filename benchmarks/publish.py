@@ -1,9 +1,8 @@
 """Runs the benchmarks of `docs/concepts/benchmarks.md`, and writes that page: `make benchmarks`, as root.
 
 The output of all runs is kept in `results.jsonl`, from which `make docs` generates the page. Nothing is written unless
-every benchmark of this checkout succeeds. `RUNS` is the number of failovers per case, `BEFORE` a commit whose outages,
-nodes and large fleets are measured in turn, and `FULL=1` adds the benchmarks that take long. `SECTIONS=fleet,node`
-measures only those of these three, and keeps all other figures.
+every benchmark of this checkout succeeds. `RUNS` is the number of failovers per case, and `FULL=1` adds the
+benchmarks that take long. `SECTIONS=fleet,node` measures only those sections, and keeps all other figures.
 """
 
 from __future__ import annotations
@@ -42,8 +41,8 @@ _FULL: Final[tuple[_Benchmark, ...]] = (
     ("planned", "planned", {}),
     ("planned", "planned", {"BUSY": "1"}),
 )
-_COMPARED: Final = ("outages", "node", "fleet")
-"""The sections that are also measured at the commit `BEFORE`."""
+_SEPARATE: Final = ("outages", "node", "fleet")
+"""The sections that can be measured without the others."""
 _SELECTING: Final = (
     "NODES",
     "TIMEOUT_S",
@@ -62,12 +61,11 @@ _SELECTING: Final = (
 
 def main() -> None:
     """Run the benchmarks; exit with the name of the first that fails."""
-    is_full, before = os.environ.get("FULL") == "1", os.environ.get("BEFORE", "")
+    is_full = os.environ.get("FULL") == "1"
     machine = {
         "section": "machine",
         "date": f"{datetime.now(UTC):%Y-%m-%d}",
         "commit": commit_of("HEAD"),
-        "before": before and commit_of(before),
         "cores": len(os.sched_getaffinity(0)),
         "memory_gib": round(psutil.virtual_memory().total / 2**30),
         "python": platform.python_version(),
@@ -75,8 +73,8 @@ def main() -> None:
     }
     inherited = {name: value for name, value in os.environ.items() if name not in _SELECTING}
     chosen = [section for section in os.environ.get("SECTIONS", "").split(",") if section]
-    if not set(chosen) <= set(_COMPARED):
-        raise SystemExit(f"SECTIONS may name only {', '.join(_COMPARED)}")
+    if not set(chosen) <= set(_SEPARATE):
+        raise SystemExit(f"SECTIONS may name only {', '.join(_SEPARATE)}")
     lines: list[object] = [machine]
     if chosen:
         earlier = map(json.loads, RESULTS.read_text(encoding="utf-8").splitlines())
@@ -86,7 +84,7 @@ def main() -> None:
         if chosen and section not in chosen:
             continue
         start_s = time.monotonic()
-        figures = measured(module, inherited | variables, before if section in _COMPARED else "")
+        figures = measured(module, inherited | variables)
         lines += ({"section": section, **line} for line in figures)
         progress(f"{section}: {time.monotonic() - start_s:.0f} s")
     RESULTS.write_text("".join(f"{json.dumps(line)}\n" for line in lines), encoding="utf-8")

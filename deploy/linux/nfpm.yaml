@@ -33,6 +33,7 @@ contents:
   - {src: docs/tutorials, dst: /usr/share/doc/primacy/docs/tutorials, type: tree}
   - {src: docs/how-to, dst: /usr/share/doc/primacy/docs/how-to, type: tree}
   - {src: docs/concepts, dst: /usr/share/doc/primacy/docs/concepts, type: tree}
+  - {src: "docs/pictures/*.svg", dst: /usr/share/doc/primacy/docs/pictures/}
   - {src: "docs/reference/*.md", dst: /usr/share/doc/primacy/docs/reference/}
   # The files that those pages tell the reader to use.
   - {src: examples/ansible/patch.yml, dst: /usr/share/doc/primacy/examples/ansible/patch.yml}

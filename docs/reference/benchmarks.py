@@ -64,27 +64,40 @@ _FURTHER: Final = {
 }
 
 
+def _results() -> list[Line]:
+    return [json.loads(line) for line in RESULTS.read_text(encoding="utf-8").splitlines()]
+
+
+def outage_series(fault: str) -> dict[str, dict[str, tuple[float, float, float]]]:
+    """Return the outages after `kill` or `vanish`: server -> case -> minimum, median and maximum in milliseconds."""
+    series: dict[str, dict[str, tuple[float, float, float]]] = {}
+    for line in _where(_results(), section="outages", metric="write_outage_ms", fault=fault):
+        case = f"{_fault(line).replace('`', '')}\n{line['durability']}"
+        series.setdefault(_server(line), {})[case] = line["min"], line["p50"], line["max"]
+    return series
+
+
 def benchmarks_page() -> str:
     """Return the page; a section without results names the command that measures it."""
-    lines = [json.loads(line) for line in RESULTS.read_text(encoding="utf-8").splitlines()]
+    lines = _results()
     (machine,) = _where(lines, section="machine", of=None)
 
-    def compared(section: str, paragraphs: Callable[[Sequence[Line], str], Iterable[str]]) -> Iterable[str]:
+    def dated(section: str, paragraphs: Callable[[Sequence[Line]], Iterable[str]]) -> Iterable[str]:
         (run,) = _where(lines, section="machine", of=section) or [machine]
-        yield from paragraphs(_where(lines, section=section), run["before"])
+        yield from paragraphs(_where(lines, section=section))
         if run is not machine:
             yield f"These figures are from a separate run, of commit {run['commit']} on {run['date']}."
 
     blocks = (
         *_introduction(machine),
-        *compared("outages", _outages),
+        *dated("outages", _outages),
         *_round_trips(_where(lines, section="round_trips")),
         *_paths(_where(lines, section="paths")),
         *_agent(_where(lines, section="agent")),
         *_planned(_where(lines, section="planned")),
-        *compared("node", _nodes),
+        *dated("node", _nodes),
         *_idle(_where(lines, section="idle")),
-        *compared("fleet", _fleet),
+        *dated("fleet", _fleet),
         "## Further benchmarks",
         "Each prints one JSON object per metric. Its module in `benchmarks/` describes its variables.",
         _table(("`make bench NAME=…`", "measures"), ((f"`{name}`", subject) for name, subject in _FURTHER.items())),
@@ -108,15 +121,9 @@ def _introduction(machine: Line) -> Iterable[str]:
         yield "**Other work was running on that machine.** The times on an idle one are shorter."
 
 
-def _outages(lines: Sequence[Line], before: str) -> Iterable[str]:
+def _outages(lines: Sequence[Line]) -> Iterable[str]:
     outages = _where(lines, metric="write_outage_ms")
-    columns = {
-        _server(line) + _commit(line, before): {
-            "flavor": line["flavor"],
-            "code": line["code"],
-        }
-        for line in outages
-    }
+    columns = {_server(line): {"flavor": line["flavor"]} for line in outages}
     names = ("fault", "rtt_ms", "timeout_s", "durability")
     cases = [
         dict(zip(names, case, strict=True))
@@ -129,6 +136,8 @@ def _outages(lines: Sequence[Line], before: str) -> Iterable[str]:
         " has a node with TLS and a server. The application and the leading node are in the site of the primary, and"
         " the application has a connection to each server, as a pool or a proxy does."
     )
+    yield "![The write outage after a killed primary](../pictures/outage-kill.svg)"
+    yield "![The write outage after the host of the primary has vanished](../pictures/outage-vanish.svg)"
     yield _table(
         ("fault", "[durability](../how-to/durability.md)", "runs", *columns),
         (
@@ -152,7 +161,7 @@ def _outages(lines: Sequence[Line], before: str) -> Iterable[str]:
         "- A killed server closes its connections only after the kernel has freed its memory. These servers have less"
         " than 0.5 GB; for larger ones, see [the agent](#the-agent)."
     )
-    kills = _where(lines, fault="kill", durability="semi-sync", rtt_ms=0, code="now")
+    kills = _where(lines, fault="kill", durability="semi-sync", rtt_ms=0)
     yield "The phases after `kill -9` with `semi-sync`, in milliseconds. Writes resume during `promote`."
     yield _table(
         ("phase", "", *_FLAVORS.values()),
@@ -250,7 +259,7 @@ def _planned(lines: Sequence[Line]) -> Iterable[str]:
         yield _table(titles, map(row, calls))
 
 
-def _nodes(lines: Sequence[Line], before: str) -> Iterable[str]:
+def _nodes(lines: Sequence[Line]) -> Iterable[str]:
     def cell(metric: str, durability: str, column: Line) -> str:
         figures = _where(lines, metric=metric, durability=durability, **column)
         return "".join(f"{line['p50']:,.{0 if metric.endswith(('_ms', '_mb')) else 1}f}" for line in figures)
@@ -261,11 +270,7 @@ def _nodes(lines: Sequence[Line], before: str) -> Iterable[str]:
         " MySQL servers. The processor time of a failover is counted from the kill to the next write."
     )
     columns = {
-        ("1 node" if line["nodes"] == 1 else f"{line['nodes']} nodes") + _commit(line, before): {
-            "nodes": line["nodes"],
-            "code": line["code"],
-        }
-        for line in lines
+        ("1 node" if line["nodes"] == 1 else f"{line['nodes']} nodes"): {"nodes": line["nodes"]} for line in lines
     }
     if columns:
         rows = ((text, *(cell(*key, column) for column in columns.values())) for key, text in _NODE_ROWS.items())
@@ -292,14 +297,14 @@ def _idle(lines: Sequence[Line]) -> Iterable[str]:
     yield 'Consensus spends its time on the heartbeats of Raft. `consensus.profile = "wan"` sends a third as many.'
 
 
-def _fleet(lines: Sequence[Line], before: str) -> Iterable[str]:
+def _fleet(lines: Sequence[Line]) -> Iterable[str]:
     def outage(kill: Line) -> str:
         if (seconds := kill["value"]) is None:
             return "not measured"
         return f"no failover in {seconds:.0f} s" if kill["successor"] == "none" else f"{seconds * 1000:,.0f} ms"
 
     def cells(start: Line) -> tuple[str, ...]:
-        run = _where(lines, instances=start["instances"], code=start["code"])
+        run = _where(lines, instances=start["instances"])
 
         def total(metric: str) -> float:
             figures = _where(run, metric=metric)
@@ -308,7 +313,7 @@ def _fleet(lines: Sequence[Line], before: str) -> Iterable[str]:
         (ages,) = _where(run, metric="age_of_readings_s")
         unfinished = f"{start['published']} of {start['clusters']} clusters after "
         return (
-            f"{start['instances']:,}{_commit(start, before)}",
+            f"{start['instances']:,}",
             f"{unfinished if start['published'] < start['clusters'] else ''}{start['value']:.0f} s",
             "".join(f"{line['value']:.0f} %" for line in _where(run, metric="early_cpu_percent_of_a_core")),
             f"{total('cpu_percent_of_a_core'):.0f} %",
@@ -345,10 +350,6 @@ def _where(lines: Iterable[Line], **facts: object) -> list[Line]:
 
 def _values(lines: Iterable[Line], name: str) -> list[Any]:
     return list(dict.fromkeys(line[name] for line in lines))
-
-
-def _commit(line: Line, before: str) -> str:
-    return f", commit {before}" if line["code"] == "before" else ""
 
 
 def _server(line: Line) -> str:

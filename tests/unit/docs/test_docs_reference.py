@@ -90,7 +90,7 @@ def test_package_contains_the_pages_that_messages_name() -> None:
     for entry in yaml.safe_load((ROOT / "deploy/linux/nfpm.yaml").read_text(encoding="utf-8"))["contents"]:
         source = entry.get("src", "")
         if source.startswith("docs/"):
-            assert entry["dst"].startswith(f"/usr/share/doc/primacy/{source.removesuffix('*.md')}")
+            assert entry["dst"].startswith(f"/usr/share/doc/primacy/{source.partition('*')[0]}")
             installed |= set(ROOT.glob(f"{source}/*" if entry.get("type") == "tree" else source))
     named = {ROOT / page for page, _ in pages_named_in("services", "deploy/systemd")}
     assert ROOT / "docs/how-to/rebuild.md" in named
