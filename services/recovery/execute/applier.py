@@ -15,7 +15,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
@@ -37,9 +37,8 @@ from services.recovery.core.steps.applier import ApplierCommand, ApplierResult
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import ChangeSource, SetSemiSync
 from services.recovery.execute.channels import change_to_address, why_not_applying
-from services.recovery.execute.session import Applier
-from services.recovery.execute.waiting import ProgressDeadline, pauses, polls
-from services.recovery.execute.work import AnyWork, StepFailed, Work, end_application_sessions
+from services.recovery.execute.waiting import ProgressDeadline, pauses
+from services.recovery.execute.work import AnyWork, StepFailed, Work, end_application_sessions, kill_and_wait
 from services.shared.mysql.errors import MysqlError
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, abbreviated, parse_gtid_set
 from services.shared.runtime.clock import monotonic_s
@@ -185,33 +184,6 @@ def as_if_applied(state: Instance, channel: ReplicationChannel) -> Instance:
     return replace(state, channels=tuple(applied if other is channel else other for other in state.channels))
 
 
-def end_waiting_appliers(work: AnyWork, channel: str | None = None) -> None:
-    """Kill the appliers of a MySQL replica that wait for the rest of a transaction and are about to be stopped.
-
-    Other unapplied changes will be received again from the new source, or there are none.
-
-    Args:
-        channel: The only channel that is stopped, and so the only one that is started again; None: all are stopped.
-    """
-    _end(work, (applier for applier in work.session.waiting_appliers() if channel in (None, applier.channel)))
-
-
-def _end(work: AnyWork, appliers: Iterable[Applier]) -> bool:
-    """Return whether appliers were killed: this may require the privilege `SYSTEM_USER`."""
-    ended = [applier.id for applier in appliers]
-    killed = [work.session.kill(applier, work.guard) for applier in ended]
-    return not ended or (all(killed) and _are_gone(work, ended))
-
-
-def _are_gone(work: AnyWork, appliers: list[int]) -> bool:
-    """Return whether killed appliers end soon.
-
-    If an applier gets a stop request first, it waits for the rest of the transaction after all, because it checks for a
-    stop before it checks for a kill.
-    """
-    return any(not work.session.has_threads(appliers) for _ in polls(work.limits.freeze))
-
-
 def may_have_partial_transaction(work: AnyWork, state: Instance, source: InstanceKey) -> bool:
     """Return whether a replica without GTID may have received half a transaction at the end."""
     if applied_all(state, source):
@@ -257,7 +229,7 @@ def _stop_at_end(work: AnyWork, channel: ReplicationChannel) -> bool | None:
         return work.session.has_read_all(channel.name) or None
     appliers = work.session.waiting_appliers()
     waiting = [applier for applier in appliers if applier.channel == channel.name and not applier.is_busy]
-    return waiting[0].is_alone if waiting and _end(work, waiting) else None
+    return waiting[0].is_alone if waiting and kill_and_wait(work, [applier.id for applier in waiting]) else None
 
 
 def at_promotion_position(work: AnyWork, outcome: str, promotion_position: PromotionPosition | None) -> StepResult:

@@ -27,6 +27,7 @@ from services.recovery.execute.applier import (
     with_gtid_set,
 )
 from services.recovery.execute.channels import has_executed
+from services.recovery.execute.commits import release_read_lock
 from services.recovery.execute.session import Session
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, Work, describe
@@ -91,6 +92,7 @@ def _catch_up_by_gtid(work: Work[CatchUpCommand]) -> StepResult:
         return with_gtid_set(work, f"it has all transactions of {interim}", state)
     channel = channel_from(state, interim)
     if channel is None:
+        release_read_lock(work)  # A change of the source would wait for a backup that holds it.
         work.send_all(work.planned(work.session.read_settings(state)))
     elif not channel.replicating:
         work.send_all(work.command.step.operations_of(StartReplica))

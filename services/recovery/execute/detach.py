@@ -10,7 +10,6 @@ from services.recovery.core.steps import sequences
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.detach import detach_operations
 from services.recovery.core.steps.operations import ChangeSource, EnableEvent
-from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.channels import when_applied
 from services.recovery.execute.promote import send_events
 from services.recovery.execute.work import AnyWork, StepFailed
@@ -30,8 +29,6 @@ def detach(work: AnyWork) -> StepResult:
 
 
 def _finish_promotion(work: AnyWork) -> StepResult:
-    if not work.session.dialect.mariadb:
-        end_waiting_appliers(work)
     removal = [operation for operation in work.command.step.operations if not isinstance(operation, EnableEvent)]
     try:
         work.send_all(removal)

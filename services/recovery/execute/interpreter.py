@@ -40,12 +40,12 @@ from services.recovery.core.steps.operations import (
     channel_named,
 )
 from services.recovery.execute.accounts import ReplicationAccount
-from services.recovery.execute.applier import end_waiting_appliers, has_reached
+from services.recovery.execute.applier import has_reached
 from services.recovery.execute.channels import change_to_address, has_executed, thread_errors, why_not_applying
 from services.recovery.execute.relay_log import is_damaged, renew_relay_log
 from services.recovery.execute.upstream import expect_password, upstream_password
 from services.recovery.execute.waiting import polls
-from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
+from services.recovery.execute.work import BACKED_UP, AnyWork, StepFailed, Work, describe
 from services.shared.mysql.errors import MysqlError
 from services.shared.topology.channel import (
     NO_PUBLIC_KEY,
@@ -61,8 +61,6 @@ _LOCK_TIMEOUT: Final = timedelta(seconds=3)
 """Shorter than the client's timeout, so that the server gives up first."""
 
 
-BACKED_UP: Final = 3857
-"""An applier cannot be stopped while a session holds `LOCK INSTANCE FOR BACKUP`."""
 _POSITION_REFUSED: Final = (1236, 13114)
 """The source has accepted the login, but cannot send from the requested position."""
 
@@ -113,8 +111,6 @@ def _followed_by(operations: Operations, sent: int) -> Iterator[None]:
 def _repoint(work: AnyWork, stop: StopReplica, repoint: ChangeSource, start: StartReplica) -> None:
     """Re-point a channel by GTID; only its IO thread if a backup prevents a stop of the applier."""
     name = repoint.config.name
-    if not work.session.dialect.mariadb:
-        end_waiting_appliers(work, name)
     try:
         work.send_all((stop,), (repoint, start))
     except StepFailed as failed:

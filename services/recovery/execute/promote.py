@@ -21,10 +21,9 @@ from services.recovery.core.steps.operations import (
     apply_all,
 )
 from services.recovery.core.steps.promote import PromoteCommand, PromoteResult
-from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.commits import admit_writes, release_locks
 from services.recovery.execute.session import Ahead
-from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
+from services.recovery.execute.work import AnyWork, StepFailed, Work, describe, end_waiting_appliers
 from services.shared.mysql.errors import PrivilegeMissing, StatementFailed
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.channel import ReplicationChannel, ThreadState
@@ -34,7 +33,7 @@ from services.shared.topology.process import has_restarted
 _EVENTS_S: Final = 0.1
 """Time for scheduled events before applications are told of the new primary; an application can have thousands."""
 _BEFORE_WRITES: Final = (Ahead.WAITING_APPLIERS, Ahead.ROW_LOCKERS, Ahead.TABLE_LOCKS, Ahead.LOCK_OUT)
-_AFTER_WRITES: Final = (Ahead.REFUSING_VARIABLES, Ahead.READ_LOCK, Ahead.STORED_ACCOUNT)
+_AFTER_WRITES: Final = (Ahead.REFUSING_VARIABLES, Ahead.READ_LOCK, Ahead.STORED_ACCOUNT, Ahead.WAITING_APPLIERS)
 
 
 def promote(work: Work[PromoteCommand]) -> StepResult:

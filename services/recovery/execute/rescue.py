@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
 from typing import Final
@@ -11,12 +10,11 @@ from typing import Final
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.servers.positions import executed, missing, union, without
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import Operation, StartReplica, StartRescue, StopReplica, Threads
+from services.recovery.core.steps.operations import StartReplica, StartRescue, StopReplica, Threads
 from services.recovery.core.steps.rescue import RescueCommand
-from services.recovery.execute.applier import end_waiting_appliers, unblock_applier
+from services.recovery.execute.applier import unblock_applier
 from services.recovery.execute.channels import thread_errors
 from services.recovery.execute.commits import release_read_lock
-from services.recovery.execute.interpreter import BACKED_UP
 from services.recovery.execute.waiting import ProgressDeadline
 from services.recovery.execute.work import AnyWork, StepFailed, Work, end_application_sessions
 from services.shared.mysql.gtid import GtidSet, abbreviated
@@ -42,10 +40,8 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
     assert isinstance(start, StartRescue)
     channel = work.session.rescue_channel()  # It runs if this step is repeated after its start.
     if channel is None or channel.io_state is channel.sql_state is ThreadState.OFF:
-        if not work.session.dialect.mariadb:
-            end_waiting_appliers(work)  # One that waits for the rest of a transaction owns its GTID.
         release_read_lock(work)
-        _despite_backups(work, preparations)
+        work.send_all(preparations)
         state = work.read()
         if executed(state) != before:  # MariaDB would apply a transaction a second time.
             return work.failed("it has applied further transactions meanwhile", reading=state)
@@ -98,21 +94,9 @@ def end_rescue(work: AnyWork) -> StepResult:
     try:
         if work.session.rescue_channel() is not None and not work.session.dialect.mariadb:
             work.send_all((StopReplica(Threads.IO, RESCUE_CHANNEL),))
-            end_waiting_appliers(work, RESCUE_CHANNEL)
-        _despite_backups(work, work.command.step.operations)
+        work.send_all(work.command.step.operations)
     except StepFailed as failed:
         if not work.session.applier_activity():
             end_application_sessions(work)
         return work.later(failed)
     return work.done("its temporary channel was removed", work.read())
-
-
-def _despite_backups(work: AnyWork, operations: Sequence[Operation]) -> None:
-    """Send operations that stop an applier; a backup that prevents this is ended, since no server is writable."""
-    try:
-        work.send_all(operations)
-    except StepFailed as failed:
-        if failed.refusal is None or failed.refusal.number != BACKED_UP:
-            raise
-        end_application_sessions(work)
-        work.send_all(operations)

@@ -15,10 +15,8 @@ from services.recovery.core.steps.operations import (
     ResetReplica,
     SetFilters,
     StopReplica,
-    Threads,
 )
 from services.recovery.execute.accounts import Credentials, PasswordMissing
-from services.recovery.execute.applier import end_waiting_appliers
 from services.recovery.execute.session import Session
 from services.recovery.execute.work import AnyWork, StepFailed
 from services.shared.topology.channel import ThreadState
@@ -58,8 +56,6 @@ def _send(work: AnyWork, state: Instance, operations: Operations) -> None:
                 continue
             case ResetReplica(channel=name):
                 present, in_use, applying = present - {name}, in_use - {name}, applying - {name}
-            case StopReplica(threads=Threads.BOTH) if not work.session.dialect.mariadb:
-                end_waiting_appliers(work, operation.channel)
             case SetFilters() if operation.channel in applying:
                 continue
             case ConnectUpstream(config=config) if config.name in present:

@@ -10,10 +10,11 @@ from concurrent.futures import Future
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from functools import partial
 from typing import Final, Generic, TypeVar
 
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.model.step import StepState
+from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.servers.replicate_from import endpoint_for
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.operations import (
@@ -47,6 +48,8 @@ from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
+BACKED_UP: Final = 3857
+"""An applier cannot be stopped while a session holds `LOCK INSTANCE FOR BACKUP`."""
 _SHORT_LOCK_WAIT: Final = timedelta(seconds=1)
 
 
@@ -201,8 +204,32 @@ class Work(Generic[CommandT_co]):
         """Send an operation of one statement; return whether it ended in time. If not, the server completes it."""
         starts_applier = isinstance(operation, StartReplica) and Threads.SQL in operation.threads
         within = within or self.limits.stop
+        if isinstance(operation, StopReplica) and Threads.SQL in operation.threads and not self.session.dialect.mariadb:
+            return self._stop_applier(operation, within, then_read)
         with self._admitting_applier() if starts_applier and self.session.dialect.mariadb else nullcontext():
             return self.session.send_or_leave(operation, self.guard, self.limits.stopping, within, then_read)
+
+    def _stop_applier(self, stop: StopReplica, within: timedelta, then_read: Sequence[Ahead]) -> bool:
+        """Stop a MySQL applier, for any step or undo; return whether the statement ended in time.
+
+        An applier that waits for the rest of a transaction is killed first. A backup lock that refuses the stop is
+        ended only while a failover has no writable server.
+        """
+        # MySQL 5.7 does not show what an applier waits for, and a needless kill would make its file position inexact.
+        if self.session.dialect.names_transactions or all(
+            channel.gtid_positioning for channel in self.instance.channels
+        ):
+            end_waiting_appliers(self, stop.channel)
+        send = partial(self.session.send_or_leave, stop, self.guard, self.limits.stopping, within, then_read)
+        try:
+            return send()
+        except StatementFailed as error:
+            recovery = self.command.recovery
+            is_outage = recovery.kind.begins_with_freeze and not recovery.is_done(StepKind.PROMOTE)
+            if error.number != BACKED_UP or not is_outage or self.command.step.kind is StepKind.PROMOTE:
+                raise
+        kill_and_wait(self, [client.id for client in application_sessions(self)])
+        return send()
 
     @contextmanager
     def _admitting_applier(self) -> Iterator[None]:
@@ -293,6 +320,25 @@ AnyWork = Work[Command]
 
 def end_application_sessions(work: AnyWork) -> int:
     return sum(work.session.kill(client.id, work.guard) for client in application_sessions(work))
+
+
+def end_waiting_appliers(work: AnyWork, channel: str | None = None) -> None:
+    """Kill the appliers of a MySQL replica that wait for the rest of a transaction, which rolls that transaction back.
+
+    This must precede `STOP REPLICA`: an applier checks for a stop before it checks for a kill, and then waits a minute.
+
+    Args:
+        channel: The only channel that is stopped, and so the only one that is started again; None: all are stopped.
+    """
+    appliers = work.session.waiting_appliers()
+    kill_and_wait(work, [applier.id for applier in appliers if channel in (None, applier.channel)])
+
+
+def kill_and_wait(work: AnyWork, connection_ids: Sequence[int]) -> bool:
+    """Kill threads of a MySQL server; return whether all have ended soon. A kill may require `SYSTEM_USER`."""
+    killed = [connection_id for connection_id in connection_ids if work.session.kill(connection_id, work.guard)]
+    have_ended = not killed or any(not work.session.has_threads(killed) for _ in polls(work.limits.freeze))
+    return have_ended and len(killed) == len(connection_ids)
 
 
 def keep_read_lock(work: AnyWork) -> bool:

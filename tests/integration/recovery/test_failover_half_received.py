@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import ExitStack
 from functools import partial
 
 import pytest
@@ -11,6 +12,7 @@ from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.replication import switch_gtid_off
 from services.recovery.core.model.step import RecoveryState
+from services.shared.topology.instance import PromotionRule
 from services.shared.topology.server import Flavor
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, rows, told
 
@@ -62,6 +64,33 @@ async def test_half_a_transaction_delays_no_promotion_and_keeps_no_replica_apart
             await eventually(partial(has_both, sibling), within=10)
         finally:
             node_state.executor.stop()
+
+
+@MYSQL
+@pytest.mark.timeout(120)
+@pytest.mark.parametrize("backup", ["DO 0", "LOCK INSTANCE FOR BACKUP"])
+async def test_candidate_with_half_a_transaction_catches_up_from_a_donor(lab: Lab, backup: str) -> None:
+    p, donor, candidate = fleet = await lab.deploy("p -> donor candidate")
+    await p.execute("CREATE TABLE app.large (id INT PRIMARY KEY, data LONGBLOB)")
+    await insert(p, 1)
+    await fleet.caught_up()
+    world = await LabWorld.of(fleet)
+    with ExitStack() as stack:
+        stack.callback(world.executor.stop)
+        stack.enter_context(candidate.connect()).query(backup)
+        candidate.stop()  # It receives no more than its socket buffers.
+        await p.execute(
+            "BEGIN", CHANGES["its last rows"], "UPDATE app.large SET id = id + 1000", "COMMIT", timeout_s=60
+        )
+        await eventually(lambda: donor.query("SELECT id FROM app.large"), within=60)
+        p.kill()
+        candidate.resume()
+        await eventually(partial(has_half, candidate), within=20)
+        await world.look()
+        world.know(donor, promotion_rule=PromotionRule.MUST_NOT)
+        finished = await world.recover()
+    assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(candidate)), told(finished)
+    assert len(await candidate.query("SELECT id FROM app.large")) == 120
 
 
 async def send_slowly(p: LabInstance, fleet: Fleet, change: str) -> None:

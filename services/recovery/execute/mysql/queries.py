@@ -569,7 +569,7 @@ _WAITING_APPLIERS: Final = (
     " FROM performance_schema.replication_connection_status c"
     " JOIN performance_schema.replication_applier_status_by_coordinator a USING (CHANNEL_NAME)"
     " JOIN performance_schema.threads t ON t.THREAD_ID = a.THREAD_ID"
-    " WHERE c.SERVICE_STATE = 'OFF' AND c.QUEUEING_TRANSACTION <> ''"
+    " WHERE c.SERVICE_STATE <> 'ON' AND c.QUEUEING_TRANSACTION <> ''"
     " AND a.PROCESSING_TRANSACTION = c.QUEUEING_TRANSACTION"
     " AND a.PROCESSING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP = c.QUEUEING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP"
     " AND c.LAST_QUEUED_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP <> c.QUEUEING_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP"
@@ -585,6 +585,7 @@ _COORDINATORS: Final = (
     "SELECT a.CHANNEL_NAME AS channel, t.PROCESSLIST_ID AS id"
     " FROM performance_schema.replication_applier_status_by_coordinator a"
     " JOIN performance_schema.threads t ON t.THREAD_ID = a.THREAD_ID"
+    " JOIN performance_schema.replication_connection_status c USING (CHANNEL_NAME) WHERE c.SERVICE_STATE <> 'ON'"
 )
 """MySQL 5.7 does not show what an applier waits for. Only parallel appliers block a stop, and have a coordinator."""
 _LEFT: Final = "SELECT 1 FROM performance_schema.threads WHERE PROCESSLIST_ID IN ({appliers})"
