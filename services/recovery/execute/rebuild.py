@@ -161,6 +161,8 @@ def export(work: Work[ExportCommand]) -> StepResult:
     except ExportFailed as error:
         return work.failed(f"{error}; its data is kept")
     outcome = f"{result} (on {work.command.recovery.node})" if result.path else str(result)
+    if (errant := work.command.recovery.extra) is not None and errant.harmless and errant.never_acknowledged:
+        outcome += f"; no client saw them committed: {errant.reason}"
     if work.command.rewound:
         outcome += (
             f"; what its rewind has cut is exported by {tail_export_command(result.server, work.command.rewind_id)}"

@@ -42,9 +42,9 @@ async def strict(topology: str, flavor: Flavor, directory: Path) -> AsyncIterato
             yield suite, fleet
 
 
-async def waiting_commit(primary: LabInstance, number: int) -> asyncio.Task[object]:
+async def waiting_commit(primary: LabInstance, number: int, timeout_s: float = 300) -> asyncio.Task[object]:
     """Return the insert of a row, once it waits for a replica."""
-    commit = asyncio.create_task(primary.execute(f"INSERT INTO app.writes (id) VALUES ({number})", timeout_s=300))
+    commit = asyncio.create_task(primary.execute(f"INSERT INTO app.writes (id) VALUES ({number})", timeout_s=timeout_s))
     waiting = "SELECT id FROM information_schema.processlist WHERE state LIKE 'Waiting for semi-sync%'"
     await eventually(lambda: primary.query(waiting), within=30)
     return commit
@@ -98,6 +98,28 @@ async def test_pair_is_rebuilt_with_its_durability_while_commits_wait(flavor: Fl
         await insert(r, 3)
         await eventually(lambda: has_rows(p, 1, 2, 3), within=20)
         await eventually(lambda: is_strict_in_force(suite.node(1)), within=30)
+
+
+@pytest.mark.mysql
+async def test_primary_is_exported_and_rebuilt_after_a_power_loss(tmp_path: Path) -> None:
+    async with strict("p -> a b", Flavor.MYSQL, tmp_path) as (suite, fleet):
+        p = fleet.primary
+        await eventually(lambda: is_healthy(suite), within=60)
+        for replica in fleet.replicas:
+            await replica.execute("STOP REPLICA IO_THREAD")
+        commit = await waiting_commit(p, 4711, timeout_s=15)
+        p.vanish()
+        p.kill()
+        await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)
+        await asyncio.gather(commit, return_exceptions=True)
+
+        p.reappear()
+        await p.start()
+        async with supervised(p):
+            rebuild = await newest(suite, pb.RECOVERY_KIND_REBUILD)
+            assert any("ends in a crash" in step.outcome for step in rebuild.steps if step.kind == pb.STEP_KIND_EXPORT)
+            assert any("4711" in file.read_text() for file in (tmp_path / "suite").rglob("*.sql"))
+            await eventually(lambda: status_has(suite, "until the cluster has been healthy for a minute"), within=60)
 
 
 @pytest.mark.mariadb

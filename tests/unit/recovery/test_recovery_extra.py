@@ -41,9 +41,12 @@ def anew(wrote: bool | None, *, was_shut_down: bool | None = False, starts: int 
 
 NEVER, POSSIBLY = f"{U}:101-105", f"{U}:96-100"
 ALL = str(EXTRA)
+CUT_OFF = replace(BOUND, process_ended=False)
 
 CASES = [
-    pytest.param(replace(BOUND, process_ended=False), anew(False), ("", ALL, ""), id="cut off, then shut down"),
+    pytest.param(CUT_OFF, anew(False, was_shut_down=True), ("", ALL, ""), id="cut off, then shut down"),
+    pytest.param(CUT_OFF, anew(False, was_shut_down=None), ("", POSSIBLY, NEVER), id="cut off, end not known"),
+    pytest.param(CUT_OFF, anew(False), (NEVER, POSSIBLY, ""), id="power loss"),
     pytest.param(BOUND, anew(False), (NEVER, POSSIBLY, ""), id="started anew, wrote nothing"),
     pytest.param(BOUND, anew(False, was_shut_down=True), ("", ALL, ""), id="shut down before the failover"),
     pytest.param(BOUND, anew(False, was_shut_down=None), ("", POSSIBLY, NEVER), id="not known to have crashed"),

@@ -73,6 +73,10 @@ _MERGED_READINGS: Final = timedelta(seconds=3)
 _NO_OPEN_RESTART: Final = "its option file lets it acknowledge no commit alone if it restarts unseen"
 """MariaDB can persist neither `read_only` nor semi-sync."""
 _SHUTDOWN: Final = "a normal shutdown acknowledges waiting commits, and no replica is known to have received them"
+_CRASH_ASSUMED: Final = (
+    "its binary log ends in a crash, so primacy assumes that it was not killed during a normal shutdown while cut off"
+)
+"""Such a shutdown acknowledges waiting commits and leaves no trace. A power loss looks alike, and is far likelier."""
 _ANONYMOUS: Final = "the gtid_mode of the old primary is not ON, so it may have transactions without a GTID"
 
 
@@ -656,13 +660,20 @@ def _beyond_bound(
         if beyond:
             reason = "it has transactions that its failover did not find there, and clients may have seen them"
         return ExtraTransactions(possibly_acknowledged=str(extra), reason=reason)
-    doubt, wrote = _why_bound_ends(acknowledged, history, mysql=isinstance(extra, MysqlGtidSet))
+    mysql = isinstance(extra, MysqlGtidSet)
+    doubt, wrote = _why_bound_ends(acknowledged, history, mysql=mysql)
     if not doubt:
         reason = "it waited for a replica to receive each commit, and the unacknowledged ones were still waiting"
+        if mysql and not acknowledged.process_ended and _has_started_since(acknowledged, history):
+            reason += f"; {_CRASH_ASSUMED}"
         return ExtraTransactions(str(beyond), str(seen), reason=reason)
     if wrote:
         return ExtraTransactions(possibly_acknowledged=str(extra), reason=doubt)
     return ExtraTransactions(possibly_acknowledged=str(seen), unknown=str(beyond), reason=doubt)
+
+
+def _has_started_since(acknowledged: AcknowledgedTransactions, history: FormerPrimaryHistory) -> bool:
+    return bool(history.start_time and acknowledged.found_time and history.start_time > acknowledged.found_time)
 
 
 def _why_bound_ends(
@@ -672,14 +683,12 @@ def _why_bound_ends(
     if history.start_time is None or history.fenced_time is None or acknowledged.found_time is None:
         return "it is not known whether it restarted since its failover", False
     # A supervisor may start the next process before the failover has found the bound.
-    has_restarted = acknowledged.process_ended or history.start_time > acknowledged.found_time
+    has_restarted = acknowledged.process_ended or _has_started_since(acknowledged, history)
     ended = history.start_time if has_restarted else history.fenced_time
     if acknowledged.until_time is not None and ended >= acknowledged.until_time:
         return "its wait for replicas may have timed out before it stopped or became read-only", True
     if not has_restarted:
         return "" if history.was_waiting else "an operator or an earlier fence has ended its wait for replicas", False
-    if mysql and not acknowledged.process_ended:  # A shutdown that hangs on its network and is killed leaves no trace.
-        return "it ended after the failover, and a normal shutdown of MySQL acknowledges waiting commits", True
     if history.wrote_since_start:
         return "it restarted, and was writable afterwards", True
     if history.wrote_since_start is None:
