@@ -18,7 +18,7 @@ from services.analysis.convert import inspection_from_proto
 from services.analysis.core.analyst import Analyst, TopologyEvent
 from services.analysis.core.changelog import FindingChange, NotWritten, Past, Unwritten
 from services.analysis.core.checks.preflight import report
-from services.analysis.core.description import Explanation, is_listed, is_pending, place_of, severity_of
+from services.analysis.core.description import Explanation, is_listed, place_of, severity_of
 from services.analysis.core.evidence import PeerVerdicts, ProbeRequests
 from services.analysis.core.kinds import Notice, Severity
 from services.analysis.core.model import AnalysisLimits, FindingChanges, PeerMessage, Reported, VerdictChanges
@@ -291,11 +291,8 @@ class AnalysisApp:
         return Counter(finding.kind.orchestrator_code for finding in self._analyst.findings())
 
     def count_alarms(self) -> Mapping[tuple[str, str], int]:
-        """Return the number of alarms by severity and kind, without pending findings and instances in downtime."""
-        now = self._clock()
-        alarms = (
-            finding for finding in self._analyst.reported() if not is_pending(finding, now) and not finding.downtimed
-        )
+        """Return the number of alarms by severity and kind."""
+        alarms = self._analyst.alarms(self._clock())
         return Counter((severity_of(alarm).name.lower(), alarm.kind.name.lower()) for alarm in alarms)
 
     def now(self) -> datetime:

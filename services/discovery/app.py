@@ -47,6 +47,7 @@ from services.shared.runtime.system import in_thread
 from services.shared.runtime.watching import Watcher
 from services.shared.topology.instance import Instance, cluster_of_member
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.readiness import verdict_on
 from services.shared.topology.reading import FailureKind, SuspicionCause
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
@@ -163,9 +164,9 @@ class DiscoveryApp:
                 asyncio.get_running_loop().call_later(FOLLOW_UP_S, self._probe_cluster, entry.cluster_id)
 
     def note_changed(self, keys: Iterable[InstanceKey]) -> None:
-        """Probe known servers that a recovery has changed now, before their next regular probe."""
+        """Read known servers that a recovery has changed now, with all their settings."""
         known = {self.known_under(key) for key in keys}
-        self._poller.probe_soon(known & self._topology.instances.keys())
+        self._poller.probe_soon(known & self._topology.instances.keys(), in_full=True)
 
     def apply_registry(self, registry: Registry) -> None:
         """Apply the registry entries about instances and clusters."""
@@ -241,6 +242,9 @@ class DiscoveryApp:
         await self._poller.wait_started()
         self.instance(key)
         await self._poller.probe_again(self.known_under(key))
+        if verdict_on(instance := self.instance(key)).harms:  # An operator may have corrected them just now.
+            await self.comparer.compare(instance.cluster_id)
+        self._publisher.flush()
         return self.instance(key)
 
     def forget(self, key: InstanceKey) -> None:

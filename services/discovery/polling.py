@@ -428,19 +428,24 @@ class Poller:
             await asyncio.wait((running,))
         await asyncio.wait((self.probe(key, ProbeDepth.FULL),))
 
-    def probe_soon(self, keys: Iterable[InstanceKey]) -> None:
+    def probe_soon(self, keys: Iterable[InstanceKey], *, in_full: bool = False) -> None:
         """Probe instances now instead of at their due time; before `run`, all are due anyway.
 
         A running probe may have read its server before the reason for this call, so another one follows it.
+
+        Args:
+            in_full: Their settings may have changed, too.
         """
         if self._tasks is None or self._is_stopping:
             return
         for key in sorted(keys):
             self._note_request(key)
+            if in_full:
+                self._probe_calls.expire_settings(key)
             if key in self._running:
                 self._repeated.add(key)
             else:
-                self.probe(key, ProbeDepth.ROUTINE)
+                self.probe(key, self._probe_calls.routine_depth(key, self._clock.boottime_ns()))
 
     async def _probe_once(self, prober: Prober, key: InstanceKey, depth: ProbeDepth, slot: Slot) -> ProbeResult | None:
         try:
@@ -539,8 +544,18 @@ class Poller:
                 task.note(result)
             if old is not None and has_restarted(old, self._topology.instances[key]):
                 self._bursts.note_restart(key)
+            if old is not None:
+                self._find_new_acknowledger(old, self._topology.instances[key])
             for suspect, cause in sorted(suspects(old, self._topology.instances[key]).items()):
                 self.suspect(suspect, cause)
+
+    def _find_new_acknowledger(self, old: Instance, source: Instance) -> None:
+        """Read the replicas of a source that has gained a semi-sync client: only a full probe shows which one it is."""
+        if (source.semi_sync.clients or 0) > (old.semi_sync.clients or 0):
+            replicas = self._topology.replicas(source.key)
+            self.probe_soon(
+                (replica.key for replica in replicas if not replica.semi_sync.replica_enabled), in_full=True
+            )
 
     def _as_confirmed(self, result: ProbeResult) -> ProbeResult:
         """Return a result, or a failure if the server claims a place in another cluster that nobody there confirms."""

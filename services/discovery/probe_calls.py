@@ -53,11 +53,17 @@ class ProbeCalls:
         self._on_hanging = on_hanging
         self.failures: dict[InstanceKey, ProbeFailure] = {}
         self._full_ns: dict[InstanceKey, int] = {}  # When the last full probe of each server started.
+        self._expired_ns: dict[InstanceKey, int] = {}  # A full probe that started earlier does not count.
         self._sources: dict[InstanceKey, tuple[InstanceKey, ...]] = {}  # As the last probe found them.
 
     def routine_depth(self, key: InstanceKey, now_ns: int) -> ProbeDepth:
         """Return how much the next routine probe of a server has to read."""
         return ProbeDepth.ROUTINE if self._full_periods(key, now_ns) < 1 else ProbeDepth.FULL
+
+    def expire_settings(self, key: InstanceKey) -> None:
+        """Make the next routine probe of a server a full one, even if a full one is running now."""
+        self._expired_ns[key] = self._clock.boottime_ns()
+        self._full_ns.pop(key, None)
 
     def may_put_off_full(self, key: InstanceKey, now_ns: int) -> bool:
         """Return whether a full probe that is due can wait for a less busy moment: for one more period at most."""
@@ -81,7 +87,7 @@ class ProbeCalls:
         if self.failures.pop(key, None) is not None:
             log.info("discovery.instance_answers", extra={"instance": str(key)})
         sources = (*outcome.sources, *(channel.source for channel in outcome.upstreams))
-        if result.depth is ProbeDepth.FULL:
+        if result.depth is ProbeDepth.FULL and result.started_ns >= self._expired_ns.pop(key, 0):
             self._full_ns[key] = result.started_ns
         elif sources not in ((), self._sources.get(key)):  # Only a full probe reads the settings of a channel.
             self._full_ns.pop(key, None)
@@ -93,6 +99,7 @@ class ProbeCalls:
         """Forget how the last probes of a server ended."""
         self.failures.pop(key, None)
         self._full_ns.pop(key, None)
+        self._expired_ns.pop(key, None)
         self._sources.pop(key, None)
 
     async def result(self, prober: Prober, key: InstanceKey, depth: ProbeDepth, slot: Slot) -> ProbeResult:

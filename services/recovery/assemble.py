@@ -222,6 +222,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             lambda *request: planned_work.hand_over(*request),
             lambda: Rewinds(app),
         )
+        monitoring = DiscoveryClient(discovery)
         node = RecoveryNode(
             settings.node,
             node_state,
@@ -233,6 +234,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             settings.apply_timeout,
             SideEffectHandlers(ports.hooks(), stores.names, by_kind, caller.call, routers),
             agents,
+            monitoring.refresh,
             bool(settings.mysql_replication_user or settings.mysql_replication_credentials_query),
         )
         app = RecoveryApp(node)
@@ -279,7 +281,6 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             telemetry.meter, lambda: stores.right, lambda: node_state.open_count, lambda: len(app.known_blocked)
         )
 
-        monitoring = DiscoveryClient(discovery)
         declarations = Declarations(app, consensus, monitoring)
         planned_work: PlannedWorkRequests = PlannedWorkRequests(
             app, consensus, monitoring, declarations, ports.provision(keys), health.clusters

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import Any, Protocol
 
 from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.consensus.v1.registry_pb2 import Downtime
 from primacy.recovery.v1.health_pb2 import AgentReport
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
@@ -141,6 +142,9 @@ class Consensus(Protocol):
             removed: Server UUIDs. The primary is removed only together with all other members.
         """
 
+    async def end_downtime(self, downtime: Downtime, reason: str) -> None:
+        """End the downtime of a server; raise `JournalRefused` if it has changed or ended, or `JournalUnavailable`."""
+
     async def acknowledge(self, owner: str, reason: str, which: RecoverySelection) -> int:
         """Acknowledge recoveries; return how many were not acknowledged before.
 
@@ -160,6 +164,10 @@ class ClusterStore(Protocol):
 
     async def set_site(self, endpoint: InstanceKey, site: str, owner: str) -> None:
         """Store the site of a server in the registry; the server need not be known yet."""
+
+
+Refresh = Callable[[InstanceKey], Awaitable[Instance | None]]
+"""Lets discovery on this node read a server in full, and returns the reading; None: there is none in time."""
 
 
 class Monitoring(Protocol):

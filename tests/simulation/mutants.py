@@ -140,8 +140,8 @@ _OF_A_READER: Final = (
     Mutant(
         "any-recovery-counts-as-flapping",
         f"{_CORE}.decision.earlier_recoveries:flapping",
-        "recovery.counts_as_promotion\n",
-        "(recovery.counts_as_promotion or recovery.successor == finding.instance)\n",
+        "recovery.starts_cooldown\n",
+        "(recovery.starts_cooldown or recovery.successor == finding.instance)\n",
     ),
     Mutant(
         "back-off-blocks-other-procedures",

@@ -137,6 +137,11 @@ class Analyst:
         moments = (moment for deadlines in ends for moment in deadlines.values())
         return min((*moments, *(() if boundary is None else (boundary,))), default=None)
 
+    def alarms(self, now: datetime) -> list[Reported]:
+        """Return the findings that are not pending, and that neither a downtime nor a backup explains."""
+        due = (finding for finding in self.reported() if not is_pending(finding, now))
+        return [finding for finding in due if not (finding.downtimed or self._reviewer.is_due_to_backup(finding))]
+
     def matured(self, since: datetime, now: datetime) -> FindingChanges | None:
         """Return the findings that have stopped being pending after `since`: watchers must receive them again."""
         held: Iterable[Reported] = (*self._findings.values(), *self._reviewer.notices.all())

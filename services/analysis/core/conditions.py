@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from primacy.analysis.v1 import analysis_pb2 as pb
 
+from services.analysis.core.backups import Backups
 from services.analysis.core.checks.catalogue import PROBLEMS
 from services.analysis.core.checks.outages import ACKNOWLEDGING_REPLICA, why_commits_wait
 from services.analysis.core.description import advice_for, is_pending, place_of, severity_of
@@ -265,6 +266,7 @@ class Conditions:
         self.alarm_time: datetime | None = None
         self._transitions: dict[Claim, tuple[int, datetime]] = {}
         self._unproven_since: dict[Claim, datetime] = {}
+        self._backups = Backups()
 
     @property
     def are_true(self) -> bool:
@@ -284,11 +286,13 @@ class Conditions:
         silent = Gap(None, "discovery sends no readings", by_hand("check the discovery service of this node"))
         alarms = {condition.type for condition in before if _is_critical(condition) and not condition.pending}
         self.alarm_time, conditions = None, []
+        self._backups.update(view.in_order(), now)
         for claim, proof in _PROOFS.items():
-            causes = [_false(finding, accepted, now) for finding in ordered if _contradicted(finding) is claim]
+            excused = {**self._backups.excused, **accepted} if claim is Claim.REPLICATING else accepted
+            causes = [_false(finding, excused, now) for finding in ordered if _contradicted(finding) is claim]
             if _type_of(claim) in alarms:
                 _continue_alarm(causes)
-            causes += [self._unknown(claim, gap, accepted, now) for gap in ([silent] if stale else proof(view))]
+            causes += [self._unknown(claim, gap, excused, now) for gap in ([silent] if stale else proof(view))]
             condition = _most_urgent(causes) or pb.Condition(
                 status=pb.Condition.STATUS_TRUE, evidence=_proven(claim, view)
             )
@@ -297,6 +301,10 @@ class Conditions:
             conditions.append(self._dated(claim, condition, now))
         self.current = tuple(conditions)
         return self.current != before
+
+    def is_due_to_backup(self, finding: Reported) -> bool:
+        """Return whether a finding raises no alarm, because a backup explains it."""
+        return _contradicted(finding) is Claim.REPLICATING and bool(_acceptance(finding, self._backups.excused))
 
     def _unknown(self, claim: Claim, gap: Gap, accepted: Mapping[InstanceKey, str], now: datetime) -> pb.Condition:
         how = accepted.get(gap.instance, gap.accepted) if gap.instance else ""
@@ -338,13 +346,17 @@ def _contradicted(finding: Reported) -> Claim | None:
     return Claim.REPLICATING if replaced and claim is Claim.WRITABLE else claim  # Only its replicas are affected.
 
 
-def _false(finding: Reported, accepted: Mapping[InstanceKey, str], now: datetime) -> pb.Condition:
+def _acceptance(finding: Reported, accepted: Mapping[InstanceKey, str]) -> str:
+    """Return why a finding raises no alarm: its server is accepted, or all replicas that it is about; else empty."""
     how = "" if finding.kind in _NEVER_ACCEPTED else accepted.get(finding.instance, "")
+    about_replicas = PROBLEMS[finding.kind].contradicts is Claim.REPLICATING
+    replicas = finding.replicas if isinstance(finding, Finding) and about_replicas else ()
+    return how or (accepted[replicas[0]] if replicas and all(key in accepted for key in replicas) else "")
+
+
+def _false(finding: Reported, accepted: Mapping[InstanceKey, str], now: datetime) -> pb.Condition:
     if isinstance(finding, Finding):
         text, advice, channel = finding.description, advice_for(finding.kind, finding), ""
-        about_replicas = PROBLEMS[finding.kind].contradicts is Claim.REPLICATING
-        if about_replicas and finding.replicas and all(key in accepted for key in finding.replicas):
-            how = how or accepted[finding.replicas[0]]
     else:
         text, advice, channel = finding.seen, finding.advice, finding.channel
     condition = pb.Condition(
@@ -355,7 +367,7 @@ def _false(finding: Reported, accepted: Mapping[InstanceKey, str], now: datetime
         channel=channel,
         instance=str(finding.instance),
         severity=pb.Severity.Value(f"SEVERITY_{severity_of(finding).name}"),
-        accepted=how,
+        accepted=_acceptance(finding, accepted),
         pending=is_pending(finding, now),
     )
     condition.transition_time.FromDatetime(finding.detect_time or now)

@@ -182,7 +182,7 @@ def circumstances_of(
     answers = not subject.reading.has_failed
     names = frozenset((subject.key, *subject.other_endpoints))
     heard = None if answers else memory
-    views = [view_replica(replica, names, heard, limits.lag, now) for replica in replicas]
+    views = [view_replica(replica, names, heard, limits.lag, now, stalled=subject.stalled) for replica in replicas]
     disproved = frozenset() if answers else disproved_claims(subject, replicas, views)
     if subject.reading.shutting_down:
         disproved |= served_to_end(subject, replicas, memory)

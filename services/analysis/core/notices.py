@@ -206,6 +206,10 @@ class Reviewer:
             for cluster_id, conditions in self._conditions.items()
         )
 
+    def is_due_to_backup(self, finding: Reported) -> bool:
+        conditions = self._conditions.get(finding.cluster_id)
+        return conditions is not None and conditions.is_due_to_backup(finding)
+
     def take_recoveries(self, recoveries: Iterable[EndedRecovery]) -> None:
         for recovery in recoveries:
             self._recoveries.setdefault(recovery.cluster_id, {})[recovery.recovery_id] = recovery

@@ -128,7 +128,13 @@ def is_binlog_server(instance: Instance) -> bool:
 
 
 def view_replica(
-    replica: Instance, source: frozenset[InstanceKey], memory: Memory | None, lag_limit: timedelta, now: datetime
+    replica: Instance,
+    source: frozenset[InstanceKey],
+    memory: Memory | None,
+    lag_limit: timedelta,
+    now: datetime,
+    *,
+    stalled: bool = False,
 ) -> ReplicaView:
     """Return the state of a replica, based only on its channels to this source.
 
@@ -140,13 +146,14 @@ def view_replica(
         memory: Facts from earlier probes, if the source does not respond; None = it responds.
         lag_limit: A replica with a higher lag counts as lagging.
         now: Determines whether its downtime has ended.
+        stalled: The source responds, but cannot commit. A stopped SQL thread must not prevent its failover either.
     """
     channels = [channel for channel in replica.channels if channel.source in source]
     valid = replica.reading.succeeded
     replicating = [
         channel
         for channel in channels
-        if valid and (channel.replicating if memory is None else channel.io_state is ThreadState.ON)
+        if valid and (channel.replicating if memory is None and not stalled else channel.io_state is ThreadState.ON)
     ]
     failing = valid and not replicating and any(map(fails_to_connect, channels))
     lags = [lag_of(channel) for channel in channels]

@@ -145,7 +145,7 @@ class ConsensusClient:
             recovery_id=recovery.recovery_id,
             fencing_token=recovery.fencing_token,
             data=_data(recovery),
-            successful=recovery.state.succeeded and recovery.counts_as_promotion,
+            successful=recovery.starts_cooldown,
             notes=members_to_proto(notes),
         )
         response = await _call(recovery, self.records.CloseRecovery(request, **_within()))
@@ -215,6 +215,12 @@ class ConsensusClient:
     async def name_cluster(self, cluster_id: str, alias: str, owner: str) -> None:
         request = registry_pb2.SetClusterNameRequest(cluster=cluster_id, alias=alias, owner=owner, force=True)
         await _call("", self.registry.SetClusterName(request, timeout=_USER_TIMEOUT_S, metadata=forwarded_caller()))
+
+    async def end_downtime(self, downtime: registry_pb2.Downtime, reason: str) -> None:
+        request = registry_pb2.EndDowntimeRequest(
+            instance=downtime.instance, etag=downtime.etag, owner="primacy", reason=reason
+        )
+        await _call("", self.registry.EndDowntime(request, **_within()))
 
     async def set_site(self, endpoint: InstanceKey, site: str, owner: str) -> None:
         request = registry_pb2.SetSiteRequest(instance=str(endpoint), site=site, owner=owner, force=True)

@@ -10,14 +10,17 @@ from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.status import parse_error
+from services.shared.topology.convert import instance_from_proto
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 _TIMEOUT_S: Final = 8.0
 """Discovery waits up to 5 s for the other nodes."""
+_REFRESH_TIMEOUT_S: Final = 2.0
 
 
 class DiscoveryClient:
-    """Implements `Monitoring`."""
+    """Implements `Monitoring` and `Refresh`."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self._stub = discovery_pb2_grpc.DiscoveryServiceStub(channel)
@@ -38,3 +41,10 @@ class DiscoveryClient:
         except grpc.aio.AioRpcError as error:
             return parse_error(error).message
         return ""
+
+    async def refresh(self, endpoint: InstanceKey) -> Instance | None:
+        request = discovery_pb2.RefreshRequest(instance=str(endpoint))
+        try:
+            return instance_from_proto((await self._stub.Refresh(request, timeout=_REFRESH_TIMEOUT_S)).instance)
+        except grpc.aio.AioRpcError:
+            return None

@@ -59,6 +59,8 @@ _RETRYING: Final = timedelta(seconds=3)
 """How long a failed primary is decided again without a survey. Later, a gate is the likely reason that nothing runs."""
 _RETRY_PAUSE_S: Final = 0.005
 """Pause between these decisions, for each such primary."""
+_READ_AGAIN_S: Final = 2.0
+"""Pause between full readings of the servers because of which a failover is refused."""
 _SKIPPING_S: Final = 0.5
 """How long a follower decides nothing after a failover has begun."""
 _MOST_PUBLISHING: Final = 16
@@ -118,12 +120,16 @@ class RecoveryApp:
         self._surveyed: dict[str, tuple[object, list[Wait]]] = {}
         """The basis and the waits of the last decision about each unsettled cluster, the oldest first."""
         self._noted: dict[str, object] = {}
+        self._refused: set[InstanceKey] = set()
+        """Failed primaries whose failover was refused, until their replicas are read again."""
+        self._has_refused = asyncio.Event()
         self.waits: list[Wait] = []
 
     async def run(self) -> NoReturn:
         """Start recoveries until cancelled."""
         async with asyncio.TaskGroup() as tasks, self._recoveries, self._deposed_watcher:
             tasks.create_task(self._detecting.run())
+            tasks.create_task(self._confirm_refusals())
             while True:
                 self._changed.clear()
                 complete = await self._consider()
@@ -246,7 +252,20 @@ class RecoveryApp:
         decision = self.decisions.decision_for(cluster_id)
         if may_act:
             self._carry_out(cluster_id, decision)
+            if refused := {wait.server for wait in decision.waits if wait.is_refused_failover}:
+                self._refused |= refused
+                self._has_refused.set()
         return decision.waits
+
+    async def _confirm_refusals(self) -> NoReturn:
+        """Read the replicas of each primary whose failover is refused: at once, and then at intervals."""
+        while True:
+            await self._has_refused.wait()
+            self._has_refused.clear()
+            refused, self._refused = self._refused, set()
+            for primary in sorted(refused):
+                await self.node.read_again(self.node.situation(primary))
+            await asyncio.sleep(_READ_AGAIN_S)
 
     def _carry_out(self, cluster_id: str, decision: Decision) -> bool:
         """Start what a decision calls for; return whether work was started."""

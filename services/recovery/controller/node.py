@@ -5,8 +5,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
+
+from primacy.consensus.v1.registry_pb2 import Downtime
 
 from services.recovery.controller.audit import Audit
 from services.recovery.controller.policy import Policies
@@ -18,12 +21,16 @@ from services.recovery.ports import (
     Agents,
     Consensus,
     Executor,
+    JournalRefused,
     RecoveryLease,
+    Refresh,
     SideEffectHandlers,
 )
+from services.shared.registry.items import Scope
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import DependencyUnavailable, NoLeader, NotLeader
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 
 log = logging.getLogger(__name__)
 
@@ -69,6 +76,7 @@ class RecoveryNode:
     apply_timeout: timedelta
     side_effects: SideEffectHandlers
     agents: Agents
+    refresh: Refresh
     has_replication_account: bool = True
     turns: PlanningTurns = field(default_factory=PlanningTurns)
 
@@ -89,6 +97,18 @@ class RecoveryNode:
         cluster = self.policies.cluster(Situation(Cluster(snapshot=snapshot), failed, now).cluster_id, snapshot)
         return Situation(cluster, failed, now, automatic=automatic, has_agent=self.agents.watches(failed))
 
+    async def read_again(self, situation: Situation) -> Situation:
+        """Return a situation with full readings of the servers that respond, apart from its subject.
+
+        Every refusal of a promotion passes here: discovery reads settings and accounts only once a minute. The readings
+        also reach the next decision, through the stream of discovery.
+        """
+        others = (server for server in situation.servers if server.key != situation.failed)
+        readings = await asyncio.gather(
+            *(self.refresh(server.key) for server in others if not server.reading.has_failed)
+        )
+        return situation.with_readings([self.state.registry.on(server, utc_now()) for server in readings if server])
+
     async def publish(
         self,
         request_id: str,
@@ -105,9 +125,26 @@ class RecoveryNode:
         if self.state.is_named(primary.alias, other_than=primary.cluster_id):
             log.warning("directory.alias_taken", extra={"cluster": primary.cluster_id, "alias": primary.alias})
             primary = replace(primary, alias=str(primary.endpoint))
+        # The downtime ends first: a leader that is lost in between must not leave a primary without a failover.
+        if (downtime := self.downtime_ended_by_promotion(primary.cluster_id, primary.endpoint)) is not None:
+            with suppress(JournalRefused):  # An operator has just ended or replaced it.
+                await self.consensus.end_downtime(downtime, "the server has become the primary")
+                log.info(
+                    "recovery.downtime_ended", extra={"cluster": primary.cluster_id, "instance": downtime.instance}
+                )
         published = await self.consensus.publish(request_id, fencing_token, primary, recovery_id, notes)
         self.state.change_primaries([published], first=False)
         return published
+
+    def downtime_ended_by_promotion(self, cluster_id: str, server: InstanceKey) -> Downtime | None:
+        """Return the present or scheduled downtime of a member that is not the primary yet; None if it has none.
+
+        It was ordered for a replica. On the primary, it would prevent a failover and silence the alarm.
+        """
+        member = self.state.member_at(cluster_id, server)
+        if member is None or member.role is Role.PRIMARY:
+            return None
+        return self.state.registry.downtimes.get(Scope(instance=server))
 
     def require_may_act(self) -> None:
         self.require_lease()

@@ -66,6 +66,7 @@ from services.recovery.core.safety.loss import unbound_warning
 from services.recovery.core.servers.inventory import why_not_cloned
 from services.recovery.core.steps.operations import Clone
 from services.recovery.health.routers import ROUTER_FAILING
+from services.shared.registry.items import author
 from services.shared.registry.policy import Durability
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, EpochChanged, InstanceUnknown
@@ -175,10 +176,13 @@ class Requests:
         if options.standby:
             situation = replace(situation, target=successor_in(situation, options.standby))
         clients = await self._node.executor.privileged_clients(primary) if kind is RecoveryKind.SWITCHOVER else ()
-        planned = self._dry_run(situation, options)
+        situation, planned = await self._confirmed_dry_run(situation, options)
         if kind is RecoveryKind.SWITCHOVER and planned.refusal is None and planned.successor is not None:
             planned = await self._with_writer(situation, options, planned)
-        warnings = (planned.warning, unbound_warning(primary.key, clients))
+        warnings = [planned.warning, unbound_warning(primary.key, clients)]
+        successor = planned.successor
+        if successor and (downtime := self._node.downtime_ended_by_promotion(primary.cluster_id, successor)):
+            warnings.append(f"the promotion of {successor} ends its downtime by {author(downtime.written)}")
         return replace(planned, warning="; ".join(filter(None, warnings)))
 
     async def _with_writer(self, situation: Situation, options: RecoveryOptions, planned: Plan) -> Plan:
@@ -421,7 +425,8 @@ class Requests:
         situation = replace(await self._refresh(self._instance(failed)), target=target, any_target=True)
         if kind is not None and kind.attaches:
             return await self._plan_attachment(replace(situation, kind=kind), target)
-        return self._dry_run(replace(situation, kind=kind or kind_if_dead(situation)))
+        _, planned = await self._confirmed_dry_run(replace(situation, kind=kind or kind_if_dead(situation)))
+        return planned
 
     async def plan_durability(self, primary: InstanceKey, durability: Durability | None) -> Plan:
         """Plan the reconciliation of a cluster from new readings; None: for the durability of its policy."""
@@ -462,6 +467,15 @@ class Requests:
     def _dry_run(self, situation: Situation, options: RecoveryOptions | None = None) -> Plan:
         side_effects = self._recoveries.side_effects(situation.cluster_id, situation.failed, options)
         return self._policies.refused_in(plan(situation, side_effects))
+
+    async def _confirmed_dry_run(
+        self, situation: Situation, options: RecoveryOptions | None = None
+    ) -> tuple[Situation, Plan]:
+        """Return a plan with the readings behind it. A refusal counts only if it remains after full readings."""
+        if (planned := self._dry_run(situation, options)).refusal is None:
+            return situation, planned
+        situation = await self._node.read_again(situation)
+        return situation, self._dry_run(situation, options)
 
     async def _refresh(self, known: Instance) -> Situation:
         """Return the input of a plan for an instance, with all relevant servers read again."""

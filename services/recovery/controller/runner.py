@@ -35,6 +35,7 @@ from services.recovery.core.steps.hook import HookCommand
 from services.recovery.core.steps.operations import WaitForClients
 from services.recovery.core.steps.publish import PublishResult
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
+from services.shared.registry.items import author
 from services.shared.runtime.clock import SteadyClock, boottime_ns, monotonic_s
 from services.shared.runtime.errors import DomainError, StaleFencingToken
 from services.shared.topology.instance import Instance
@@ -506,11 +507,14 @@ class RecoveryRunner:
         token, publish, run = self._guard.token, self._node.publish, self._machine.run
         servers = run.situation().servers
         notes = notes_of_publication(self._record_of_cluster, servers, run.successor, recovery, run.cluster)
+        downtime = self._node.downtime_ended_by_promotion(recovery.cluster_id, successor)
         published = await self._repeat(lambda: publish(request_id, token, primary, recovery_id, notes))
         if published.recovery_id != recovery_id:
             outcome = f"{published.endpoint} stays the primary of epoch {published.epoch}"
             return PublishResult(number, StepState.SKIPPED, outcome, epoch=published.epoch)
         outcome = f"{published.endpoint} is the primary of epoch {published.epoch}"
+        if downtime is not None:
+            outcome += f"; its downtime by {author(downtime.written)} has ended"
         return PublishResult(number, StepState.DONE, outcome, epoch=published.epoch)
 
     async def _following(self) -> Actions:

@@ -31,6 +31,10 @@ ACCOUNT_ERRORS: Final = frozenset({
 NO_PUBLIC_KEY: Final = 2061
 """The source requires a password, but the channel has neither TLS nor a key to encrypt it."""
 TOO_MANY_CONNECTIONS: Final = frozenset({1040, 1203, 1226})
+LOCK_ERRORS: Final = frozenset({1205, 1213})
+"""A lock wait timeout and a deadlock. The transaction was rolled back, so it can be applied again."""
+AFTER_OTHER_WORKER: Final = frozenset({1964, 3030})
+"""Errors of a parallel worker that has stopped only because an earlier transaction has failed."""
 NETWORK_ERRORS: Final = frozenset({1158, 1159, 1160, 1161, 2002, 2003, 2004, 2005, 2006, 2012, 2013, 2026, 2055})
 """Errors of a failed or lost connection: broken packets, and errors of the client library."""
 SHORTEST_RETRY_PERIOD: Final = timedelta(minutes=10)
@@ -223,6 +227,19 @@ class ReplicationChannel(Value, frozen=True):
         """Return whether its lag is known to exceed a limit and its delay; an operator's lag query takes precedence."""
         lag = self.lag if self.query_lag is None else self.query_lag
         return lag is not None and lag > limit + self.sql_delay
+
+    @property
+    def applier_errors(self) -> set[int]:
+        """The error numbers with which the applier and its workers have stopped; empty while it runs."""
+        if self.sql_state is ThreadState.ON:
+            return set()
+        return {self.sql_errno, *(worker.error_number for worker in self.failed_workers)} - {0}
+
+    @property
+    def has_given_up_lock(self) -> bool:
+        """Whether the applier has stopped only because of a lock, so that a start can succeed."""
+        errors = self.applier_errors
+        return not errors.isdisjoint(LOCK_ERRORS) and errors <= LOCK_ERRORS | AFTER_OTHER_WORKER
 
     @property
     def replicating(self) -> bool:

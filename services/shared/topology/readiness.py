@@ -271,9 +271,10 @@ def _own_ban(replica: Instance, drifts: Drifts) -> str:
 
 
 def applier_failure(channels: Iterable[ReplicationChannel]) -> str:
-    """Return the error that has stopped an applier; empty if none has."""
+    """Return the error that has stopped an applier; empty if none has, or if a start is enough to end the error."""
     for channel in channels:
-        if channel.sql_errno not in (0, _APPLIER_KILLED) and channel.sql_state is not ThreadState.ON:
+        is_transient = channel.sql_errno in (0, _APPLIER_KILLED) or channel.has_given_up_lock
+        if not is_transient and channel.sql_state is not ThreadState.ON:
             return f"its applier stopped with error {channel.sql_errno}"
     return ""
 

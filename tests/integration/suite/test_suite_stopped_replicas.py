@@ -204,7 +204,8 @@ async def test_stopped_replica_with_the_last_write_is_promoted_only_by_name(
         operator = await named_shop(suite, fleet)
         await suite.set_policy(durability=Durability.STRICT)
         await eventually(partial(is_strict_in_force, suite.node(1)), within=60)
-        await stopped.execute("STOP REPLICA SQL_THREAD")
+        await operator.run("server replication stop {s}")
+        await stopped.execute("START REPLICA IO_THREAD")  # The order for its SQL thread stands.
         await fail_receiver(a, p)
         await insert(p, 1)
         await suite.caught_up()

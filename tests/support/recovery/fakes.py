@@ -8,6 +8,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
+from primacy.consensus.v1.registry_pb2 import Downtime
+
 from services.recovery.api.agent_server import AgentServicer
 from services.recovery.controller.audit import Audit
 from services.recovery.controller.loop import RecoveryApp
@@ -256,6 +258,9 @@ class FakeConsent:
     def __init__(self) -> None:
         self.acknowledged: list[tuple[str, str, RecoverySelection]] = []
 
+    async def end_downtime(self, downtime: Downtime, reason: str) -> None:
+        """Do nothing: this fake has no registry."""
+
     async def acknowledge(self, owner: str, reason: str, which: RecoverySelection) -> int:
         """Note who took note."""
         self.acknowledged.append((owner, reason, which))
@@ -301,5 +306,6 @@ def recovery_node(
             lambda *_: asyncio.sleep(0, "no agent connects"),
             lambda: Rewinds(RecoveryApp(node)),
         ),
+        lambda _: asyncio.sleep(0),
     )
     return node

@@ -34,6 +34,11 @@ def failed(*numbers: int) -> dict[str, Any]:
 CASES: dict[str, tuple[dict[str, Any], StopCause | None, StopCause | None]] = {
     "connecting": ({}, LASTING, None),
     "stopped by hand": ({**NO_RECEIVER, **NO_APPLIER}, None, OPERATOR),
+    "only the SQL thread": (NO_APPLIER, None, StopCause.BACKUP),
+    "the SQL thread, then the IO thread": ({**NO_RECEIVER, **NO_APPLIER}, StopCause.BACKUP, OPERATOR),
+    "only the IO thread was started again": (NO_APPLIER, OPERATOR, OPERATOR),
+    "SQL thread of a delayed replica": ({**NO_APPLIER, "sql_delay": HOUR}, None, OPERATOR),
+    "until was reached": ({**NO_APPLIER, "runs_until": True}, None, OPERATOR),
     "only the IO thread": (NO_RECEIVER, None, LASTING),
     "only the applier was started again": (NO_RECEIVER, OPERATOR, LASTING),
     "IO thread of a delayed replica": ({**NO_RECEIVER, "sql_delay": HOUR}, None, OPERATOR),

@@ -58,6 +58,7 @@ class _Cost(NamedTuple):
         is_alone: No replica would remain. A promotion rule is not meant to dissolve the cluster.
         has_drift: Its promotion would give drift to all other members.
         harm: What applications would notice, by its verdict.
+        is_in_backup: Its promotion would start an SQL thread that was stopped by SQL.
     """
 
     is_partial: bool
@@ -68,6 +69,7 @@ class _Cost(NamedTuple):
     is_alone: bool
     has_drift: bool
     harm: Harm
+    is_in_backup: bool
     rule: tuple[int, bool]
     is_indirect: bool
     lost_count: int
@@ -160,7 +162,7 @@ def _refusal(
         return Refusal.POSITION_UNKNOWN, "its position could not be read"
     if banned := why_banned(replica, replica_set.cluster):
         return banned
-    if replica.key in replica_set.stopped:
+    if replica.key in replica_set.stopped and replica.key not in replica_set.in_backup:
         return Refusal.NOT_REPLICATING, STOPPED
     return (
         policy_refusal(replica, replica_set.failed, source, replica_set.policy)
@@ -209,6 +211,7 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
         is_alone=False,
         has_drift=handling.promoted is not Use.FREELY,
         harm=harm,
+        is_in_backup=replica.key in replica_set.in_backup,
         rule=(rule.value, rule in PREFERRED and not near(replica, failed)),
         is_indirect=holding is None,
         lost_count=0,
@@ -270,6 +273,9 @@ def explain(choice: Choice, chosen: Outcome | None, why_chosen: str = "") -> tup
             donor = chosen.donor.key
             how = f"from {donor}" if donor in chosen.sources else f"with what {donor} has executed"
             reason += f"; catches up {how}"
+        for needed in filter(None, (chosen.candidate, chosen.donor)):
+            if needed.key in replica_set.in_backup and needed.key not in chosen.lost:
+                reason += f"; the failover needs {needed.key}, and starts its SQL thread"
         entries.append(_entry(replica_set, chosen.candidate, lacking, CandidateVerdict.CHOSEN, reason))
     for replica in _in_succession(choice):
         if chosen is None or replica.key != chosen.candidate.key:
@@ -328,6 +334,8 @@ def _describe(replica_set: ReplicaSet, replica: Instance, lacking: _Lacking) -> 
     else:
         lacks = lacking.get(replica.key)
         facts = [f"lacks {lacks}, which other replicas received" if lacks else "received the most transactions"]
+    if replica.key in replica_set.in_backup:
+        facts.append("its SQL thread is stopped, as for a backup")
     if holding.errant:
         facts.append(f"has errant transactions that {replica_set.failed.key} never had: {holding.errant}")
     if drift := drift_text(replica_set.cluster.drift_of(replica)):

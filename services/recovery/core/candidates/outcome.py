@@ -75,6 +75,7 @@ class ReplicaSet:
         is_switchover: The candidate first gets everything from the primary itself.
         promotes: False: the candidate stays a replica, and only becomes the source of the others.
         stopped: The replicas with threads that stay stopped; see `Situation.kept_stopped`.
+        in_backup: Those of them whose SQL thread a failover starts if it needs them, as its candidate or its donor.
     """
 
     failed: Instance
@@ -86,6 +87,7 @@ class ReplicaSet:
     is_switchover: bool = False
     promotes: bool = True
     stopped: Mapping[InstanceKey, Threads] = field(default_factory=dict)
+    in_backup: frozenset[InstanceKey] = frozenset()
 
     @classmethod
     def of(cls, situation: Situation) -> ReplicaSet:
@@ -94,6 +96,7 @@ class ReplicaSet:
         below = (server for replica in replicas for server in situation.snapshot.direct_replicas(replica.key))
         indirect = [server for server in below if server.key not in direct]
         stopped = {server.key: kept for server in (*replicas, *indirect) if (kept := situation.kept_stopped(server))}
+        idle = (server for server in (*replicas, *indirect) if server.key in stopped)
         return cls(
             situation.primary,
             replicas,
@@ -102,6 +105,7 @@ class ReplicaSet:
             situation.stuck,
             situation.passed_over,
             stopped=stopped,
+            in_backup=frozenset(server.key for server in idle if situation.is_stopped_for_backup(server)),
         )
 
     @property
@@ -295,7 +299,8 @@ def _fetch(replica_set: ReplicaSet, candidate: Instance) -> tuple[Instance | Non
     def promise(donor: Instance) -> tuple[object, ...]:
         gain = missing(replica_set.histories[donor.key], own).count()
         has_drift = bool(fetched_drift(donor, candidate, replica_set.cluster))
-        return -gain, has_drift, bool(replica_set.holdings[donor.key].errant), replica_set.is_slow(donor), donor.key
+        has_errant, is_stopped = bool(replica_set.holdings[donor.key].errant), donor.key in replica_set.stopped
+        return -gain, has_drift, has_errant, is_stopped, replica_set.is_slow(donor), donor.key
 
     best: tuple[Instance | None, GtidSet] = None, own
     ahead = (replica for replica in replica_set.reachable if missing(replica_set.histories.get(replica.key, own), own))
@@ -334,7 +339,7 @@ def hands_over(replica_set: ReplicaSet, replica: Instance, result: Outcome) -> b
 
 def _drains(replica_set: ReplicaSet, donor: Instance) -> bool:
     """Return whether a failover waits until a donor has applied its relay log."""
-    if _why_not_applied(replica_set, donor):
+    if donor.key not in replica_set.in_backup and _why_not_applied(replica_set, donor):
         return False
     if not replica_set.is_slow(donor) or replica_set.is_worth_waiting_for(donor):
         return True

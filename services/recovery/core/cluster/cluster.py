@@ -22,7 +22,7 @@ from services.recovery.core.cluster.classify import (
 from services.recovery.core.cluster.drift import drift_by_writes, drift_of
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import ClusterRecord, EffectKind, MemberRecord
-from services.recovery.core.cluster.stops import STOPPED, is_held_back, stopped_by_operator
+from services.recovery.core.cluster.stops import STOPPED, has_stop_order, stopped_by_operator
 from services.recovery.core.servers.replicate_from import has_filters
 from services.recovery.core.steps.operations import NO_THREADS, Threads
 from services.shared.group_version import MAX_GROUP_VERSION
@@ -332,7 +332,7 @@ class Cluster:
         """Return the verdict on a replica, with what the record and the policy add to its reading."""
         drifts, ban = self.drift_of(replica), self.banned(replica)
         record = self._record_of(replica)
-        if record is not None and any(is_held_back(record, replica, channel) for channel in replica.channels):
+        if record is not None and has_stop_order(record, replica):
             ban = ban or STOPPED
         return verdict_on(
             replica, by_gtid=by_gtid, flavor=primary.flavor, drifts=drifts, ban=ban, peers=self._peers, primary=primary

@@ -31,6 +31,8 @@ class StopCause(enum.Enum):
     """Its applier has stopped at a transaction that does not fit its data, and has not run since."""
     OPERATOR = "operator"
     """An operator keeps it from applying further transactions: see `stops.is_held_back`."""
+    BACKUP = "backup"
+    """Only its SQL thread was stopped, by SQL. It stays stopped unless a failover needs this replica."""
     LASTING = "lasting"
     """It has no channel or another error, an operator has stopped only its IO thread, or the cause is not known."""
 

@@ -15,6 +15,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.stops import is_backup_stop
 from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, numbered
 from services.recovery.core.servers.positions import (
@@ -225,7 +226,7 @@ class Situation:
         return self.kind in _FORCED
 
     def kept_stopped(self, replica: Instance) -> Threads:
-        """Return the threads of a replica that this recovery must not start, because an operator has stopped them.
+        """Return the threads of a replica that this recovery leaves stopped, because they were stopped by hand.
 
         There are two exceptions in a failover: the replica that an operator has named, and the IO threads alone if
         all replicas have stopped them. That is the first step of every failover by hand or by another tool.
@@ -241,6 +242,13 @@ class Situation:
             kept &= ~started_threads((*step.operations, *step.undo))
         is_frozen = is_failover and kept == Threads.IO and not channel.sql_delay and not self._had_receiver
         return NO_THREADS if is_frozen else kept
+
+    def is_stopped_for_backup(self, replica: Instance) -> bool:
+        """Return whether the stop in `kept_stopped` is no order, so that a failover ends it if it needs the replica."""
+        record, channel = self.cluster.record_at(replica.key), channel_from(replica, read_from(replica, self.failed))
+        return (
+            record is not None and channel is not None and is_backup_stop(record, channel, self.kept_stopped(replica))
+        )
 
     @property
     def _had_receiver(self) -> bool:

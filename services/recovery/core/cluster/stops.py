@@ -8,6 +8,8 @@ from services.recovery.core.cluster.classify import new_setback
 from services.recovery.core.cluster.record import MemberRecord, StopCause
 from services.recovery.core.steps.operations import NO_THREADS, Threads
 from services.shared.topology.channel import (
+    AFTER_OTHER_WORKER,
+    LOCK_ERRORS,
     NETWORK_ERRORS,
     SHORTEST_RETRY_PERIOD,
     TOO_MANY_CONNECTIONS,
@@ -20,11 +22,8 @@ from services.shared.topology.role import Role
 from services.shared.topology.sources import SLOWEST_RETRY
 
 STOPPED: Final = "an operator has stopped its replication"
-_LOCK_ERRORS: Final = frozenset({1205, 1213})
-"""A lock wait timeout and a deadlock. The transaction was rolled back, so it can be applied again."""
-_AFTER_OTHER_WORKER: Final = frozenset({1964, 3030})
-"""Errors of a parallel worker that has stopped only because an earlier transaction has failed."""
-_NO_CONFLICT: Final = _LOCK_ERRORS | _AFTER_OTHER_WORKER | {
+_BY_HAND: Final = (StopCause.OPERATOR, StopCause.BACKUP)
+_NO_CONFLICT: Final = LOCK_ERRORS | AFTER_OTHER_WORKER | {
     3, 1021, 1114,  # A disk or a table is full.
     1053, 1317, 1756, 1927,  # The applier was killed.
     1290, 1792, 1836,  # The server is fenced.
@@ -35,7 +34,7 @@ _NO_CONFLICT: Final = _LOCK_ERRORS | _AFTER_OTHER_WORKER | {
 
 def has_conflict(replica: Instance) -> bool:
     """Return whether an applier has stopped at a transaction that does not fit its rows, tables or accounts."""
-    return any(_errors(channel) - _NO_CONFLICT for channel in replica.channels)
+    return any(channel.applier_errors - _NO_CONFLICT for channel in replica.channels)
 
 
 def has_passed_conflict(record: MemberRecord, replica: Instance) -> bool:
@@ -55,11 +54,11 @@ def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
     if not replica.channels:
         return StopCause.LASTING
     if any(is_held_back(record, replica, channel) for channel in replica.channels):
-        return StopCause.OPERATOR
+        return StopCause.OPERATOR if has_stop_order(record, replica) else StopCause.BACKUP
     if not any(ThreadState.OFF in (channel.io_state, channel.sql_state) for channel in replica.channels):
         return None
     channel, *others = replica.channels
-    if others or record.stop_cause in (StopCause.LASTING, StopCause.OPERATOR):
+    if others or record.stop_cause in (StopCause.LASTING, *_BY_HAND):
         return StopCause.LASTING
     if channel.never_started:  # A change of its source looks the same.
         has_restarted = match_process(replica, record.process) is ProcessMatch.OTHER
@@ -68,7 +67,7 @@ def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
         is_intact = channel.gtid_positioning and new_setback(record, replica) is None
         return StopCause.RESTART if is_restart and is_intact else StopCause.LASTING
     receiver_may_run = channel.io_state is not ThreadState.OFF or _has_used_up_attempts(channel)
-    applier_may_run = channel.sql_state is not ThreadState.OFF or _has_given_up_lock(channel)
+    applier_may_run = channel.sql_state is not ThreadState.OFF or channel.has_given_up_lock
     return StopCause.PASSING_ERROR if receiver_may_run and applier_may_run else StopCause.LASTING
 
 
@@ -82,10 +81,10 @@ def is_held_back(record: MemberRecord, replica: Instance, channel: ReplicationCh
         return False
     if channel.runs_until:
         return True
-    is_recorded, is_replica = record.stop_cause is StopCause.OPERATOR, record.role is Role.REPLICA
+    is_recorded, is_replica = record.stop_cause in _BY_HAND, record.role is Role.REPLICA
     if channel.sql_state is not ThreadState.OFF:
         return bool(channel.sql_delay) and _is_receiver_stopped(channel) and (is_replica or is_recorded)
-    if is_recorded or _errors(channel):
+    if is_recorded or channel.applier_errors:
         return is_recorded
     if channel.sql_delay and channel.names_source:
         return True
@@ -100,6 +99,24 @@ def stopped_by_operator(record: MemberRecord, replica: Instance, channel: Replic
         return Threads.IO if is_alone and record.role is Role.REPLICA else NO_THREADS
     applier = Threads.SQL if channel.runs_until or channel.sql_state is ThreadState.OFF else NO_THREADS
     return applier | (Threads.IO if channel.io_state is ThreadState.OFF else NO_THREADS)
+
+
+def is_backup_stop(record: MemberRecord, channel: ReplicationChannel, stopped: Threads) -> bool:
+    """Return whether threads that were stopped by hand may belong to a backup, so that a failover may start them.
+
+    `mysqldump --dump-replica` and `--safe-slave-backup` stop only the SQL thread. Every other stop is an order.
+    """
+    is_ordered = record.stop_cause in (StopCause.OPERATOR, StopCause.CONFLICT) or channel.runs_until
+    return stopped == Threads.SQL and not (is_ordered or channel.sql_delay)
+
+
+def has_stop_order(record: MemberRecord, replica: Instance) -> bool:
+    """Return whether a replica is held back in a way that no backup explains."""
+    return any(
+        not is_backup_stop(record, channel, stopped_by_operator(record, replica, channel))
+        for channel in replica.channels
+        if is_held_back(record, replica, channel)
+    )
 
 
 def _is_receiver_stopped(channel: ReplicationChannel) -> bool:
@@ -122,17 +139,6 @@ def pauses_past_return(replica: Instance, source: Instance) -> bool:
     pause = channel.settings.connect_retry if channel.settings is not None else None
     is_long = pause is not None and pause - source.uptime > SLOWEST_RETRY
     return channel.io_errno in NETWORK_ERRORS and has_missed_start and is_long
-
-
-def _errors(channel: ReplicationChannel) -> set[int]:
-    """Return the errors with which the applier of a channel has stopped."""
-    errors = {channel.sql_errno, *(worker.error_number for worker in channel.failed_workers)} - {0}
-    return set() if channel.sql_state is ThreadState.ON else errors
-
-
-def _has_given_up_lock(channel: ReplicationChannel) -> bool:
-    errors = _errors(channel)
-    return not errors.isdisjoint(_LOCK_ERRORS) and errors <= _LOCK_ERRORS | _AFTER_OTHER_WORKER
 
 
 def _has_used_up_attempts(channel: ReplicationChannel) -> bool:

@@ -175,6 +175,13 @@ class Wait:
         return self.blocked.instance
 
     @property
+    def is_refused_failover(self) -> bool:
+        """Whether a failover is due, and its dry run or its last attempt has found no replica to promote."""
+        is_failover = self.action is not None and self.action.kind is not None and self.action.kind.counts_as_promotion
+        refusals = BlockerKind.NO_PROMOTION_CANDIDATE, BlockerKind.POLICY, BlockerKind.LAST_ATTEMPT_FAILED
+        return is_failover and self.blocked.blocker in refusals
+
+    @property
     def is_alarm(self) -> bool:
         """Whether writes or a failover depend on it; not if only one replica stays behind."""
         return self.row.value in _ALARMS

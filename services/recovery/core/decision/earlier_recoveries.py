@@ -3,7 +3,7 @@
 Anti-flapping and the brake read the journal, and the back-off reads the record of the cluster. So they apply on every
 node, and survive a change of the leader.
 
-Only completed promotions count as flapping, and only those after a dead primary. A requested failover, a re-pointed
+Only completed failovers that primacy has decided count as flapping. A requested failover, an adoption, a re-pointed
 replica or a failed attempt does not delay the next promotion. Acknowledged recoveries do not count.
 
 A hold or a pause ends for a failover only with the next probe: the primary may have returned since the last one.
@@ -38,7 +38,7 @@ def flapping(finding: Finding, context: GateContext) -> Closed | None:
         finding,
         context,
         lambda recovery: (
-            recovery.counts_as_promotion
+            recovery.starts_cooldown
             and (recovery.cluster_id == finding.cluster_id or recovery.successor == finding.instance)
         ),
         "automatic failover is on hold for {remaining}, because one has just happened",

@@ -15,7 +15,7 @@ from typing import Final
 
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.plan import LossState
-from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord, Recovery
+from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import has_lost_only_unacknowledged, with_actual_loss
 from services.shared.topology.role import Role
@@ -45,7 +45,7 @@ def healed_promotions(
     """
     ended = [(now - record.close_time, record.recovery) for record in records if record.close_time is not None]
     is_whole = all(map(is_back, cluster.members))
-    is_settled = all(age >= HEALTHY_FOR for age, recovery in ended if _has_promoted(recovery))
+    is_settled = all(age >= HEALTHY_FOR for age, recovery in ended if recovery.starts_cooldown)
     if not is_whole or not is_settled or since is None or now - since < HEALTHY_FOR:
         return []
     history = [record.recovery for record in sorted(records, key=lambda record: record.register_time or now)]
@@ -61,15 +61,11 @@ def healable_promotions(
         ended: The recoveries of the cluster that have ended, each after its age.
         history: All its recoveries, oldest first.
     """
-    promotions = [(age, recovery) for age, recovery in ended if _has_promoted(recovery)]
+    promotions = [(age, recovery) for age, recovery in ended if recovery.starts_cooldown]
     blocking = [recovery for age, recovery in promotions if age < block_period and recovery.acknowledgement is None]
-    automatic = sum(age < timedelta(hours=1) and recovery.started_by == AUTOMATIC for age, recovery in promotions)
+    automatic = sum(age < timedelta(hours=1) for age, _ in promotions)
     is_harmless = automatic < MOST_PER_HOUR and all(lost_nothing(recovery, history) for recovery in blocking)
     return blocking if is_harmless else []
-
-
-def _has_promoted(recovery: Recovery) -> bool:
-    return recovery.counts_as_promotion and recovery.state.succeeded
 
 
 def lost_nothing(promotion: Recovery, history: Sequence[Recovery]) -> bool:

@@ -334,8 +334,12 @@ def _roles_after_promotion(record: ClusterRecord, run: Run) -> Iterator[MemberRe
 
 def _with_stop(member: MemberRecord, replica: Instance, run: Run) -> MemberRecord:
     """Return a replica with a stop by SQL that only this recovery has seen."""
-    is_kept = member.stop_cause is not StopCause.CONFLICT and Threads.SQL in run.situation().kept_stopped(replica)
-    return replace(member, stop_cause=StopCause.OPERATOR) if is_kept else member
+    situation = run.situation()
+    if member.stop_cause is StopCause.CONFLICT or Threads.SQL not in situation.kept_stopped(replica):
+        return member
+    return replace(
+        member, stop_cause=StopCause.BACKUP if situation.is_stopped_for_backup(replica) else StopCause.OPERATOR
+    )
 
 
 def with_back_off(member: MemberRecord, recovery: Recovery, now: datetime) -> MemberRecord:

@@ -187,9 +187,15 @@ class Recovery:
 
     @property
     def counts_as_promotion(self) -> bool:
-        """Whether it counts as a promotion for anti-flapping if it succeeds; not if the primary stays the same."""
+        """Whether it replaces a dead primary if it succeeds; not if the primary stays the same."""
         publish = self.last_step(StepKind.PUBLISH)
         return self.kind.counts_as_promotion and (publish is None or publish.state is not StepState.SKIPPED)
+
+    @property
+    def starts_cooldown(self) -> bool:
+        """Whether it has completed a failover that primacy itself decided: not a requested one, nor an adoption."""
+        is_own_decision = self.started_by == AUTOMATIC and self.requested_successor is None
+        return is_own_decision and self.counts_as_promotion and self.state.succeeded
 
     @property
     def promotion_time(self) -> datetime | None:

@@ -43,6 +43,7 @@ from services.recovery.core.servers.positions import (
     Held,
     applied_all,
     by_position,
+    channel_from,
     missing,
     own_transactions,
     parsed,
@@ -61,7 +62,7 @@ from services.recovery.core.steps.operations import EndRescue
 from services.recovery.core.steps.rescue import RescueCommand, end_rescue_step, rescue_step
 from services.shared.mysql.extra_transactions import Has
 from services.shared.registry.policy import LossRule
-from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -185,7 +186,13 @@ def _plan_ignoring_loss(run: Run, failures: Failures) -> Plan:
 def _first_to_apply(run: Run, plan: Plan) -> Instance | None:
     """Return the replica that fetches the last transactions of the primary: the donor, unless that stays stopped."""
     replicas = run.servers(filter(None, (plan.first_to_apply, plan.successor)))
-    return next((replica for replica in replicas if not run.situation().kept_stopped(replica)), None)
+    return next((replica for replica in replicas if _may_apply(run, replica)), None)
+
+
+def _may_apply(run: Run, replica: Instance) -> bool:
+    """Return whether a failover that needs the relay log of a replica may start its SQL thread."""
+    situation = run.situation()
+    return not situation.kept_stopped(replica) or situation.is_stopped_for_backup(replica)
 
 
 def _rescue(run: Run, failures: Failures) -> Procedure[None]:
@@ -272,9 +279,9 @@ def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
         # to replace.
         source = run.recovery.source_before(successor.key)
         donor = run.server(interim) if interim else None
-        is_idle = donor is not None and (donor.key in run.recovery.lost_replicas or run.situation().kept_stopped(donor))
+        is_idle = donor is not None and (donor.key in run.recovery.lost_replicas or not _may_apply(run, donor))
         first = donor if donor and not is_idle else successor
-        if first is not successor and (only_in_relay_log(successor, source, first) or run.cluster.drift_of(first)):
+        if first is not successor and _applies_before_fetch(run, first):
             longest = _time_left(run, run.recovery.candidates)
             applied = yield from execute(ApplyCommand(apply_step(successor), longest=longest))
             if not applied.done:
@@ -314,6 +321,19 @@ def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
     else:
         failures.excluded[successor.key] = f"it could not be promoted: {promoted.error}"
     return None
+
+
+def _applies_before_fetch(run: Run, donor: Instance) -> bool:
+    """Return whether the chosen replica applies its own relay log before it fetches the rest from a donor.
+
+    A running applier does so in any case: the fetch cannot stop it during a lock wait or a long statement.
+    """
+    successor = run.successor
+    source = run.recovery.source_before(successor.key)
+    channel = channel_from(successor, source)
+    is_applying = channel is not None and channel.sql_state is ThreadState.ON and not channel.sql_delay
+    is_busy = is_applying and applied_all(successor, source) is False
+    return is_busy or bool(only_in_relay_log(successor, source, donor) or run.cluster.drift_of(donor))
 
 
 def _note_unapplied(run: Run, failures: Failures, replica: InstanceKey, applied: StepResult) -> None:

@@ -234,7 +234,7 @@ def _record_write_block(run: Run, since: datetime | None, until: datetime) -> No
 
 def plan_switchover(situation: Situation) -> Plan:
     """Plan a switchover to the named replica, to the only one, or to the best."""
-    choice = choose(replace(ReplicaSet.of(situation), indirect=(), is_switchover=True))
+    choice = choose(replace(ReplicaSet.of(situation), indirect=(), is_switchover=True, in_backup=frozenset()))
     partner = next((replica for replica in situation.replicas if situation.primary.sources == (replica.key,)), None)
     refusal = why_no_primary(situation, partner.key if partner else None) or _why_not_healthy(situation)
     if partner is not None:

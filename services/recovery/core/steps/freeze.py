@@ -48,9 +48,9 @@ class FreezeCommand(Command):
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
         assert self.instance is not None
-        # MariaDB would delete the relay log of a stopped applier, so the IO thread of a named replica stops later.
-        is_named = self.recovery.requested_successor == server.key and self.recovery.successor is None
-        if is_named and StartReplica().discards_relay_log(server) and not applied_all(server, self.source):
+        # MariaDB would delete the relay log of a stopped applier, so its IO thread is stopped only after the choice.
+        has_backlog = StartReplica().discards_relay_log(server) and not applied_all(server, self.source)
+        if has_backlog and self.recovery.successor is None:
             dry_run.update(server := self.instance)
         return self.done(reading=server)
 

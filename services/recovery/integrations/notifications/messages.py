@@ -440,7 +440,7 @@ def _lost(recovery: Recovery) -> Facts:
 
 
 def _next_failover(recovery: Recovery, block_period: timedelta) -> Facts:
-    if recovery.state.succeeded and recovery.counts_as_promotion and recovery.end_time and not recovery.acknowledgement:
+    if recovery.starts_cooldown and recovery.end_time and not recovery.acknowledgement:
         until, acknowledge = moment(recovery.end_time + block_period), f"primacy acknowledge {recovery.recovery_id}"
         yield "At risk", f"anti-flapping blocks the next automatic failover until {until}"
         yield "Optional", f"check the cluster, then allow the next failover with `{acknowledge} --reason WHY`"

@@ -14,6 +14,7 @@ from datetime import timedelta
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
+from services.recovery.core.cluster.record import StopCause
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.planned_work import Roll
 from services.recovery.core.procedures.planned_work import upgrades
@@ -175,6 +176,10 @@ def _require_health(place: Workplace) -> Waiting | None:
     for problem in problems:
         if not problem.pending:
             raise WorkRefused(f"no further server is drained, because {problem.evidence}; {problem.advice.text}")
+    for member in place.cluster.others:  # A backup raises no alarm, but a restart would end it.
+        if member.record.stop_cause is StopCause.BACKUP and member.reading and not member.reading.downtime:
+            evidence = f"the SQL thread of {member.key} is stopped, as for a backup"
+            raise WorkRefused(f"no further server is drained, because {evidence}; try again when that thread runs")
     if not place.conditions:
         return Waiting(f"{place.record.alias} has not been analysed yet")
     return Waiting(problems[0].evidence) if problems else None
