@@ -141,6 +141,8 @@ class Action(enum.StrEnum):
     MEND_APPLIER = enum.auto()
     SKIP_TRANSACTION = enum.auto()
     SKIP_BY_SQL = enum.auto()
+    DUMP = enum.auto()
+    POWER_LOSS = enum.auto()
     DROP_ACCOUNT = enum.auto()
     EXPIRE_CERTIFICATE = enum.auto()
     FILL_RELAY_DISK = enum.auto()
@@ -242,6 +244,8 @@ ONLY_SIMULATED: Final = frozenset(
         Action.MEND_APPLIER,
         Action.SKIP_TRANSACTION,
         Action.SKIP_BY_SQL,
+        Action.DUMP,
+        Action.POWER_LOSS,
         Action.DROP_ACCOUNT,
         Action.EXPIRE_CERTIFICATE,
         Action.FILL_RELAY_DISK,

@@ -16,6 +16,7 @@ FAILURES: Final = {
     Fault(Action.KILL_AND_RESTART): 6,
     Fault(Action.KILL_IN_TRANSACTION): 2,
     Fault(Action.REBOOT): 4,
+    Fault(Action.POWER_LOSS): 4,
     Fault(Action.VANISH): 6,
     Fault(Action.HANG): 2,
     Fault(Action.BLIP): 4,
@@ -45,6 +46,7 @@ WORK: Final = PLANNED_WORK | {
     _of_replica(Action.SHUT_DOWN): 4,
     _of_replica(Action.RETURN_FROM_SNAPSHOT): 4,
     _of_replica(Action.PAUSE_REPLICATION): 4,
+    _of_replica(Action.DUMP): 4,
     _of_replica(Action.READ_LOCK): 2,
     _of_replica(Action.BLOCKED_DDL): 2,
     _of_replica(Action.LONG_STATEMENT): 2,
@@ -59,6 +61,8 @@ HAZARDS: Final = {
     **dict.fromkeys(COMPARED, 70),
     _of_replica(Action.FILL_RELAY_DISK): 25,
     _of_replica(Action.USE_UP_ATTEMPTS): 10,
+    _of_replica(Action.DUMP): 10,
+    _of_replica(Action.DOWNTIME): 2,
     Fault(Action.FLUSH_PRIVILEGES): 10,
 }
 """What does no harm until the primary fails, with the seconds in which primacy must notice it."""

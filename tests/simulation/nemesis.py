@@ -414,7 +414,11 @@ class Nemesis:
             self._changed()
             await asyncio.sleep(self._chance.choice((0.05, 0.5, 3, 12)) * self._chance.random())
 
-    async def reboot(self, server: Server) -> None:
+    async def power_loss(self, server: Server) -> None:
+        """Keep a host off for longer than its failover takes, so that no node sees its process end."""
+        await self.reboot(server, off_s=12)
+
+    async def reboot(self, server: Server, off_s: float = 0.2) -> None:
         """Switch one host off and on. Its agent starts at once, and its server when the fault ends."""
         agent = self._fleet.agents.get(server)
         with self._world.cut(server.host):
@@ -422,7 +426,7 @@ class Nemesis:
             if agent is not None:
                 agent.kill()
             self._changed()
-            await asyncio.sleep(0.2)
+            await asyncio.sleep(off_s)
         if agent is not None:
             agent.start()
         await self.kill(server)
@@ -691,11 +695,21 @@ class Nemesis:
             replica.spawn(replica.channel.fail_applier(DUPLICATE_KEY))
 
     async def pause_replication(self, replica: Server) -> None:
-        """Stop replication by SQL and start it again, as for a backup."""
+        """Stop both threads by SQL, and start them again."""
         if replica.channel.replicates:
             await self.stop_replication(replica)
             await self.held()
             await self._start_by_sql(replica)
+
+    async def dump(self, replica: Server) -> None:
+        """Stop only the SQL thread for a while, as `mysqldump --dump-replica` does."""
+        if replica.channel.replicates:
+            channel = replica.channel
+            channel.is_dumped = replica.must_stay_stopped = True
+            await channel.stop(receiver=False, applier=True)
+            await self.held()
+            if channel.is_dumped:
+                await self._start_by_sql(replica)
 
     async def mend_applier(self, replica: Server) -> None:
         """End the applier with an error about data. An operator removes the cause, and starts it."""

@@ -49,6 +49,15 @@ def test_a_skip_changes_no_server_and_leaves_no_alarm(flavor: Flavor) -> None:
     assert outcome.longest_outage_s < 1
 
 
+def test_an_outage_without_an_outside_cause_is_a_violation() -> None:
+    async def script(fleet: Fleet) -> None:
+        await asyncio.sleep(10)
+        fleet.clusters[0].members[0].variables.read_only = True  # As after a needless fence.
+        await asyncio.sleep(4)
+
+    assert "without primacy" in play(month(), script=script).violations[Violation.NO_COMMITS]
+
+
 def test_an_outage_beside_an_obstacle_has_a_bound() -> None:
     async def script(fleet: Fleet) -> None:
         primary, *replicas = fleet.clusters[0].members

@@ -360,6 +360,8 @@ class Checker:
         if accepted and self.truth.server_named(accepted) in (server, replaced, None):
             cluster.accept(cluster.writes.keys() - server.data.rows)
         self.orders.accepted_successor = ""
+        if server is not replaced:
+            self.orders.on_promoted(str(server.key))
         if not (is_by_primacy := server in self._promotions.unpublished):
             self._promotions.judge_avoidable_loss(cluster, server, REACTION_S, is_automatic=True)
         if not recovery_id:

@@ -3,6 +3,9 @@
 Writes are owed while the primary is sound, or while it has failed and a successor exists that the policy allows. The
 conditions are sufficient, not necessary: where they do not hold, primacy may act or wait. They never read a verdict, a
 finding or a blocker, so a primacy that gives a reason for doing nothing fails all the same.
+
+An ordinary month has two baselines. Writes never stop unless they would stop without primacy, or an operator has asked
+for it. And a failover is owed whenever a DBA would promote a replica, who ends a backup or a lock without hesitation.
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ from tests.simulation.checker.orders import Policy
 from tests.simulation.checker.tally import Check
 from tests.simulation.checker.truth import Truth
 from tests.simulation.cluster import Cluster
-from tests.simulation.model.channel import LOCK_WAIT_TIMEOUT
+from tests.simulation.model.channel import APPLIER_KILLED, LOCK_WAIT_TIMEOUT
 from tests.simulation.model.server import Origin, Server
 from tests.simulation.model.session import Account
 from tests.simulation.scenario import Day
@@ -75,6 +78,10 @@ class Liveness:
         self.longest_outage_s = 0.0
         self._written_s = math.inf
         """When the routed application last committed, in played time."""
+        self._write_path: dict[Server, int] = {}
+        """The server of that commit and its acknowledging replicas, each with its process."""
+        self._excused_s = 0.0
+        """When writes last had a reason to stop, in played time."""
         self._standing: _Standing | None = None
         self._debt: _Debt | None = None
         self._within_s = 0.0
@@ -103,7 +110,7 @@ class Liveness:
         since_s = self._truth.world.now_s - max(policy.block_period for policy in orders.policies).total_seconds()
         counted = [failover for failover in self._failovers if not orders.is_acknowledged(*failover)]
         return len(counted) >= min(orders.brakes) or any(
-            end_s > since_s
+            end_s > since_s and is_automatic_failover(recovery)
             if recovery.state.succeeded
             else recovery.state is RecoveryState.CANCELLED and orders.cancelled_s
             for recovery, end_s in counted
@@ -144,12 +151,16 @@ class Liveness:
         self._obstacles.clear()
         self._measure_outage()
         self._written_s = self._truth.world.loop.played_s
+        replicas = (member for member in self._truth.clusters[0].members if member.channel.receives_from(server))
+        path = (server, *(replica for replica in replicas if replica.channel.acknowledges))
+        self._write_path = {member: member.process_id for member in path}
         self._truth.watch.update("writes are owed", False)
 
     def _measure_outage(self) -> None:
         self.longest_outage_s = max(self.longest_outage_s, self._truth.world.loop.played_s - self._written_s)
 
     def on_command(self) -> None:
+        self._excused_s = self._truth.world.loop.played_s
         self._needs_repair = False
 
     def observe(self, cluster: Cluster) -> None:
@@ -159,6 +170,8 @@ class Liveness:
             self._debt = None
             return
         self._note_standing(cluster, primary)
+        if truth.day is Day.ORDINARY and self._write_path:
+            self._judge_cause(cluster)
         self._debt = debt = self._writes_owed(cluster, primary)
         self._needs_repair |= debt is not None and debt.violation is not Violation.NO_COMMITS
         owed_s = truth.watch.update("writes are owed", debt)
@@ -167,6 +180,25 @@ class Liveness:
             truth.tally.violate(debt.violation, debt.evidence)
         for member in cluster.members:
             self._judge_return(cluster, primary, member)
+
+    def _judge_cause(self, cluster: Cluster) -> None:
+        """Require a cause outside primacy for each outage. A lack of a leader or of nodes is none."""
+        truth, (primary, *replicas) = self._truth, self._write_path
+        now_s, is_open = truth.world.loop.played_s, truth.world.is_open
+
+        def is_intact(server: Server, peer: str) -> bool:
+            is_same = server.runs and server.process_id == self._write_path[server] and server not in cluster.touched
+            has_fault = server.stalled or server.channel.lacks_space or server.channel.io_errno
+            return is_same and not has_fault and is_open(peer, server.host)
+
+        can_commit = is_intact(primary, cluster.client) and any(
+            is_intact(replica, primary.host) for replica in replicas
+        )
+        if not can_commit or truth.orders.may_prevent_failover(str(primary.key)):
+            self._excused_s = now_s
+        elif now_s - self._written_s > _KNOWN_S and self._written_s - self._excused_s > _KNOWN_S:
+            evidence = f"writes on {primary} have stopped, and would have continued without primacy"
+            truth.tally.violate(Violation.NO_COMMITS, evidence)
 
     @property
     def _retry_s(self) -> float:
@@ -206,9 +238,9 @@ class Liveness:
         truth = self._truth
         if truth.orders.may_be_closed:
             return None
-        if len(truth.orders.policies) > 1 or truth.orders.may_be_hands_off or truth.leader is None:
+        if len(truth.orders.policies) > 1 or truth.leader is None:
             return None
-        if truth.orders.may_be_drained(str(primary.key)):
+        if truth.orders.may_prevent_failover(str(primary.key)):
             return None
         if primary is not cluster.rightful or self._has_rival(cluster):
             return self._owed_despite(cluster, Obstacle.RIVAL)
@@ -224,8 +256,8 @@ class Liveness:
             return None
         if self.may_be_on_hold:
             return self._owed_despite(cluster, Obstacle.HOLD)
-        channels = (member.channel for member in cluster.members if member is not primary and self._works(member))
-        if any(channel.is_held_up and not channel.info.delay_s for channel in channels):
+        replicas = (member for member in cluster.members if member is not primary and self._works(member))
+        if any(self._is_held_up(replica) and not replica.channel.info.delay_s for replica in replicas):
             return self._owed_despite(cluster, Obstacle.HELD_UP_APPLIER)
         if successor := self._successor(cluster, primary, policy):
             longer = max(policy.least_silence - Policy().least_silence, timedelta())
@@ -300,8 +332,17 @@ class Liveness:
     def _is_plain(self, cluster: Cluster, replica: Server) -> bool:
         is_changed = replica in cluster.touched or replica in cluster.strays or replica.has_lost_data
         is_importing = cluster.imports_on(replica) and not self._truth.orders.has_accepted_import
-        is_special = replica.has_filter or replica.channel.is_held_up or is_importing
-        return self._works(replica) and self._truth.may_act_on(replica) and not (is_changed or is_special)
+        is_special = replica.has_filter or self._is_held_up(replica) or is_importing
+        is_drained = self._truth.orders.may_be_drained(str(replica.key))
+        return self._works(replica) and not (is_changed or is_special or is_drained)
+
+    def _is_held_up(self, replica: Server) -> bool:
+        """Return whether an applier excuses a late failover. In an ordinary month, a lock is no excuse."""
+        channel = replica.channel
+        if not channel.is_held_up or self._truth.day is not Day.ORDINARY:
+            return channel.is_held_up
+        needs_time = channel.info.delay_s or replica.stalled or channel.busy_until_s > self._truth.world.now_s
+        return bool(needs_time) or channel.sql_errno not in (0, LOCK_WAIT_TIMEOUT, APPLIER_KILLED)
 
     def _successor(self, cluster: Cluster, failed: Server, policy: Policy) -> Server | None:
         """Return a replica that the policy allows in place of a failed primary, and on which commits would complete."""
@@ -355,7 +396,7 @@ class Liveness:
         if failed.shutdown_s and not any(replica.channel.idle_s > failed.shutdown_s for replica, _ in acknowledgers):
             return False  # The shutdown has acknowledged its waiting commits.
         are_intact = all(
-            replica.process_id == process and not replica.channel.is_held_up for replica, process in acknowledgers
+            replica.process_id == process and not self._is_held_up(replica) for replica, process in acknowledgers
         )
         has_just_ended = not failed.running and truth.watch.duration_s(("allowed", failed)) > since_s
         return are_intact and (standing.timeout_s >= _AN_HOUR_S or (standing.timeout_s > 0 and has_just_ended))
@@ -369,11 +410,12 @@ class Liveness:
         is_absent = not member.channel.replicates and all(
             policy.rejoin_automatically and policy.start_stopped_replication for policy in truth.orders.policies
         )
+        is_free = truth.may_act_on(member) and not (member.channel.is_held_up or member.channel.is_dumped)
         is_owed = (
             is_absent
             and truth.watch.duration_s(("works", primary)) >= 0
             and not (self._has_rival(cluster) or primary.has_lost_data or cluster.subclusters)
-            and (self._can_follow(cluster, member, primary) or self._has_timed_out(cluster, member))
+            and ((is_free and self._can_follow(cluster, member, primary)) or self._has_timed_out(cluster, member))
         )
         if is_owed and member.data.channel is None:
             self._absent.add(member)

@@ -198,6 +198,15 @@ class Orders:
         is_switched_off = any(kind != "drain" for kind, _ in self._sure_s)
         return is_switched_off or any(policy.mode != "act" for policy in self.policies)
 
+    def may_prevent_failover(self, primary: str) -> bool:
+        """Return whether an order may keep primacy from acting for a primary. One about a replica does not."""
+        is_switched_off = any(target in ("", primary) for _, target in self._sure_s)
+        return is_switched_off or any(policy.mode != "act" for policy in self.policies)
+
+    def on_promoted(self, endpoint: str) -> None:
+        """Record that the downtime of a replica has ended with its promotion."""
+        self._sure_s.pop(("downtime", endpoint), None)
+
     @property
     def has_drains(self) -> bool:
         return any(kind == "drain" for kind, _ in self._sure_s)

@@ -15,8 +15,9 @@ from tests.simulation.model.session import Account, Session, connect
 if TYPE_CHECKING:
     from tests.simulation.model.server import Server
 
-_CANNOT_CONNECT, _PARALLEL_INCONSISTENT, _OUT_OF_ORDER = 2003, 1756, 1950
+_CANNOT_CONNECT, APPLIER_KILLED, _OUT_OF_ORDER = 2003, 1756, 1950
 DUPLICATE_KEY, LOCK_WAIT_TIMEOUT = 1062, 1205
+_STOP_IN_TRANSACTION_S: Final = 60.0
 _STOP_CONNECTING_S: Final = 2.0
 """How long a receiver takes to stop while it connects to a silent host."""
 
@@ -52,6 +53,7 @@ class Channel:
         idle_s: When the last heartbeat arrived.
         busy_until_s: The applier executes one long statement until then.
         stopped_by_hand_s: When a person has stopped its applier in this process; None: it has been started since.
+        is_dumped: A backup has stopped its applier, which has not been started since.
         failure_count: The attempts to connect that have failed in a row.
     """
 
@@ -72,6 +74,7 @@ class Channel:
         self.idle_s = 0.0
         self.busy_until_s = 0.0
         self.stopped_by_hand_s: float | None = None
+        self.is_dumped = False
 
     @property
     def info(self) -> ChannelInfo:
@@ -131,6 +134,7 @@ class Channel:
         server = self._server
         server.must_stay_stopped = False
         self.stopped_by_hand_s = None if applier else self.stopped_by_hand_s
+        self.is_dumped &= not applier
         if self.is_stopped and not (server.release.keeps_relay_log or at_relay_position):
             self.discard_relay_log()
             is_current = self.info.using_gtid == "current_pos"
@@ -148,6 +152,8 @@ class Channel:
 
     async def stop(self, *, receiver: bool, applier: bool) -> None:
         """Stop threads. The applier first completes a transaction that it has begun, whatever that waits for."""
+        if applier and self.waits_for_rest and not self._server.release.mariadb:
+            await self._world.until(lambda: not self.waits_for_rest, _STOP_IN_TRANSACTION_S)
         if receiver and self._receiver is not None:
             is_dialling, thread, self._receiver = self._is_dialling, self._receiver, None
             thread.cancel()
@@ -169,14 +175,14 @@ class Channel:
     @property
     def waits_for_rest(self) -> bool:
         """Whether the applier waits for the rest of a transaction that is no longer being received."""
-        is_waiting = self.has_half and self.io_state is ThreadState.OFF and not self._server.data.relay_log
+        is_waiting = self.has_half and self.io_state is not ThreadState.ON and not self._server.data.relay_log
         return is_waiting and self.sql_state is ThreadState.ON
 
     def kill_waiting_applier(self) -> None:
         """Kill MySQL's parallel applier if it waits for the rest of a transaction; that leaves an error."""
         if self.waits_for_rest and self._applier is not None:
             self._applier.cancel()
-            self.sql_state, self.sql_errno = ThreadState.OFF, _PARALLEL_INCONSISTENT
+            self.sql_state, self.sql_errno = ThreadState.OFF, APPLIER_KILLED
 
     async def use_up_attempts(self) -> None:
         """End the receiver as after an outage of the network that has outlasted a low number of attempts."""
