@@ -17,6 +17,7 @@ import socket
 import tempfile
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -70,6 +71,7 @@ async def rebuild_hook(listener: socket.socket, host_at: Callable[[str], Databas
         await asyncio.gather(*calls, return_exceptions=True)
 
 
+@cache
 def _programs() -> dict[str, str]:
     distribution = find_distribution(Flavor.MARIADB)
     series = "{}.{}".format(*distribution.numbers)
@@ -77,6 +79,13 @@ def _programs() -> dict[str, str]:
     *loader, directory = loaded(root, Path("usr/bin"))
     tools = {name: shlex.join([*loader, f"{directory}/{name}"]) for name in ("mariadb", "mariadb-backup", "mbstream")}
     return {**tools, "mariadbd": shlex.join(distribution.program)}
+
+
+def install_programs(directory: Path) -> None:
+    """Put the programs of a MariaDB host into a directory for `PATH`. It may download them, and blocks."""
+    directory.mkdir(exist_ok=True)
+    for name, command in _programs().items():
+        _write_program(directory / name, f'exec {command} "$@"')
 
 
 async def _run_example(directory: Path, server: DatabaseHost, donor: DatabaseHost, programs: dict[str, str]) -> bytes:

@@ -23,6 +23,7 @@ contents:
   - {src: deploy/systemd/server.conf, dst: /usr/lib/systemd/system/mysql.service.d/50-primacy.conf}
   - {src: deploy/systemd/server.conf, dst: /usr/lib/systemd/system/mysqld.service.d/50-primacy.conf}
   - {src: deploy/systemd/server.conf, dst: /usr/lib/systemd/system/mariadb.service.d/50-primacy.conf}
+  - {src: deploy/systemd/mariadb.conf, dst: /usr/lib/systemd/system/mariadb.service.d/51-primacy-swap.conf}
   - {src: deploy/systemd/sysusers.conf, dst: /usr/lib/sysusers.d/primacy.conf}
   - {src: "${STAGE}/completion.bash", dst: /usr/share/bash-completion/completions/primacy, expand: true}
   - {src: "${STAGE}/completion.fish", dst: /usr/share/fish/vendor_completions.d/primacy.fish, expand: true}

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import getpass
 import os
 import signal
 import tempfile
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from pathlib import Path
+from typing import Any
 
 import grpc
 import psutil
@@ -22,7 +24,9 @@ from lab.nodes.certificates import Authority
 from lab.nodes.forked import REPOSITORY, ForkedProcess
 from lab.nodes.suite import Suite
 from lab.process import ServerProcess
+from lab.rebuild_hook import install_programs
 from services.agent import sockets
+from services.agent.data_directory import DataDirectory
 from services.agent.settings import FILE_VARIABLE
 from services.shared.runtime.clock import boot_id
 
@@ -37,13 +41,16 @@ def require_capabilities() -> None:
 class Agent:
     """One agent, with its files in a directory."""
 
-    def __init__(self, directory: Path, settings: Mapping[str, object], *, namespace: str = "") -> None:
+    def __init__(self, directory: Path, settings: Mapping[str, Any], *, namespace: str = "") -> None:
         """Write its `agent.toml`; `namespace` is the file of its network namespace."""
         directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
         self._namespace = namespace
         self._process: ForkedProcess | ServerProcess | None = None
         (directory / "agent.toml").write_text(tomlkit.dumps({"data_dir": str(directory), **settings}))
+        self._allows_copies = any(server.get("allow_copy") for server in settings.get("servers", ()))
+        if self._allows_copies:
+            install_programs(directory / "bin")
 
     def __repr__(self) -> str:
         return f"the agent in {self.directory.parent.name}"
@@ -65,27 +72,31 @@ class Agent:
     def start(self, *interpreter: str) -> None:
         """Start it unless it runs; with an interpreter of its own, it needs the memory of production."""
         if not self.running:
-            file = str(self.directory / "agent.toml")
+            file, path = str(self.directory / "agent.toml"), f"{self.directory}/bin:{os.defpath}"
             if interpreter:
-                variables = (f"{FILE_VARIABLE}={file}", f"PYTHONPATH={REPOSITORY}")
+                variables = (f"{FILE_VARIABLE}={file}", f"PATH={path}", f"PYTHONPATH={REPOSITORY}")
                 command = ("env", *variables, *interpreter, "-m", "services.agent")
                 self._process = ServerProcess(command, directory=self.directory)
             else:
-                variables_by_name = {FILE_VARIABLE: file}
+                variables_by_name = {FILE_VARIABLE: file, "PATH": path}
                 self._process = ForkedProcess(
                     "services.agent", variables_by_name, self.directory, namespace=self._namespace
                 )
 
     async def before_start(self, port: int) -> str:
-        """Run what the drop-in runs before a server starts, and return its output."""
+        """Run what the drop-ins run before a server starts, and return its output."""
+        output = await self._run("services.agent.rewind", str(port))
+        return f"{output}\n{await self._run('services.agent.swap')}".strip() if self._allows_copies else output
+
+    async def _run(self, module: str, *arguments: str) -> str:
         variables = {FILE_VARIABLE: str(self.directory / "agent.toml")}
         with tempfile.TemporaryFile() as output:
             streams = [output.fileno()] * 3
             process = ForkedProcess(
-                "services.agent.rewind",
+                module,
                 variables,
                 self.directory,
-                arguments=[str(port)],
+                arguments=arguments,
                 streams=streams,
                 namespace=self._namespace,
             )
@@ -109,7 +120,7 @@ class Agent:
 
 
 def loopback_settings(
-    directory: Path, nodes: Sequence[str], ports: Iterable[int], **of_servers: str
+    directory: Path, nodes: Sequence[str], ports: Iterable[int], **of_servers: object
 ) -> dict[str, object]:
     """Return the settings of an agent whose nodes have no TLS."""
     certificate = Authority(directory / "tls").issue("agent")
@@ -151,4 +162,46 @@ async def agent_of(
         await eventually(is_known, within=30, retry_on=grpc.aio.AioRpcError, message=lambda: agent.log + suite.logs())
         yield agent
     finally:
+        agent.kill()
+
+
+def copy_settings(data: Path) -> dict[str, Any]:
+    """Return the settings with which the agent of a MariaDB server with this data directory allows copies."""
+    return {"allow_copy": True, "user": getpass.getuser(), "data_dir": str(data)}
+
+
+def is_swap_due(data: Path) -> bool:
+    """Return whether the agent has scheduled a swap in a data directory, so that a supervisor must start the server."""
+    directory = DataDirectory(data)
+    return (directory.workspace / "swap.json").exists() and not directory.was_swapped
+
+
+@contextlib.asynccontextmanager
+async def copying_agent(suite: Suite, directory: Path, server: LabInstance) -> AsyncIterator[Agent]:
+    """Run an agent that allows copies of a MariaDB server, and start that server again after each order to swap.
+
+    It is yielded when all nodes know that it is ready. For a server that they do not watch, it is yielded at once.
+    """
+    require_capabilities()
+    nodes = [str(node.node) for node in suite.nodes]
+    agent = Agent(directory, loopback_settings(directory, nodes, [server.port], **copy_settings(server.data)))
+
+    async def is_ready() -> bool:
+        return all(known.get(server.endpoint, AgentReport()).copy.tool_version for known in await reports(suite))
+
+    async def supervise() -> None:
+        while True:
+            await asyncio.sleep(0.05)
+            if not server.running and is_swap_due(server.data):
+                await agent.before_start(server.port)
+                await server.start()
+
+    supervisor = asyncio.create_task(supervise())
+    try:
+        agent.start()
+        if server.endpoint in await suite.running[0].instances():
+            await eventually(is_ready, within=60, retry_on=grpc.aio.AioRpcError, message=lambda: agent.log)
+        yield agent
+    finally:
+        supervisor.cancel()
         agent.kill()

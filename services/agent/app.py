@@ -148,9 +148,11 @@ class Agent:
 
     async def _execute(self, response: pb.ConnectResponse, outbox: Outbox) -> None:
         action = response.action
+        is_poll = action.HasField("copy") and not action.copy.HasField("kind")
+        needs_token = not (is_poll or action.copy.HasField("end") or action.HasField("read_tail"))
         await self._memory.saved()
         try:
-            if not action.HasField("read_tail") and (problem := self._why_outdated(response)):
+            if needs_token and (problem := self._why_outdated(response)):
                 raise Refused(problem)
             result = await self._result_of(action)
         except (Refused, OSError) as error:
@@ -160,9 +162,10 @@ class Agent:
             result = pb.AgentResult(error=f"internal error: {type(error).__name__}: {error}")
         result.action_id = action.action_id
         outbox.put_nowait(result)
-        if action.read_tail.offset:  # Only the first part of a file is logged.
+        if action.read_tail.offset or (is_poll and not result.error):  # Only the first part of a file is logged.
             return
-        facts = {"action": action.WhichOneof("kind"), "port": action.port, "fencing_token": response.fencing_token}
+        name = ".".join(filter(None, (action.WhichOneof("kind"), action.copy.WhichOneof("kind"))))
+        facts = {"action": name, "port": action.port, "fencing_token": response.fencing_token}
         log.info("agent.action", extra={**facts, "outcome": result.outcome or result.gtid_set, "error": result.error})
 
     async def _result_of(self, action: pb.AgentAction) -> pb.AgentResult:
@@ -179,6 +182,8 @@ class Agent:
                 return await server.serve_log(action.serve_log)
             case "read_tail":
                 return await asyncio.to_thread(server.read_tail, action.read_tail)
+            case "copy":
+                return await server.copy(action.copy)
             case _:
                 raise Refused("this version of the agent does not have such an action")
 

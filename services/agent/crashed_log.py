@@ -9,11 +9,10 @@ from __future__ import annotations
 
 import fcntl
 import os
-import pwd
 import struct
 import uuid
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from itertools import takewhile
 from pathlib import Path
 from typing import IO, Final, NamedTuple
@@ -23,6 +22,7 @@ from primacy.recovery.v1 import agent_pb2 as pb
 from services.agent.binary_log import Event, History, LogFile, files_of, find_tail, statement_of, transactions
 from services.agent.errors import Refused
 from services.agent.process import Process
+from services.agent.users import acting_as
 from services.shared.mysql.binlog import ENCRYPTED_MAGIC, GTIDS, HEADER, MAGIC, Gtid, Kind, open_payload
 from services.shared.runtime.private_files import replace_file
 
@@ -99,17 +99,13 @@ class CrashedLog:
 
     def is_unclosed(self) -> bool:
         """Return whether the server has ended without closing its binary log."""
-        with _acting_as(self._user):
-            for index in self._process.log_indexes:
-                names = Path(index).read_text(errors="replace").splitlines()
-                if names and _is_in_use(Path(self._process.identity.data_dir, names[-1])):
-                    return True
-        return False
+        with acting_as(self._user):
+            return unclosed_log(self._process) is not None
 
     async def find(self, search: pb.RewindResponse.Search) -> str:
         """Lock the data directory, and return the transactions that a cut would remove; empty = there are none."""
         self._tail = None
-        with _acting_as(self._user):
+        with acting_as(self._user):
             return self._find(search)
 
     def _find(self, search: pb.RewindResponse.Search) -> str:
@@ -192,24 +188,13 @@ class CrashedLog:
         return next(transactions(file, end, self._deadline_s), None) is None
 
 
-@contextmanager
-def _acting_as(user: str) -> Iterator[None]:
-    """Let root have only the permissions of a user within a block; raise `Refused` if there is no such user."""
-    if os.geteuid() != 0:
-        yield
-        return
-    try:
-        account = pwd.getpwnam(user)
-    except KeyError:
-        raise Refused(f"there is no user {user}; set the user of the server in agent.toml") from None
-    with ExitStack() as restore:
-        restore.callback(os.setgroups, os.getgroups())
-        os.setgroups(os.getgrouplist(user, account.pw_gid))
-        restore.callback(os.setegid, os.getegid())
-        os.setegid(account.pw_gid)
-        restore.callback(os.seteuid, 0)
-        os.seteuid(account.pw_uid)
-        yield
+def unclosed_log(process: Process) -> tuple[Path, Path] | None:
+    """Return the index and the last file of the binary log of a server, unless it has closed that file."""
+    for index in filter(Path.exists, map(Path, process.log_indexes)):  # That of a relay log ends with its channel.
+        names = index.read_text(errors="replace").splitlines()
+        if names and _is_in_use(log := Path(process.identity.data_dir, names[-1])):
+            return index, log
+    return None
 
 
 def _opened(path: Path) -> IO[bytes]:

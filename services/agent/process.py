@@ -108,6 +108,11 @@ class Process(msgspec.Struct, frozen=True):
             finally:
                 os.close(descriptor)
 
+    def open_files(self) -> list[str]:
+        """Return the paths that it has open or mapped into memory, or raise `OSError`."""
+        mappings = Path(f"/proc/{self.pid}/maps").read_text(errors="replace").splitlines()
+        return [*_open_files(self.pid), *(mapping.split(maxsplit=5)[-1] for mapping in mappings)]
+
     def storage_waits(self) -> set[tuple[int, str]]:
         """Return each thread that waits for storage, with counters that change whenever it has run."""
         waits = set()

@@ -23,6 +23,7 @@ from typing import Final
 
 from services.agent.binary_log import LogFile, Tail, with_checksum
 from services.agent.errors import Refused
+from services.agent.sockets import listen_at
 from services.shared.mysql.binlog import HEADER, MAGIC, Kind
 
 log = logging.getLogger(__name__)
@@ -97,9 +98,7 @@ class ReplicationSource:
         self._deadline_s = deadline_s
         self._unserved = threading.Lock()
         self._clients = threading.Semaphore(_MOST_CLIENTS)
-        both = socket.has_dualstack_ipv6()
-        family = socket.AF_INET6 if both else socket.AF_INET
-        self._listener = socket.create_server(("", port), family=family, dualstack_ipv6=both)
+        self._listener = listen_at(port)
         self.port: int = self._listener.getsockname()[1]
         self.password = secrets.token_hex(16)  # MySQL accepts 32 characters for a channel.
         self._thread = threading.Thread(target=self._accept, daemon=True)

@@ -36,8 +36,6 @@ from services.shared.runtime.private_files import replace_file
 LIMIT_S: Final = 4.5
 """From the start of the process. The drop-in kills it after 5 s, in case it is stuck in a system call."""
 _AGAIN_S: Final = 0.2
-_USER: Final = "mysql"
-"""Unless `agent.toml` names another one. The user that the agent has learned is no evidence: it can forge that."""
 
 
 class Log(Protocol):
@@ -136,7 +134,7 @@ def _rewind(settings: AgentSettings, arguments: list[str]) -> str:
     port = server.port
     if not (marker := drop_in_marker(directory, port)).exists():
         replace_file(marker, b"")
-    with closing(CrashedLog(process, server.user or _USER, directory, deadline_s)) as log:
+    with closing(CrashedLog(process, server.trusted_user, directory, deadline_s)) as log:
         if not log.is_unclosed():
             return "no rewind: the server was shut down normally"
         for file in settings.tls_files:  # Names the file that is missing.

@@ -22,6 +22,7 @@ from pyroute2 import AsyncIPRoute
 
 from services.agent import sockets
 from services.agent.binary_log import History, files_of, find_tail
+from services.agent.copies import Copies
 from services.agent.crashed_log import drop_in_marker, saved_tail
 from services.agent.errors import Refused
 from services.agent.firewall import Firewall
@@ -74,6 +75,7 @@ class Server:
         self._stalled = False
         self._asks_for_rewinds = False
         self._offer: ReplicationSource | None = None
+        self._copies = Copies(settings, lambda: self._process if self._is_running else None)
         self._rescue_source: tuple[str, int] | None = None
         self._rescue_source_changed = threading.Event()
         self._is_primary = False
@@ -107,6 +109,7 @@ class Server:
             has_rescue_certificate=bool(self._settings.rescue_cert_file) and _LOAD not in self._problems,
             rescue_blocked=_REACH in self._problems,
             asks_for_rewinds=self._asks_for_rewinds,
+            copy=self._copies.report if self._settings.allow_copy else None,
         )
 
     async def run(self) -> None:
@@ -117,7 +120,10 @@ class Server:
             self._firewall.check()
         for watch in (self._watch_process, self._watch_disks, self._check_rescues):  # Each may block for ever.
             threading.Thread(target=watch, daemon=True).start()
-        await self._keep_virtual_ips()
+        async with asyncio.TaskGroup() as tasks:
+            if self._settings.allow_copy:
+                tasks.create_task(self._copies.run())
+            await self._keep_virtual_ips()
 
     @contextmanager
     def _attempt(self, task: str) -> Iterator[None]:
@@ -346,6 +352,12 @@ class Server:
         if self._require_ended() != process:
             raise Refused("it has restarted")
         return result
+
+    async def copy(self, order: pb.CopyOrder) -> pb.AgentResult:
+        """Carry out a step of a copy from or to this server; raise `Refused` or `OSError`."""
+        if not self._settings.allow_copy:
+            raise Refused("agent.toml does not allow copies of this server")
+        return await self._copies.execute(order)
 
     def read_tail(self, action: pb.AgentAction.ReadTail) -> pb.AgentResult:
         """Return a part of the file that a rewind has saved; raise `Refused` or `OSError`. Blocks."""

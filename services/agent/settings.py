@@ -27,12 +27,13 @@ class ServerSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
             has accepted; any for the first one.
         program: Its executable.
         data_dir: Its data directory.
-        rescue_port: Where a replica fetches its binary log after its death. None: its port plus 10,000; 0: any.
+        rescue_port: Where a replica fetches its binary log or a copy. None: its port plus 10,000; 0: any.
         rescue_cert_file: The certificate for that, if replicas verify their source: the server's `ssl_cert`. Empty:
             the agent's own.
         rescue_key_file: Its key. Empty: it is in the same file.
         virtual_ips: Addresses that the host has while this server is the primary of its cluster.
         interface: Where they are added. Empty: the interface whose network contains each of them.
+        allow_copy: MariaDB: the leader may have its data sent to another agent, and replaced with a copy.
     """
 
     port: Port
@@ -44,10 +45,21 @@ class ServerSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     rescue_key_file: str = ""
     virtual_ips: tuple[str, ...] = ()
     interface: str = ""
+    allow_copy: bool = False
 
     def __post_init__(self) -> None:
         for address in self.virtual_ips:
             ip_address(address)
+
+    @property
+    def trusted_user(self) -> str:
+        """The user as which its files are changed. What the agent has learned is no evidence: it can forge that."""
+        return self.user or "mysql"
+
+    @property
+    def trusted_data_dir(self) -> str:
+        """The only directory whose data a copy may replace."""
+        return self.data_dir or "/var/lib/mysql"
 
     @property
     def rescue_listener(self) -> int:

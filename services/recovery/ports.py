@@ -9,6 +9,7 @@ from typing import Any, Protocol
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1.registry_pb2 import Downtime
+from primacy.recovery.v1.agent_pb2 import CopyOrder, CopyStatus
 from primacy.recovery.v1.health_pb2 import AgentReport
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
@@ -22,6 +23,9 @@ from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.model.verification import Chunk, TableCursor
 from services.recovery.core.procedures.changes.context import ServerDetails
 from services.recovery.core.servers.agents import LogOffer
+from services.recovery.core.servers.copies import (
+    CopyHost,
+)
 from services.recovery.core.servers.inventory import Table
 from services.recovery.core.steps.command import Command, StepResult
 from services.shared.topology.channel import BinlogPosition, Upstream
@@ -288,6 +292,12 @@ class Executor(Protocol):
     async def uncloned_tables(self, instance: Instance) -> Mapping[Table, str]:
         """Return the tables of applications that are not InnoDB tables, with their engines; none if not known."""
 
+    async def gtid_position_at(self, instance: Instance, place: BinlogPosition) -> str | None:
+        """MariaDB: return the GTID position at a place in a server's binary log; None if it cannot be read."""
+
+    def donor_login(self) -> tuple[str, str]:
+        """Return the user and the password with which a copy logs in to its donor."""
+
     def keep_sessions(self, instances: Sequence[Instance], token: int) -> None:
         """Keep a session open at each of these servers and close all others; changes nothing and returns at once.
 
@@ -348,6 +358,15 @@ class Agents(Protocol):
 
     async def read_tail(self, server: InstanceKey, recovery_id: str) -> bytes:
         """Return the file that a rewind has saved; needs no lease."""
+
+    def copy_host(self, server: InstanceKey) -> CopyHost | None:
+        """Implement `CopyHosts`, also for a server that discovery does not know yet."""
+
+    async def copy(self, server: InstanceKey, order: CopyOrder, guard: LeaseGuard | None) -> CopyStatus:
+        """Return the status of a copy after an order; only one without a kind needs no guard."""
+
+    def end_copy(self, server: InstanceKey, copy_id: str) -> None:
+        """Tell an agent to stop a copy, without waiting for it; needs no lease, and raises nothing."""
 
 
 class ComparisonWaits(Exception):

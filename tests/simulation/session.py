@@ -557,6 +557,9 @@ class ModelSession(port.Session):
         completed = {index for index, is_complete in enumerate(copies) if is_complete}
         return port.CloneHistory(completed, set(range(len(copies))))
 
+    def gtid_position_at(self, place: BinlogPosition) -> str | None:
+        raise NotImplementedError("simulated agents allow no copies")
+
     def clone_progress(self) -> tuple[int, int]:
         return self._look(lambda _: (0, 0))
 

@@ -30,6 +30,14 @@ from services.shared.runtime.certificates import AGENT, names_in
 from services.shared.runtime.private_files import replace_file
 
 _UNIT: Final = "primacy-agent.service"
+_COPY_DROP_IN: Final = Path(f"/etc/systemd/system/{_UNIT}.d/50-copy.conf")
+_COPY_SANDBOX: Final = """\
+# Written by `primacy agent join --allow-copy`: a copy runs as the user of the server, and writes to its data directory.
+[Service]
+AmbientCapabilities=CAP_SETUID CAP_SETGID
+CapabilityBoundingSet=CAP_SETUID CAP_SETGID
+PrivateTmp=yes
+"""
 
 app = typer.Typer(help="Set up the optional agent of a database host.", no_args_is_help=True)
 
@@ -52,6 +60,10 @@ def join(
         list[str] | None,
         typer.Option(metavar="ADDRESS", help="This host has it while its server is the primary; repeatable."),
     ] = None,
+    allow_copy: Annotated[
+        bool | None,
+        typer.Option(help="MariaDB: let primacy copy the servers here, and replace their data with a copy."),
+    ] = None,
     data_dir: Annotated[Path, typer.Option(help="Directory for the key and the state.")] = Path(DATA_DIR),
     start: Annotated[bool, typer.Option(help=f"Enable and start {_UNIT}, if it is installed.")] = True,
 ) -> None:
@@ -69,6 +81,8 @@ def join(
             servers = msgspec.convert(
                 tomlkit.loads(file.read_text()).unwrap().get("servers"), tuple[ServerSettings, ...]
             )
+        if allow_copy is not None:
+            servers = tuple(msgspec.structs.replace(server, allow_copy=allow_copy) for server in servers)
         data_dir = data_dir.absolute()
         tls = TlsFiles(*(str(data_dir / name) for name in ("ca.pem", "agent.key", "agent.pem")))
         settings = AgentSettings((short_address(node),), servers, tls, str(data_dir))
@@ -81,9 +95,11 @@ def join(
         replace_file(Path(tls.cert_file), enrollment.certificate)
         replace_file(file, tomlkit.dumps(msgspec.json.decode(msgspec.json.encode(settings))).encode(), 0o644)
     hosts = [name for name in names_in(x509.load_pem_x509_certificate(enrollment.certificate)) if name != AGENT.uri]
-    started = start and file == settings_file({}) and has_unit(_UNIT)
-    if started:
-        systemctl(_UNIT, "enable")
+    if is_installed := file == settings_file({}) and has_unit(_UNIT):
+        with file_errors():
+            _write_sandbox(servers)
+    if started := start and is_installed:
+        systemctl(_UNIT, "enable")  # Also reloads the unit.
         systemctl(_UNIT, "restart")
     lines = [
         line(good("Wrote"), f" {file}, and a certificate for ", strong(", ".join(hosts)), "."),
@@ -92,3 +108,12 @@ def join(
         else line(f"The agent is not running: `systemctl enable --now {_UNIT}` starts it."),
     ]
     output.show(lines, {"hosts": hosts, "config_file": str(file), "started": started})
+
+
+def _write_sandbox(servers: tuple[ServerSettings, ...]) -> None:
+    """Widen the sandbox of the unit for the servers that allow copies, or restore it if none does."""
+    if paths := "".join(f'ReadWritePaths="-{server.trusted_data_dir}"\n' for server in servers if server.allow_copy):
+        _COPY_DROP_IN.parent.mkdir(exist_ok=True)
+        replace_file(_COPY_DROP_IN, (_COPY_SANDBOX + paths).encode(), 0o644)
+    else:
+        _COPY_DROP_IN.unlink(missing_ok=True)

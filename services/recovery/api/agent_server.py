@@ -6,7 +6,7 @@ import asyncio
 import itertools
 import logging
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
@@ -31,6 +31,9 @@ from services.recovery.core.servers.agents import (
     TailSearch,
     host_of,
     port_rule_of,
+)
+from services.recovery.core.servers.copies import (
+    CopyHost,
 )
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.runtime.callers import current_caller
@@ -57,6 +60,8 @@ _SEARCH_S: Final = 10.0
 """Longest wait for the search in a binary log, whatever policy allows: the hold of the step must outlast it."""
 _ORDER_VALID: Final = timedelta(seconds=3)
 """The same for the cut of a rewind, before which the agent must sync a file."""
+_COPY_S: Final = 300.0
+"""Longest wait for an order of a copy. Its check may first have to delete an earlier one."""
 _LONGEST_START_S: Final = 6.0
 """An agent lets its server start within 5 s."""
 _LONGEST_TAIL: Final = 17 << 20
@@ -78,6 +83,7 @@ class _Stream:
         hosts: The names and addresses at which its servers may be; the same for all streams of the agent.
         certificate: Its certificate, until its renewal starts.
         clock_ns: Its clock in the last report, which this node received at `received_ns` of its own.
+        reports: Its last ones, by port; also on servers that discovery does not know.
         outbox: The actions to send; None stands for a message without one.
     """
 
@@ -87,6 +93,7 @@ class _Stream:
     is_open: bool = True
     clock_ns: int = 0
     received_ns: int = 0
+    reports: Mapping[int, AgentReport] = field(default_factory=dict)
     outbox: asyncio.Queue[pb.ConnectResponse | None] = field(default_factory=asyncio.Queue)
     results: dict[int, asyncio.Future[pb.AgentResult]] = field(default_factory=dict)
 
@@ -306,7 +313,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
     async def _read(self, requests: AsyncIterator[pb.ConnectRequest], stream: _Stream) -> None:
         try:
             async for request in requests:
-                stream.clock_ns, stream.received_ns = request.clock_ns, boottime_ns()
+                stream.clock_ns, stream.received_ns, stream.reports = request.clock_ns, boottime_ns(), request.servers
                 for port, report in request.servers.items():
                     self._note(stream, port, report)
                 if (result := stream.results.pop(request.result.action_id, None)) is not None:
@@ -460,13 +467,47 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
             tail += part
         raise AgentFailed("the file is too long")
 
+    def copy_host(self, server: InstanceKey) -> CopyHost | None:
+        host = self._hosts.get(server) or self._unknown_host(server)
+        if host is None or not host.report.HasField("copy"):
+            return None
+        report = host.report.copy
+        obstacle = report.obstacle if host.stream.responds else "the agent does not respond; start primacy-agent"
+        return CopyHost(obstacle, report.tool_version, report.data_bytes, report.free_bytes)
+
+    def _unknown_host(self, server: InstanceKey) -> _Host | None:
+        """Return the last report on a server that discovery did not know then, such as one that is being added."""
+        known, port = self._node().state.snapshot.instances.get(server), server.port
+        names = {key.host for key in (server, *(known.other_endpoints if known else ()))}
+        for stream in reversed(self._streams):
+            if not names.isdisjoint(stream.hosts) and port in stream.reports:
+                return _Host(stream, port, stream.reports[port], monotonic_s())
+        return None
+
+    async def copy(self, server: InstanceKey, order: pb.CopyOrder, guard: LeaseGuard | None) -> pb.CopyStatus:
+        return (await self._request(server, pb.AgentAction(copy=order), guard, _COPY_S, held=timedelta())).copy
+
+    def end_copy(self, server: InstanceKey, copy_id: str) -> None:
+        if (host := self._hosts.get(server)) is not None:
+            action = pb.AgentAction(port=host.port, copy=pb.CopyOrder(copy_id=copy_id, end=pb.CopyOrder.End()))
+            host.stream.outbox.put_nowait(pb.ConnectResponse(action=action))
+
     async def _request(
-        self, server: InstanceKey, action: pb.AgentAction, guard: LeaseGuard | None, within_s: float
+        self,
+        server: InstanceKey,
+        action: pb.AgentAction,
+        guard: LeaseGuard | None,
+        within_s: float,
+        held: timedelta = _VALID,
     ) -> pb.AgentResult:
-        """Return the result of an action; one without a guard must change nothing."""
+        """Return the result of an action; one without a guard must change nothing.
+
+        Args:
+            held: For how long the lease or the hold of the step must still be valid.
+        """
         if not self.watches(server):
             raise AgentFailed("it does not respond")
-        token = 0 if guard is None else _token_for(guard, _VALID)
+        token = 0 if guard is None else _token_for(guard, held)
         host, deadline_s = self._hosts[server], monotonic_s() + within_s
         stream, action.port, action.action_id = host.stream, host.port, next(self._action_ids)
         result = stream.results[action.action_id] = asyncio.Future[pb.AgentResult]()

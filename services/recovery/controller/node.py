@@ -95,7 +95,8 @@ class RecoveryNode:
         """Return the input of a plan for a server, from what this node knows."""
         snapshot, now = self.policies.topology(), utc_now()
         cluster = self.policies.cluster(Situation(Cluster(snapshot=snapshot), failed, now).cluster_id, snapshot)
-        return Situation(cluster, failed, now, automatic=automatic, has_agent=self.agents.watches(failed))
+        has_agent, copy_hosts = self.agents.watches(failed), self.agents.copy_host
+        return Situation(cluster, failed, now, automatic=automatic, has_agent=has_agent, copy_hosts=copy_hosts)
 
     async def read_again(self, situation: Situation) -> Situation:
         """Return a situation with full readings of the servers that respond, apart from its subject.

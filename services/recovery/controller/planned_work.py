@@ -26,7 +26,7 @@ from services.recovery.core.model.errors import ObserveOnly, PlanRefused, Recove
 from services.recovery.core.model.planned_work import DrainedServer, Drill, PlannedWork, Roll
 from services.recovery.core.model.recovery import Precondition, Recovery, RecoveryOptions
 from services.recovery.core.model.software import Software
-from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.procedures.planned_work import drains, roll
 from services.recovery.core.procedures.planned_work.drains import DrainTerms
 from services.recovery.core.procedures.planned_work.moves import (
@@ -396,6 +396,8 @@ class PlannedWorkRequests:
         recovery, progress = record.recovery, self._node.executor.progress(record.recovery.failed)
         if recovery.change is not None and recovery.change.kind is ChangeKind.DRAIN_CLIENTS:
             return f"readers are leaving {recovery.failed}" + (f": {progress}" if progress else "")
+        if (copy := recovery.last_step(StepKind.COPY)) is not None and not copy.state.ended:
+            progress = copy.outcome
         text = f"the {recovery.kind.value.replace('_', ' ')} of {recovery.failed} is running"
         return f"{text}: {progress}" if progress else text
 

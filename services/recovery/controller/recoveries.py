@@ -466,6 +466,7 @@ class Recoveries:
             description=finding.description if finding is not None else "",
             fence_required=policy.fence_required,
             has_routers=self._node.side_effects.routers.exist(cluster_id),
+            copy_hosts=self._node.agents.copy_host,
         )
 
 

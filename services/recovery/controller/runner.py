@@ -16,6 +16,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Final, NoReturn, TypeVar
 
+from services.recovery.controller.agent_copy import AgentCopy
 from services.recovery.controller.current_readings import CurrentReadings
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.with_agents import WITH_AGENT, complete_fence
@@ -28,12 +29,16 @@ from services.recovery.core.model.hooks import HookCall
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.servers.copies import (
+    BY_AGENTS,
+)
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.steps.fence import FenceCommand
 from services.recovery.core.steps.freeze import FreezeCommand
 from services.recovery.core.steps.hook import HookCommand
 from services.recovery.core.steps.operations import WaitForClients
 from services.recovery.core.steps.publish import PublishResult
+from services.recovery.core.steps.rebuild import CopyCommand
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
 from services.shared.registry.items import author
 from services.shared.runtime.clock import SteadyClock, boottime_ns, monotonic_s
@@ -158,6 +163,7 @@ class RecoveryRunner:
         self._cancelled = ""
         self._hooks: list[asyncio.Future[StepResult]] = []
         """Running hooks and steps that a cancellation ends."""
+        self._agent_copy: AgentCopy | None = None
         self._dispensable_waits: dict[int, asyncio.Timeout] = {}
         """The waits for running freezes, by the number of the step."""
 
@@ -436,6 +442,8 @@ class RecoveryRunner:
             if self._cancelled:
                 return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {self._cancelled}")
             return await self._unless_cancelled(step, self._node.executor.execute(command, guard))
+        if isinstance(command, CopyCommand) and step.subject == BY_AGENTS:
+            return await self._copy_by_agents(command, guard)
         if (with_agent := WITH_AGENT.get(type(command))) is not None:
             return await with_agent(command, guard, self._node.agents, self._node.executor)
         if command.is_dispensable:
@@ -450,6 +458,16 @@ class RecoveryRunner:
             if command.hooks and not result.done:
                 return await fence_by_hooks(command.hooks, result, guard, self._node.side_effects.call)
         return result
+
+    async def _copy_by_agents(self, command: CopyCommand, guard: LeaseGuard) -> StepResult:
+        self._agent_copy = copy = AgentCopy(command, self._node, guard, self._require_lease)
+        try:
+            return copy.with_state_of_data(await self._unless_cancelled(command.step, copy.run()))
+        finally:
+            self._agent_copy = None
+
+    def _progress(self, server: InstanceKey) -> str:
+        return self._agent_copy.progress if self._agent_copy else self._node.executor.progress(server)
 
     async def _unless_needless(self, command: Command, guard: LeaseGuard) -> StepResult:
         """Return the result of a dispensable step; the wait may be ended by `_end_needless_waits`."""
@@ -524,7 +542,7 @@ class RecoveryRunner:
                 async with asyncio.timeout(_PROGRESS_S):
                     result = await self._results.get()
             except TimeoutError:
-                actions = None if self._guard.draining else self._machine.progressed(self._node.executor.progress)
+                actions = None if self._guard.draining else self._machine.progressed(self._progress)
                 continue
             await self._node.turns.next(self)
             if isinstance(result, Instance):

@@ -77,7 +77,7 @@ from services.recovery.execute.log_in import log_in
 from services.recovery.execute.preflight import preflight
 from services.recovery.execute.promote import promote
 from services.recovery.execute.read_only import make_read_only, make_writable
-from services.recovery.execute.rebuild import clone, compare_copy, export, prepare, take_inventory
+from services.recovery.execute.rebuild import clone, compare_copy, donor_account, export, prepare, take_inventory
 from services.recovery.execute.reconnect import reconnect
 from services.recovery.execute.repoint import repoint
 from services.recovery.execute.rescue import end_rescue, rescue
@@ -104,6 +104,7 @@ from services.shared.mysql.errors import (
     StatementFailed,
 )
 from services.shared.runtime.clock import monotonic_s
+from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor, WaitCause
@@ -410,6 +411,13 @@ class StepExecutor:
 
     async def uncloned_tables(self, instance: Instance) -> dict[Table, str]:
         return await self._ask(instance, lambda session: session.table_engines(with_innodb=False), otherwise={})
+
+    async def gtid_position_at(self, instance: Instance, place: BinlogPosition) -> str | None:
+        return await self._ask(instance, lambda session: session.gtid_position_at(place), otherwise=None)
+
+    def donor_login(self) -> tuple[str, str]:
+        account = donor_account(self._settings)
+        return account.user, account.password
 
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         if not instance.reading.last_check_valid:

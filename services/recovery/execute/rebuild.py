@@ -11,6 +11,11 @@ from typing import Final
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.step import StepState
 from services.recovery.core.servers.agents import tail_export_command
+from services.recovery.core.servers.copies import (
+    BY_AGENTS,
+    progress_text,
+    why_files_unusable,
+)
 from services.recovery.core.servers.inventory import (
     Inventory,
     Table,
@@ -25,14 +30,17 @@ from services.recovery.core.servers.inventory import (
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import PLUGIN_LIBRARIES, AllowDonor, Clone, InstallPlugin, SetReadOnly
 from services.recovery.core.steps.rebuild import (
+    MAX_RESTART_S,
     CompareCommand,
     ExportCommand,
     InventoryResult,
     PrepareCommand,
+    not_begun,
 )
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.attach import channel_to_copy
 from services.recovery.execute.session import Session
+from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.work import AnyWork, StepFailed, Work, describe
 from services.recovery.export.errors import ExportFailed
 from services.shared.mysql.errors import ConnectionLost, MysqlError, PrivilegeMissing, ServerTimeout, StatementFailed
@@ -45,8 +53,6 @@ _NOT_RESTARTED: Final = 3707
 """The clone is complete, but the server has no supervisor to restart it, so it stops."""
 _LONGEST_CLONE: Final = timedelta(days=2)
 _LONGEST_SILENCE_S: Final = 30.0
-_LONGEST_RESTART_S: Final = 600.0
-"""The first start applies the redo log that the donor has written during the copy."""
 _POLL_S: Final = 0.5
 _TABLES_AT_ONCE: Final = 200
 _LOCK_WAIT: Final = timedelta(seconds=1)
@@ -108,6 +114,10 @@ def prepare(work: Work[PrepareCommand]) -> StepResult:
         _, account = channel_to_copy(work, state, work.command.successor)
         if not work.command.replicas:  # No replica shows that the account works.
             _require_account(work, account.user)
+    if step.source is not None and step.subject == BY_AGENTS:
+        with work.reader(step.source) as donor:
+            if reason := why_files_unusable(work.session.read_software().variables, donor.read_software().variables):
+                return work.failed(f"{reason}; nothing was changed")
     if step.source is not None and plugins:
         with work.reader(step.source) as donor:
             plugins |= donor.active_plugins() & PLUGIN_LIBRARIES.keys()  # A clone requires every plugin of the donor.
@@ -176,18 +186,18 @@ def clone(work: AnyWork) -> StepResult:
     This is the only statement that may outlast its hold: it affects only the server whose data is discarded, and a new
     leader kills it first.
     """
-    step, own, state = work.command.step, work.settings.connection, work.read()
+    step, state = work.command.step, work.read()
     assert step.source is not None
     if not state.read_only or state.executed_gtid_set != work.instance.executed_gtid_set:
-        return _not_begun(work, "it has been writable since its export")
-    login = work.credentials.cloning or ReplicationAccount(own.user, own.current_password())
+        return not_begun(work.number, "it has been writable since its export")
+    login = donor_account(work.settings)
     donor, earlier = work.endpoint_of(step.source), work.session.clone_history()
     try:
         for operation in step.operations:
             if not isinstance(operation, Clone):
                 work.send(AllowDonor(donor) if isinstance(operation, AllowDonor) else operation)
     except (StatementFailed, PrivilegeMissing) as refused:
-        return _not_begun(work, describe(refused))
+        return not_begun(work.number, describe(refused))
 
     is_confirmed = True
     try:
@@ -201,13 +211,13 @@ def clone(work: AnyWork) -> StepResult:
             with suppress(MysqlError):
                 drops = work.session.clone_history().dropped
                 if drops is not None and drops <= (earlier.dropped or set()):
-                    return _not_begun(work, describe(refused))
+                    return not_begun(work.number, describe(refused))
             return work.failed(describe(refused))
     finally:
         work.session.close()
 
     work.session.progress = "waiting for its restart"
-    deadline_s = monotonic_s() + (_LONGEST_RESTART_S if is_confirmed else _LONGEST_SILENCE_S)
+    deadline_s = monotonic_s() + (MAX_RESTART_S if is_confirmed else _LONGEST_SILENCE_S)
     problem = "it has not stopped"
     while monotonic_s() < deadline_s:
         work.guard.wait_on()
@@ -227,9 +237,10 @@ def clone(work: AnyWork) -> StepResult:
     return work.failed(f"{what}: {problem}")
 
 
-def _not_begun(work: AnyWork, reason: str) -> StepResult:
-    """Return the result of a copy that has deleted nothing; see `Recovery.begun_copy`."""
-    return StepResult(work.number, StepState.SKIPPED, error=f"{reason}; its data is unchanged")
+def donor_account(settings: ExecutorSettings) -> ReplicationAccount:
+    """Return the account with which a database host logs in to a donor."""
+    own = settings.connection
+    return settings.credentials.cloning or ReplicationAccount(own.user, own.current_password())
 
 
 def _copy(work: AnyWork, copy: Clone, password: str) -> None:
@@ -241,12 +252,12 @@ def _copy(work: AnyWork, copy: Clone, password: str) -> None:
 
 
 def _show_progress(work: AnyWork, copying: Future[None]) -> None:
-    seen_s = monotonic_s()
+    began_s = seen_s = monotonic_s()
     while not work.adapter.wait(copying, _POLL_S):
         work.guard.wait_on()
         with suppress(MysqlError), work.adapter.session(work.session.key) as session:
             (copied_bytes, total_bytes), seen_s = session.clone_progress(), monotonic_s()
             if total_bytes:
-                work.session.progress = f"copied {copied_bytes / total_bytes:.0%} of {total_bytes >> 20} MiB"
+                work.session.progress = progress_text(copied_bytes, total_bytes, seen_s - began_s)
         if monotonic_s() > seen_s + _LONGEST_SILENCE_S:
             raise StepFailed(f"it has not responded for {_LONGEST_SILENCE_S:g} s")

@@ -747,6 +747,10 @@ class Session(ABC):
         """Return whether some tables have rows, in one round trip; those that cannot be read are left out."""
 
     @abstractmethod
+    def gtid_position_at(self, place: BinlogPosition) -> str | None:
+        """MariaDB: return the GTID position at a place in its binary log; None: it has no such place."""
+
+    @abstractmethod
     def clone_history(self) -> CloneHistory:
         """Return what it remembers of clones into itself."""
 

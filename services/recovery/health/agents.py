@@ -11,8 +11,12 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import AgentReport
 
-from services.recovery.core.procedures.rebuild import is_cloned
+from services.recovery.core.procedures.rebuild import is_cloned, may_use_agents
 from services.recovery.core.servers.agents import verification_of, why_cannot_fetch
+from services.recovery.core.servers.copies import (
+    CopyHosts,
+    why_agents_cannot_copy,
+)
 from services.recovery.core.steps.operations import dialect_of
 from services.recovery.health.group import not_ready
 from services.recovery.health.verdict import problem
@@ -110,10 +114,16 @@ def _why_no_rescue(replica: Instance, primary: InstanceKey, reports: Reports) ->
     return ""
 
 
-def why_hook_needed(reports: Mapping[InstanceKey, AgentReport], primary: Instance, policy: Policy) -> str:
-    """Return why the automatic rebuild of a crashed primary depends on a `rebuild` hook; empty if it does not."""
+def why_no_copy(
+    reports: Reports, hosts: CopyHosts, primary: Instance, members: Sequence[Instance], policy: Policy
+) -> str:
+    """Return why a rebuild that agents or the policy provide for would fail without a hook; empty if it would not."""
+    if may_use_agents(primary, policy) and any(report.HasField("copy") for report in reports.values()):
+        running = (member for member in members if member.reading.last_check_valid)
+        return next(filter(None, (why_agents_cannot_copy(member, primary, hosts) for member in running)), "")
     rewinds = policy.rewind and primary.key in reports and reports[primary.key].asks_for_rewinds
     may_be_rebuilt = policy.rebuild_automatically or (policy.rebuild_unacknowledged and not rewinds)
     if not may_be_rebuilt or primary.flavor is None or is_cloned(dialect_of(primary), policy):
         return ""
-    return f"{primary.key} may need a copy after a crash; configure a `rebuild` hook"
+    agents = " or agents that allow copies" if may_use_agents(primary, policy) else ""
+    return f"{primary.key} may need a copy after a crash; configure a `rebuild` hook{agents}"

@@ -33,7 +33,7 @@ from services.recovery.core.model.finding import BlockedFinding
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.health import readiness
-from services.recovery.health.agents import Reports, agent_problems, agents_summary, why_hook_needed
+from services.recovery.health.agents import Reports, agent_problems, agents_summary, why_no_copy
 from services.recovery.health.budget import BURST_S, Budget
 from services.recovery.health.group import (
     NO_QUORUM,
@@ -421,7 +421,7 @@ class HealthMonitor:
         health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])
         health.rebuild_obstacle = self._rebuild_refusals.get(cluster_id, "")
         if primary and not (health.rebuild_obstacle or self._app.node.side_effects.hooks.at(HookPoint.REBUILD)):
-            health.rebuild_obstacle = why_hook_needed(reports, primary, policy)
+            health.rebuild_obstacle = why_no_copy(reports, self._app.node.agents.copy_host, primary, members, policy)
         if published:
             health.primary, health.partner = str(published.endpoint), published.partner
             health.members.extend(roles_to_proto(published.members))

@@ -42,7 +42,7 @@ def replace_file(path: Path, content: bytes, mode: int = 0o600) -> None:
     except BaseException:
         Path(partial).unlink(missing_ok=True)
         raise
-    _sync(path.parent)
+    sync_path(path.parent)
 
 
 @contextmanager
@@ -57,17 +57,18 @@ def complete_directory(path: Path) -> Iterator[Path]:
     partial = Path(tempfile.mkdtemp(".partial", f"{path.name}.", path.parent))
     try:
         yield partial
-        _sync(partial)
+        sync_path(partial)
         partial.rename(path)
     except BaseException:
         shutil.rmtree(partial, ignore_errors=True)
         raise
     for entry in (path, *created):
-        _sync(entry.parent)
+        sync_path(entry.parent)
 
 
-def _sync(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+def sync_path(path: Path) -> None:
+    """Flush a file, or the entries of a directory, to disk; raise `OSError`."""
+    descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)
     finally:

@@ -6,10 +6,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import timedelta
 
+from primacy.recovery.v1.agent_pb2 import CopyOrder, CopyStatus
 from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.servers.agents import AgentFailed, LogOffer
+from services.recovery.core.servers.copies import (
+    CopyHost,
+)
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -54,3 +58,12 @@ class FailingAgents:
 
     async def read_tail(self, server: InstanceKey, recovery_id: str) -> bytes:
         raise self.failure
+
+    def copy_host(self, server: InstanceKey) -> CopyHost | None:
+        return None
+
+    async def copy(self, server: InstanceKey, order: CopyOrder, guard: LeaseGuard | None) -> CopyStatus:
+        raise self.failure
+
+    def end_copy(self, server: InstanceKey, copy_id: str) -> None:
+        pass

@@ -16,6 +16,7 @@ from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import LockOutCommand
 from services.recovery.ports import LockOut
 from services.shared.runtime.clock import utc_now
+from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from tests.support.recovery.fleet import FakeFleet
@@ -80,6 +81,12 @@ class FakeExecutor:
 
     async def uncloned_tables(self, instance: Instance) -> dict[Table, str]:
         return {}
+
+    async def gtid_position_at(self, instance: Instance, place: BinlogPosition) -> str | None:
+        return None
+
+    def donor_login(self) -> tuple[str, str]:
+        return "primacy", ""
 
     async def details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         """Return nothing."""

@@ -13,7 +13,14 @@ from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model import advised
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.rebuild import commits_prevent_copy, is_cloned, needs_backup, needs_hook
+from services.recovery.core.procedures.rebuild import (
+    agent_obstacle,
+    commits_prevent_copy,
+    is_cloned,
+    may_use_agents,
+    needs_backup,
+    needs_hook,
+)
 from services.recovery.core.procedures.rejoin import why_data_differs, why_not_attach
 from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
@@ -142,7 +149,9 @@ def _preparations(
     if plan.successor is None:
         steps = [*_start(server), *_upgrade(known, server), *_against_refusal(known, server, primary)]
         if plan.kind is RecoveryKind.REBUILD and _lacks_hook(known, server):
-            return None
+            if (obstacle := agent_obstacle(server, primary, known.situation(server.key))) is None:
+                return None
+            steps += [ByHand(f"enable the copy: {obstacle}")] if obstacle and not _is_down(server) else []
         if not (steps or is_explained):
             return None
         if not primary.writable and not known.cluster.is_serving(primary):
@@ -167,12 +176,11 @@ def _instead(known: DecisionInput, server: Instance, primary: Instance, plan: Pl
     if plan.kind is RecoveryKind.REJOIN:
         return NO_ADVICE
     restore = ByHand(f"restore a backup of {primary.key} on {key}, and start its replication by SQL")
-    hook = (
-        by_hand("configure a `rebuild` hook, with which primacy can copy it")
-        if _lacks_hook(known, server)
-        else NO_ADVICE
-    )
-    return Advice.of(*_start(server), ByHand(f"back up {key}"), restore) | hook
+    advice = Advice.of(*_start(server), ByHand(f"back up {key}"), restore)
+    if not _lacks_hook(known, server) or agent_obstacle(server, primary, known.situation(key)) is not None:
+        return advice
+    agents = " or agents that allow copies" if may_use_agents(server, known.cluster.policy) else ""
+    return advice | by_hand(f"configure a `rebuild` hook{agents}, with which primacy can copy it")
 
 
 def _start(server: Instance) -> list[StartServer]:

@@ -18,6 +18,10 @@ from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.stops import is_backup_stop
 from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, numbered
+from services.recovery.core.servers.copies import (
+    CopyHosts,
+    no_copy_host,
+)
 from services.recovery.core.servers.positions import (
     channel_from,
     executed,
@@ -152,6 +156,7 @@ class Situation:
         extra: REJOIN: what is known about the errant transactions of the instance; None = nothing.
         primary_donor: A rebuild must copy from the primary.
         rebuild_hook: The hook that copies a server, as steps name it; empty: there is none.
+        copy_hosts: What agents report about copies.
         passed_over: Replicas chosen instead of the most advanced one that did not catch up with it.
         catch_up_timeout: Longest wait for a replica that has changes to apply.
         between: Dead replicas of the failed primary whose own replicas are candidates; None: as in the snapshot.
@@ -180,6 +185,7 @@ class Situation:
     extra: ExtraTransactions | None = None
     primary_donor: bool = False
     rebuild_hook: str = ""
+    copy_hosts: CopyHosts = no_copy_host
     catch_up_timeout: timedelta = timedelta(seconds=10)
     between: frozenset[InstanceKey] | None = None
 

@@ -138,6 +138,7 @@ class RecoveryMachine:
         self.run.rebuild_hook = next((hook.subject for hook in side_effects.hooks.at(HookPoint.REBUILD)), "")
         self.run.has_agent = has_agent and PROCEDURES[recovery.kind] is failover
         self.run.asks_for_rewinds = asks_for_rewinds
+        self.run.copy_hosts = side_effects.copy_hosts
         self.run.has_routers = side_effects.has_routers
         self._side_effects = SideEffectSchedule(self.run, side_effects)
         self._late_fences = LateFences(self.run)

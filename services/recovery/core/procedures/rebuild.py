@@ -21,6 +21,10 @@ from services.recovery.core.procedures.rejoin import attach, why_not_attach
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.safety.durability import before_writes, has_other_acknowledger
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
+from services.recovery.core.servers.copies import (
+    BY_AGENTS,
+    why_agents_cannot_copy,
+)
 from services.recovery.core.servers.inventory import Inventory, why_not_cloned
 from services.recovery.core.servers.replicate_from import configured_delay, has_filters
 from services.recovery.core.steps import sequences
@@ -84,7 +88,8 @@ def rebuild(run: Run) -> Procedure[None]:
 
 
 def _plan_of(run: Run) -> Plan:
-    return plan_rebuild(run.situation(target=run.recovery.successor, rebuild_hook=run.rebuild_hook))
+    primary = run.recovery.successor
+    return plan_rebuild(run.situation(target=primary, rebuild_hook=run.rebuild_hook, copy_hosts=run.copy_hosts))
 
 
 def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
@@ -174,14 +179,18 @@ def plan_rebuild(situation: Situation) -> Plan:
         return refused(situation, (), PlanRefusal.VETO, f"the durability of {primary.key} is reconciled first")
 
     clones = is_cloned(dialect_of(server), situation.policy)
-    if not clones and not situation.rebuild_hook:
+    agent_donors = _agent_donors(server, primary, situation)
+    if not (clones or agent_donors or situation.rebuild_hook):
+        if obstacle := agent_obstacle(server, primary, situation):
+            return refused(situation, (), PlanRefusal.NOT_SUPPORTED, f"{server.key} cannot be copied: {obstacle}")
+        agents = " or agents that allow copies" if may_use_agents(server, situation.policy) else ""
         reason = (
-            f"the copy to {server.key} needs a `rebuild` hook, see docs/how-to/rebuild.md; or restore it from a"
-            f" backup after an export of its errant transactions, and then rejoin it"
+            f"the copy to {server.key} needs a `rebuild` hook{agents}, see docs/how-to/rebuild.md; or restore it from"
+            f" a backup after an export of its errant transactions, and then rejoin it"
         )
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
-    donors = (donor for donor in _donors(server, primary, situation) if not clones or _can_clone(server, donor))
-    if (donor := next(donors, None)) is None:
+    donors = agent_donors or _donors(server, primary, situation)
+    if (donor := next((donor for donor in donors if not clones or _can_clone(server, donor)), None)) is None:
         by_hook = "set --rebuild-by-hook in its policy" if situation.rebuild_hook else "use a `rebuild` hook"
         reason = (
             f"no healthy server has a version from which {server.key} ({server.version}) can be cloned: run that"
@@ -205,10 +214,11 @@ def plan_rebuild(situation: Situation) -> Plan:
             step_on(server, StepKind.COPY, clone_operations(donor.key), source=donor.key),
         ]
     else:
+        by_agents = BY_AGENTS if agent_donors else ""
         steps = [
-            step_on(server, StepKind.PREPARE, source=donor.key),
+            step_on(server, StepKind.PREPARE, source=donor.key, subject=by_agents),
             *suspension,
-            step_on(server, StepKind.COPY, source=donor.key, subject=situation.rebuild_hook),
+            step_on(server, StepKind.COPY, source=donor.key, subject=by_agents or situation.rebuild_hook),
         ]
     return situation.plan(primary.key, steps, NO_PROMOTION, followers=(server.key,))
 
@@ -225,8 +235,28 @@ def rebuild_order(snapshot: TopologySnapshot, key: InstanceKey) -> tuple[bool, b
 
 
 def is_cloned(dialect: Dialect, policy: Policy) -> bool:
-    """Return whether the rebuild of a server uses the clone plugin, and not a hook."""
+    """Return whether the rebuild of a server uses the clone plugin, and not agents or a hook."""
     return not (dialect.mariadb or dialect.version < _FIRST_CLONE or policy.rebuild_by_hook)
+
+
+def may_use_agents(server: Instance, policy: Policy) -> bool:
+    """Return whether the rebuild of a server prefers a copy by agents to a hook."""
+    return dialect_of(server).mariadb and not policy.rebuild_by_hook
+
+
+def _agent_donors(server: Instance, primary: Instance, situation: Situation) -> list[Instance]:
+    donors = _donors(server, primary, situation) if may_use_agents(server, situation.policy) else []
+    return [donor for donor in donors if not why_agents_cannot_copy(server, donor, situation.copy_hosts)]
+
+
+def agent_obstacle(server: Instance, primary: Instance, situation: Situation) -> str | None:
+    """Return why agents cannot copy any donor to a server; empty if they can, and None if they are not meant to."""
+    donors, hosts = _donors(server, primary, situation), situation.copy_hosts
+    donors = [donor for donor in donors if hosts(donor.key)] or (donors if hosts(server.key) else [])
+    if not donors or not may_use_agents(server, situation.policy):
+        return None
+    reasons = [why_agents_cannot_copy(server, donor, hosts) for donor in donors]
+    return reasons[0] if all(reasons) else ""
 
 
 def _why_needed(server: Instance, primary: Instance, situation: Situation) -> RefusedPlan | None:

@@ -16,6 +16,10 @@ from services.recovery.core.cluster.situation import Situation, absent, instance
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
+from services.recovery.core.servers.copies import (
+    CopyHosts,
+    no_copy_host,
+)
 from services.recovery.core.servers.positions import as_applied
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
@@ -74,7 +78,7 @@ class Run:
         apply_timeout: Longest time without progress of an applier, or the limit of the request.
         readings: Servers as this recovery has read them; they take precedence over the snapshot.
         read_times: When each was read, unless a step has changed it since.
-        rebuild_hook: See `Situation`.
+        rebuild_hook, copy_hosts: See `Situation`.
         has_agent: See `Situation`; as it was when this leader began.
         asks_for_rewinds: The agent of the failed server has reported that each start does, and its policy agrees.
         has_routers: See `SideEffects`.
@@ -100,6 +104,7 @@ class Run:
         self.read_times: dict[InstanceKey, datetime] = {}
         self.route_time: datetime | None = None
         self.rebuild_hook = ""
+        self.copy_hosts: CopyHosts = no_copy_host
         self.has_agent = False
         self.asks_for_rewinds = False
         self.has_routers = False

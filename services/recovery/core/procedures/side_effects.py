@@ -23,6 +23,10 @@ from services.recovery.core.model.hooks import (
 )
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Abort, Run
+from services.recovery.core.servers.copies import (
+    CopyHosts,
+    no_copy_host,
+)
 from services.recovery.core.steps.command import Command
 from services.recovery.core.steps.hook import HookCommand, hook_step
 from services.recovery.core.steps.publish import StoreCommand
@@ -41,6 +45,7 @@ class SideEffects:
         description: The finding in one sentence; empty = not known.
         fence_required: Fencing hooks are called if the failed primary does not respond.
         has_routers: A promotion ends when the routers have the new primary.
+        copy_hosts: See `Situation`.
     """
 
     hooks: Hooks = NO_HOOKS
@@ -49,6 +54,7 @@ class SideEffects:
     description: str = ""
     fence_required: bool = False
     has_routers: bool = False
+    copy_hosts: CopyHosts = no_copy_host
 
 
 NO_SIDE_EFFECTS: Final = SideEffects()

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from typing import Final
 
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.servers.copies import (
+    BY_AGENTS,
+)
 from services.recovery.core.servers.inventory import Inventory
 from services.recovery.core.steps.attach import ChannelCommand
 from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
@@ -16,6 +20,9 @@ from services.recovery.core.steps.operations import AllowDonor, Clone, Operation
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
+
+MAX_RESTART_S: Final = 600.0
+"""How long a copy may take to start. A clone first applies the redo log that its donor has written meanwhile."""
 
 
 class DataCommand(Command):
@@ -55,13 +62,13 @@ class ExportCommand(DataCommand):
 
 
 class CopyCommand(DataCommand):
-    """Replace all data of a server with that of the step's source: by a clone, or by the hook that `subject` names."""
+    """Replace all data of a server with that of the step's source: by a clone, or by what `subject` names."""
 
     kind = StepKind.COPY
     hold = timedelta(seconds=30)
 
     def begin(self, context: Context) -> Command:
-        if not self.step.subject:
+        if self.step.subject in ("", BY_AGENTS):
             return self
         (call,) = context.hook_calls(HookPoint.REBUILD)
         return CopyByHookCommand(self.step, self.recovery, self.instance, call=call)
@@ -88,6 +95,11 @@ class CopyByHookCommand(CopyCommand, HookCommand):
     """A copy that the `rebuild` hook makes."""
 
 
+def not_begun(number: int, reason: str) -> StepResult:
+    """Return the result of a copy that has deleted nothing; see `Recovery.begun_copy`."""
+    return StepResult(number, StepState.SKIPPED, error=f"{reason}; its data is unchanged")
+
+
 def clone_operations(donor: InstanceKey) -> Operations:
     """Return the operations of a clone. MySQL refuses it with `super_read_only`, and may restart writable after it."""
     return AllowDonor(donor), PersistReadOnly(), SetReadOnly(True, administrators=False), Clone(donor)
@@ -98,7 +110,7 @@ class CompareCommand(DataCommand):
     """Check the tables of a copy against those of the step's source.
 
     Attributes:
-        is_clone: The clone plugin has made the copy, and not a hook.
+        is_clone: The clone plugin has made the copy, and not agents or a hook.
         donor: The tables of the source before the copy; None: they are read now.
     """
 

@@ -86,6 +86,7 @@ class MysqlSession(SqlSession):
     referenced_tables = tables.referenced_tables
     have_rows = tables.have_rows
     clone_history = queries.clone_history
+    gtid_position_at = queries.gtid_position_at
     clone_progress = queries.clone_progress
 
 

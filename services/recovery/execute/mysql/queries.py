@@ -1007,6 +1007,16 @@ def clone_history(session: SqlSession) -> CloneHistory:
     return CloneHistory({row["BEGIN_TIME"] for row in completed}, drops)
 
 
+_LOG_SCAN: Final = timedelta(minutes=2)
+"""The server reads the file from its start, which may be a gigabyte."""
+
+
+def gtid_position_at(session: SqlSession, place: BinlogPosition) -> str | None:
+    select = f"SELECT BINLOG_GTID_POS({literal(place.file)}, {place.position:d}) AS position"
+    position = session.query(select, within=_LOG_SCAN)[0][0]["position"]
+    return None if position is None else str(position)
+
+
 def clone_progress(session: SqlSession) -> tuple[int, int]:
     (row,) = session.query(_PROGRESS)[0]
     return int(row["copied"] or 0), int(row["total"] or 0)

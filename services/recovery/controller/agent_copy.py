@@ -1,0 +1,185 @@
+"""Carries out the copy step of a MariaDB server through the agents of its host and of the donor's host.
+
+    check both hosts -> stream and prepare a backup -> give it its position -> swap -> wait for the restart
+
+The server keeps its data until the swap. Agents abandon a copy that is no longer polled, so a new leader starts anew.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from datetime import timedelta
+from typing import Any, Final
+
+from primacy.recovery.v1.agent_pb2 import CopyOrder, CopyStatus
+
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.model.step import StepState
+from services.recovery.core.servers.agents import AgentFailed, AgentRefused
+from services.recovery.core.servers.copies import (
+    gtid_list,
+    history_before,
+    progress_text,
+    size_text,
+    why_agents_cannot_copy,
+)
+from services.recovery.core.servers.replicate_from import endpoint_for
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.rebuild import MAX_RESTART_S, CopyCommand, not_begun
+from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.mapping import duration_to_proto
+from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.instance import Instance
+from services.shared.topology.process import has_restarted
+
+_PRIMARY_STALL, _REPLICA_STALL = timedelta(seconds=5), timedelta(seconds=30)
+"""How long a donor waits for its recipient. In the last stage of a backup, its commits wait too."""
+_MAX_SILENCE_S: Final = 15.0
+"""An agent whose stream was interrupted has connected again by then."""
+_PAUSE_S: Final = 0.1
+
+
+class _CopyFailed(Exception):
+    """The text is the error of the step."""
+
+
+class AgentCopy:
+    """One attempt.
+
+    Attributes:
+        progress: How far it is, for the record of the step.
+    """
+
+    def __init__(
+        self, command: CopyCommand, node: RecoveryNode, guard: LeaseGuard, await_lease: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Prepare it; `await_lease` waits for a late extension of the lease, or raises `LeaseLost`."""
+        assert command.instance is not None
+        assert command.step.source is not None
+        self.progress = ""
+        self._command = command
+        self._node = node
+        self._guard = guard
+        self._await_lease = await_lease
+        self._server = command.instance
+        self._donor = instance_of(node.state.snapshot, command.step.source)
+        self._copy_id = f"{command.recovery.recovery_id}/{command.step.number}"
+        self._may_have_swapped = False
+
+    async def run(self) -> StepResult:
+        """Copy the server, or raise `LeaseLost`. However it ends, both agents are told to stop."""
+        try:
+            outcome = await self._stage()
+            return self._command.done(outcome, await self._swap())
+        except _CopyFailed as failure:
+            return StepResult(self._command.step.number, StepState.FAILED, error=str(failure))
+        finally:
+            for server in (self._donor, self._server):
+                self._node.agents.end_copy(server.key, self._copy_id)
+
+    def with_state_of_data(self, result: StepResult) -> StepResult:
+        """Return the result of `run`, or of its cancellation, as skipped if the server has kept its data."""
+        return result if self._may_have_swapped else not_begun(result.number, result.error)
+
+    async def _stage(self) -> str:
+        """Put a complete copy beside the data of the server; return the outcome of the step."""
+        began_s, executor, server = monotonic_s(), self._node.executor, self._server
+        donor = await executor.read(self._donor)
+        if not donor.reading.last_check_valid or donor.mariadb_gtid_state is None:
+            raise _CopyFailed(f"{donor.key} could not be read: {donor.reading.error}")
+        copy = await self._transfer()
+        position = await executor.gtid_position_at(donor, BinlogPosition(copy.log_file, copy.log_position))
+        if position is None:
+            raise _CopyFailed(f"{donor.key} does not respond, or has purged {copy.log_file} during the copy")
+        history = history_before(position, donor.mariadb_gtid_state.binlog_state)
+        await self._order(server, finish=CopyOrder.Finish(position=gtid_list(position), history=history))
+        while (await self._poll(server)).busy:
+            pass
+        return f"it is a copy of {donor.key}: {size_text(copy.received_bytes)} in {monotonic_s() - began_s:.1f} s"
+
+    async def _transfer(self) -> CopyStatus:
+        """Return the status of the recipient once it has received and prepared a backup."""
+        server, donor = self._server, self._donor
+        receiving, sending = await _both(*(self._order(side, check=CopyOrder.Check()) for side in (server, donor)))
+        if reason := why_agents_cannot_copy(server, donor, self._node.agents.copy_host):
+            raise _CopyFailed(reason)
+
+        user, password = self._node.executor.donor_login()
+        stall = duration_to_proto(_PRIMARY_STALL if donor.key == self._command.successor else _REPLICA_STALL)
+        send = CopyOrder.Send(
+            recipient_certificate=receiving.certificate, user=user, password=password, stall_timeout=stall
+        )
+        sending, began_s = await self._order(donor, send=send), monotonic_s()
+        host = endpoint_for(server, donor.key, self._node.state.snapshot).host
+        receive = CopyOrder.Receive(host=host, port=sending.port, donor_certificate=sending.certificate)
+        receiving = await self._order(server, receive=receive)
+        while sending.busy:
+            self.progress = progress_text(receiving.received_bytes, sending.report.data_bytes, monotonic_s() - began_s)
+            sending, receiving = await _both(self._poll(donor), self._poll(server))
+        while receiving.busy:
+            self.progress = f"copied {size_text(receiving.received_bytes)}; applying the redo log"
+            receiving = await self._poll(server)
+        return receiving
+
+    async def _swap(self) -> Instance:
+        """Have the server restarted with the copy, and return it.
+
+        Like a clone, the order outlasts the hold of its step: it affects only a server whose role is `copying`.
+        """
+        executor, server = self._node.executor, self._server
+        executor.release([server.key])
+        old = await executor.read(server)
+        if not old.reading.last_check_valid:
+            raise _CopyFailed(f"it could not be read: {old.reading.error}")
+        if not old.read_only or old.executed_gtid_set != server.executed_gtid_set:
+            raise _CopyFailed("it has been writable since its export")
+        self._may_have_swapped, self.progress = True, "waiting for its restart"
+        await self._order(server, swap=CopyOrder.Swap())
+
+        deadline_s, copy = monotonic_s() + MAX_RESTART_S, old
+        while not (copy.reading.last_check_valid and has_restarted(old, copy)):
+            if monotonic_s() > deadline_s:
+                raise _CopyFailed(f"it has not started with the copy: see its log on {server.key.host}, and start it")
+            await asyncio.sleep(_PAUSE_S)
+            await self._poll(server)
+            copy = await executor.read(copy)
+        if not (await self._poll(server)).swapped:
+            self._may_have_swapped = False
+            raise _CopyFailed("it has restarted without the copy: its unit must run the swap, see docs/how-to/agent.md")
+        return copy
+
+    async def _order(self, server: Instance, **kind: Any) -> CopyStatus:
+        deadline_s = monotonic_s() + _MAX_SILENCE_S
+        while not self._node.agents.watches(server.key) and monotonic_s() < deadline_s:  # noqa: ASYNC110  No event.
+            await asyncio.sleep(_PAUSE_S)
+        await self._await_lease()
+        try:
+            return await self._node.agents.copy(server.key, CopyOrder(copy_id=self._copy_id, **kind), self._guard)
+        except AgentFailed as failure:
+            raise _CopyFailed(f"the agent of {server.key}: {failure}") from None
+
+    async def _poll(self, server: Instance) -> CopyStatus:
+        """Return the status of one side. While that side is busy, it responds after half a second."""
+        deadline_s = monotonic_s() + _MAX_SILENCE_S
+        while True:
+            try:
+                return await self._node.agents.copy(server.key, CopyOrder(copy_id=self._copy_id), None)
+            except AgentFailed as failure:
+                if isinstance(failure, AgentRefused) or monotonic_s() > deadline_s:
+                    raise _CopyFailed(f"the agent of {server.key}: {failure}") from None
+            await asyncio.sleep(_PAUSE_S)
+
+
+async def _both(*requests: Awaitable[CopyStatus]) -> list[CopyStatus]:
+    """Return the results of both sides. A failure of one makes the other fail too, so the error names all."""
+    results = await asyncio.gather(*requests, return_exceptions=True)
+    errors = [result for result in results if isinstance(result, BaseException)]
+    for error in errors:
+        if not isinstance(error, _CopyFailed):
+            raise error
+    if errors:
+        raise _CopyFailed("; ".join(map(str, errors)))
+    return [result for result in results if isinstance(result, CopyStatus)]
