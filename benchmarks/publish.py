@@ -32,6 +32,7 @@ _QUICK: Final[tuple[_Benchmark, ...]] = (
     ("idle", "idle", {"SECONDS": "10"}),
     *(("fleet", "fleet", {"INSTANCES": size, **_FLEET}) for size in ("1000", "10000")),
 )
+_AVAILABILITY: Final[_Benchmark] = ("availability", "availability", {})
 _FULL: Final[tuple[_Benchmark, ...]] = (
     *_QUICK[:3],
     ("idle", "idle", {"SECONDS": "60"}),
@@ -40,10 +41,13 @@ _FULL: Final[tuple[_Benchmark, ...]] = (
     *(("paths", "failover", {"MODE": mode}) for mode in ("client", "haproxy", "forwarder", "leader")),
     ("planned", "planned", {}),
     ("planned", "planned", {"BUSY": "1"}),
+    _AVAILABILITY,
 )
-_SEPARATE: Final = ("outages", "node", "fleet")
+_SEPARATE: Final = ("outages", "node", "fleet", "availability")
 """The sections that can be measured without the others."""
 _SELECTING: Final = (
+    "SEED",
+    "CELLS",
     "NODES",
     "TIMEOUT_S",
     "MODE",
@@ -80,7 +84,8 @@ def main() -> None:
         earlier = map(json.loads, RESULTS.read_text(encoding="utf-8").splitlines())
         lines = [line for line in earlier if line.get("of", line["section"]) not in chosen]
         lines += (machine | {"of": section} for section in chosen)
-    for section, module, variables in _FULL if is_full else _QUICK:
+    requested = [_AVAILABILITY] if "availability" in chosen else []
+    for section, module, variables in _FULL if is_full else (*_QUICK, *requested):
         if chosen and section not in chosen:
             continue
         start_s = time.monotonic()

@@ -57,12 +57,15 @@ def cpu_quota(pids: Iterable[int], cores: float) -> Iterator[None]:
             (group / ("cpu.cfs_quota_us" if is_v1 else "cpu.max")).write_text(str(round(cores * _PERIOD_US)))
         except OSError as error:
             raise MissingPrerequisite(f"a CPU quota needs root and the cpu controller of cgroups: {error}") from None
+        memberships = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines())
+        own = next(root / path[1:] for _, names, path in memberships if ("cpu" if is_v1 else "") in names.split(","))
+        origin = own if own.exists() else root  # A container may see only its own group, as the root.
         try:
             _move(pids, group)
             yield
         finally:
             while members := (group / "cgroup.procs").read_text().split():
-                _move(map(int, members), root)
+                _move(map(int, members), origin)
 
 
 def _move(pids: Iterable[int], group: Path) -> None:

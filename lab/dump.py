@@ -16,21 +16,27 @@ from lab.packages import PackageSource, loaded, unpack
 from services.shared.topology.server import Flavor
 
 _MYSQL_CLIENTS: Final = "mysql-client=8.4.2"
-_MARIADB_CLIENTS: Final = PackageSource("MariaDB clients 10.11", "bookworm", ("mariadb-client",), "10.11.")
+_MARIADB_CLIENTS: Final = PackageSource(
+    "MariaDB client 10.11", "bookworm", ("mariadb-client", "mariadb-backup"), "10.11."
+)
 _TOOLKIT: Final = PackageSource("Percona Toolkit 3", "bookworm", ("percona-toolkit",), "3.")
 _TIMEOUT_S: Final = 240
 
 
+def find_client(flavor: Flavor, name: str) -> tuple[str, ...]:
+    """Return the start of a command line of a client such as `mysqldump`. It may install it, and blocks."""
+    if flavor is Flavor.MARIADB:
+        return loaded(_unpacked(_MARIADB_CLIENTS), Path("usr/bin") / name)
+    root = cache_directory() / _MYSQL_CLIENTS.replace("=", "-")
+    with made_once(root) as scratch:
+        if scratch:
+            install(_MYSQL_CLIENTS, scratch / "client")
+    return (str(root / "client/bin" / name),)
+
+
 def client_program(server: LabInstance, name: str) -> tuple[str, ...]:
     """Return the command line with which `mysql` or `mysqldump` logs in as root. It may install them, and blocks."""
-    if server.flavor is Flavor.MARIADB:
-        program = loaded(_unpacked(_MARIADB_CLIENTS), Path("usr/bin") / name)
-    else:
-        root = cache_directory() / _MYSQL_CLIENTS.replace("=", "-")
-        with made_once(root) as scratch:
-            if scratch:
-                install(_MYSQL_CLIENTS, scratch / "client")
-        program = (str(root / "client/bin" / name),)
+    program = find_client(server.flavor, name)
     return *program, f"--defaults-file={option_file(server)}", f"--host={server.host}", f"--port={server.port}"
 
 

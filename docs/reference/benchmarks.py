@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import statistics
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -34,6 +35,14 @@ _PATHS: Final = {
     "forwarder": ("write_outage_ms", "the servers are behind TCP forwarders"),
     "leader": ("write_outage_ms", "the leading node dies with the primary"),
 }
+_FAULTS: Final = {
+    "none": "no fault",
+    "kill": "`kill -9`",
+    "power-cut": "power cut",
+    "blip": "network blip",
+    "starved-nodes": "nodes starved",
+    "restarted-nodes": "nodes restarted",
+}
 _NODE_ROWS: Final = {
     ("start_to_healthy_s", ""): "from the start until healthy, s",
     ("start_cpu_s", ""): "processor time of the start, s",
@@ -55,7 +64,6 @@ _FURTHER: Final = {
     "failover PROFILE=busy": "the outage with 1,000 connections and a write load; needs sysbench",
     "failover MODE=stop": "a primary that hangs, and what it acknowledges when it continues",
     "sites": "sites that are cut off, short network outages, and virtual IPs",
-    "alarms": "false alarms during backups and schema changes; needs sysbench",
     "consensus": "writes, elections and snapshots of the Raft group",
     "probe": "the cost of a probe",
     "analysis": "the cost of the rules",
@@ -91,6 +99,7 @@ def benchmarks_page() -> str:
     blocks = (
         *_introduction(machine),
         *dated("outages", _outages),
+        *dated("availability", _availability),
         *_round_trips(_where(lines, section="round_trips")),
         *_paths(_where(lines, section="paths")),
         *_agent(_where(lines, section="agent")),
@@ -180,6 +189,58 @@ def _order(case: Sequence[Any]) -> tuple[Any, ...]:
 def _fault(case: Line) -> str:
     fault = "`kill -9`" if case["fault"] == "kill" else f"the host vanishes, failure timeout {case['timeout_s']} s"
     return fault + (f", {case['rtt_ms']} ms between sites" if case["rtt_ms"] else "")
+
+
+def _availability(cells: Sequence[Line]) -> Iterable[str]:
+    def outage(cell: Line) -> str:
+        flavor, server_count, durability = cell["mode"].split("/")[2:5]
+        figure = f"{cell['value']:.1f}" + (" †" if cell["awaits_servers"] else "")
+        setup = f"{_FLAVORS[flavor][:2]}{server_count}{'s' if durability == 'strict' else ''}"
+        return f"**{figure} failed** ({setup})" if cell["failures"] else f"{figure} ({setup})"
+
+    yield "## Availability during routine work"
+    yield (
+        "`make bench NAME=availability` checks that primacy neither causes nor prolongs an outage. In each cell, a"
+        " fault happens during a routine activity, while an application writes through HAProxy. Every pair of activity,"
+        " fault, flavour, number of servers, durability and promotion rule occurs; `SEED` chooses the rest. A cell"
+        " fails unless all of this holds:"
+    )
+    yield (
+        "- While the primary works, the application gets no error, except that a switchover closes its connections."
+        " It waits only for the network, a switchover, or the timeout of a pair that has lost its replica.\n"
+        "- When the primary dies, writes resume within 10 s plus those timeouts, or 16 s after a power cut, if a DBA"
+        " would promote a replica without hesitation.\n"
+        "- No acknowledged write is lost, the cluster heals without a person, and the status is true."
+    )
+    if not cells:
+        return
+    by_activity: dict[str, dict[str, list[Line]]] = {}
+    for cell in sorted(cells, key=lambda cell: cell["mode"]):
+        activity, fault = cell["mode"].split("/")[:2]
+        by_activity.setdefault(activity, {name: [] for name in _FAULTS})[fault].append(cell)
+    yield _table(
+        ("longest time without writes, s", *_FAULTS.values()),
+        (
+            (f"`{activity}`", *(", ".join(map(outage, column)) for column in by_fault.values()))
+            for activity, by_fault in by_activity.items()
+        ),
+    )
+    yield (
+        "My is MySQL, and Ma is MariaDB, with the number of servers; s is `strict`, for a pair with"
+        " `--degrade-after 5s`. The others have `semi-sync` with `--rebuild-automatically`. Only MariaDB pairs have"
+        " agents. †: the activity leaves no"
+        " replica that may be promoted, or none to acknowledge commits, so writes may wait until a server returns."
+    )
+    failed = [cell for cell in cells if cell["failures"]]
+    yield (
+        f"Of the {len(cells)} cells of seed {cells[0]['seed']}, {len(failed)} failed. Acknowledged writes lost:"
+        f" {sum(cell['lost_writes'] for cell in cells)}. Cells that needed a person:"
+        f" {len(_where(cells, person_needed=True))}. Cells with a false status:"
+        f" {len(_where(cells, status_true=False))}. Nodes for each cluster: {cells[0]['nodes']}. Median load average:"
+        f" {statistics.median(cell['load_average'] for cell in cells):.0f}."
+    )
+    if failed:
+        yield "\n".join(f"- `{cell['mode']}`: {cell['failures'][0].partition(':')[0]}." for cell in failed)
 
 
 def _round_trips(lines: Sequence[Line]) -> Iterable[str]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 import signal
 import threading
@@ -47,6 +46,8 @@ class Ledger:
 
     def __init__(self) -> None:
         self.writes: list[Write] = []
+        self.errors: list[tuple[float, str]] = []
+        """The Unix time and the text of each failed insert or login."""
         self.row_ids = itertools.count(1)
 
     def since(self, send_time: float) -> list[Write]:
@@ -72,8 +73,10 @@ class Application:
 
     def _run(self) -> None:
         while not self._closed.wait(_PAUSE_S if self.address == LOCAL_PROXY else _DIRECT_RETRY_S):
-            with contextlib.suppress(*SQL_ERRORS):
+            try:
                 self._write(self.address)
+            except SQL_ERRORS as error:
+                self._ledger.errors.append((time.time(), str(error)))
 
     def _write(self, address: str) -> None:
         with connect(self.host, address, self._account, _TIMEOUT_S) as connection, connection.cursor() as cursor:

@@ -23,7 +23,7 @@ from lab.directory import RunDirectory, sweep
 from lab.distribution import find_distribution
 from lab.errors import MissingPrerequisite
 from lab.eventually import eventually
-from lab.nodes.agent import Agent, require_capabilities
+from lab.nodes.agent import Agent, copy_settings, require_capabilities
 from lab.nodes.command_line import Done, primacy
 from lab.rebuild_hook import DatabaseHost, rebuild_hook
 from lab.sites.application import LOCAL_PROXY, Application, Ledger, Proxy
@@ -115,8 +115,8 @@ class Sites:
         if self.layout.fleet_policy:
             await self.require(f"policy set fleet {self.layout.fleet_policy} --reason installation")
 
-    async def start_applications(self) -> None:
-        for site in SITES:
+    async def start_applications(self, sites: Collection[str] = SITES) -> None:
+        for site in sites:
             host = self.network.add_host(address(site, 2))
             self.proxies.append(Proxy(host, self.directory / f"haproxy-{site}", self._etc / "haproxy.cfg"))
             self._cleanup.callback(self.proxies[-1].kill)
@@ -128,7 +128,7 @@ class Sites:
         await eventually(lambda: self.ledger.writes, within=_START_S, message=self._log_tails)
         self.direct = self._start_application(self.proxies[0].host, self.servers[0].host.address)
 
-    async def command(self, line: str) -> Done:
+    async def command(self, line: str, *, within_s: float = 30) -> Done:
         """Run `primacy LINE` on the workstation, as an administrator."""
         environment = {
             "PRIMACY_NODES": ",".join(node_address(node.site) for node in self.nodes if node not in self.down),
@@ -140,17 +140,18 @@ class Sites:
             *shlex.split(line),
             environment=environment if self.nodes else {},
             namespace=self._workstation.namespace,
+            within_s=within_s,
         )
 
     async def require(self, line: str) -> str:
         """Repeat a command until it succeeds, for example after an election; return its output."""
 
         async def attempt() -> Done:
-            result = await self.command(line)
+            result = await self.command(line, within_s=_START_S)
             assert result.code == 0, result.err or result.out
             return result
 
-        return (await eventually(attempt, within=45, message=f"primacy {line}")).out
+        return (await eventually(attempt, within=_START_S, message=f"primacy {line}")).out
 
     async def call(self, method: Callable[[Api], Awaitable[_T]]) -> _T:
         """Return the response of any node, or raise `NodeUnavailable`."""
@@ -186,9 +187,8 @@ class Sites:
         disk = self._cleanup.enter_context(contextlib.closing(Disk(self.directory / host.address / "disk")))
         run("cp", "--archive", self._template.data, disk.path / "data")
         root, certificates = self.credentials.root, self._etc / "mysql"
-        server = Server(
-            spec, self.layout, self._distribution, server_id, host, disk, root, certificates, self._agent_on(host)
-        )
+        agent = self._agent_on(host, disk)
+        server = Server(spec, self.layout, self._distribution, server_id, host, disk, root, certificates, agent)
         self.servers.append(server)
         self._cleanup.push_async_callback(server.kill)
         self._cleanup.callback(server.agent.kill)
@@ -203,12 +203,13 @@ class Sites:
         await server.set_read_only()
         return server
 
-    def _agent_on(self, host: Host) -> Agent:
+    def _agent_on(self, host: Host, disk: Disk) -> Agent:
+        copies = copy_settings(disk.path / "data") if self.layout.agents_copy else {}
         name = f"{self._etc}/agent-{host.address}"
         settings = {
-            "nodes": [node_address(site) for site in SITES],
+            "nodes": [node_address(site) for site in self.layout.node_sites],
             "tls": {"ca_file": f"{self._etc}/ca.pem", "key_file": f"{name}.key", "cert_file": f"{name}.pem"},
-            "servers": [{"port": PORT, "virtual_ips": VIRTUAL_IPS if self.layout.virtual_ips else ()}],
+            "servers": [{"port": PORT, "virtual_ips": VIRTUAL_IPS if self.layout.virtual_ips else (), **copies}],
         }
         if self.layout.virtual_ips:
             self.network.add_to_lan(host)
@@ -278,7 +279,7 @@ class Sites:
 
     async def _create_secrets(self) -> None:
         etc, credentials = self._etc, self.credentials
-        nodes = (f"sign-node {site} --host {node_address(site)}" for site in SITES)
+        nodes = (f"sign-node {site} --host {node_address(site)}" for site in self.layout.node_sites)
         servers = " ".join(f"--host {address(site, number)}" for site in SITES for number in _SERVER_IDS)
         authorities = {
             etc: (*nodes, "sign-user ann --role admin", "sign-user haproxy --role viewer"),
@@ -307,7 +308,7 @@ class Sites:
 
     async def _serve_rebuild_hook(self) -> dict[str, str]:
         """Serve the hook for MariaDB on the workstation; return the settings with which nodes call it."""
-        if self.layout.flavor is not Flavor.MARIADB:
+        if self.layout.flavor is not Flavor.MARIADB or self.layout.agents_copy:
             return {}
 
         def host_at(endpoint: str) -> DatabaseHost:
@@ -324,8 +325,9 @@ class Sites:
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.load_verify_locations(self._etc / "ca.pem")
         tls.load_cert_chain(self._etc / "ann.pem", self._etc / "ann.key")
-        for site in SITES:
-            environment = node_environment(site, self._etc, self.credentials, seed.endpoint) | settings
+        sites = self.layout.node_sites
+        for site in sites:
+            environment = node_environment(site, self._etc, self.credentials, seed.endpoint, sites) | settings
             host = self.network.add_host(node_address(site))
             node = Node(site, host, self.directory / site, environment, Api(self._workstation, site, tls))
             self.nodes.append(node)

@@ -25,7 +25,7 @@ from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from lab import Credentials
 from lab.nodes.forked import ForkedProcess
-from lab.sites.network import SITES, Host, address
+from lab.sites.network import Host, address
 
 CLUSTER: Final = "shop"
 SERVICE_USER: Final = 65534
@@ -63,6 +63,11 @@ class Node:
 
     def __repr__(self) -> str:
         return f"the node in {self.site}"
+
+    @property
+    def pids(self) -> list[int]:
+        """The process ids of the services that run."""
+        return [process.pid for process in self._processes.values() if process.running]
 
     def start(self) -> None:
         """Start the services that do not run."""
@@ -129,6 +134,10 @@ class Api:
 
     async def health(self) -> health_pb2.FleetHealth:
         return (await self._call("HealthService/GetHealth", health_pb2.GetHealthResponse())).fleet
+
+    async def cluster_health(self) -> health_pb2.ClusterHealth:
+        response = await self._call("HealthService/GetHealth", health_pb2.GetHealthResponse(), cluster=CLUSTER)
+        return response.clusters[0] if response.clusters else health_pb2.ClusterHealth()
 
     async def agents(self) -> dict[str, health_pb2.AgentReport]:
         """Return the reports of agents, by server."""
@@ -199,11 +208,12 @@ class Api:
         return body
 
 
-def node_environment(site: str, etc: Path, credentials: Credentials, seed: str) -> dict[str, str]:
+def node_environment(site: str, etc: Path, credentials: Credentials, seed: str, sites: Iterable[str]) -> dict[str, str]:
     """Write the file of a site's node, and return the variables that its services need.
 
     Args:
         etc: Has the certificates, and each password in a file named after its user.
+        sites: Those of all nodes.
     """
     members = "".join(
         f'''
@@ -213,7 +223,7 @@ def node_environment(site: str, etc: Path, credentials: Credentials, seed: str) 
         site = "{member}"
         address = "{node_address(member)}"
         '''
-        for number, member in enumerate(SITES, start=1)
+        for number, member in enumerate(sites, start=1)
     )
     file = etc / f"{site}.toml"
     file.write_text(

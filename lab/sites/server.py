@@ -18,11 +18,11 @@ from pymysql.cursors import DictCursor
 from lab import Account, Flavor, ServerFailed
 from lab.distribution import Distribution
 from lab.eventually import eventually
-from lab.nodes.agent import Agent
+from lab.nodes.agent import Agent, is_swap_due
 from lab.options import Role, server_options
 from lab.process import ServerProcess
 from lab.sites.disk import Disk
-from lab.sites.network import Host
+from lab.sites.network import SITES, Host
 from lab.tls import unverified
 from lab.topology import InstanceSpec
 
@@ -61,6 +61,9 @@ class Layout:
         co_primary: Replica from which the primary replicates as well; empty = none.
         fleet_policy: Options of `primacy policy set fleet`; empty = none.
         virtual_ips: The agents manage `VIRTUAL_IPS`.
+        options: Further options of every server, which win over all others.
+        node_sites: The sites that have a node.
+        agents_copy: Running agents copy MariaDB servers instead of the rebuild hook, and prepare each start.
     """
 
     name: str
@@ -74,6 +77,9 @@ class Layout:
     co_primary: str = ""
     fleet_policy: str = ""
     virtual_ips: bool = False
+    options: tuple[str, ...] = ()
+    node_sites: tuple[str, ...] = SITES
+    agents_copy: bool = False
 
 
 def connect(client: Host, address: str, account: Account, timeout_s: float) -> pymysql.Connection[DictCursor]:
@@ -151,17 +157,19 @@ class Server:
         options = ("--defaults-file=/dev/null", *options[1:])  # `--no-defaults` also ignores what was persisted.
         command = ("env", f"MYSQLD_PARENT_PID={os.getpid()}", *self.distribution.program, *options, *further_options)
 
-        def spawn() -> ServerProcess:
+        async def spawn() -> ServerProcess:
+            if self.layout.agents_copy and self.agent.running:
+                await self.agent.before_start(PORT)
             with self.host.entered():
                 self._process = ServerProcess(command, directory=log.parent)
             return self._process
 
         async def supervise(child: ServerProcess) -> None:
-            while (code := child.exit_code) in (None, _RESTART_EXIT):
-                child = spawn() if code else child
+            while (code := child.exit_code) in (None, _RESTART_EXIT) or is_swap_due(self.disk.path / "data"):
+                child = child if code is None else await spawn()
                 await asyncio.sleep(0.1)
 
-        process = spawn()
+        process = await spawn()
         self._supervisor = asyncio.create_task(supervise(process))
 
         async def responds() -> bool:
@@ -285,4 +293,4 @@ class Server:
         if not layout.stock_channels:
             options.append(f"--{replica}-net-timeout=2")
         read_only = replica_file or layout.option_file is OptionFile.ALL_READ_ONLY
-        return Role(replica=read_only, semi_sync=True, extra=tuple(options))
+        return Role(replica=read_only, semi_sync=True, extra=(*options, *layout.options))

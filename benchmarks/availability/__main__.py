@@ -1,0 +1,17 @@
+"""Runs the cells that the variables select."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from benchmarks.availability.cells import selected_cells
+from benchmarks.availability.runner import run
+
+if __name__ == "__main__":
+    seed = int(os.environ.get("SEED") or 1)
+    try:
+        cells = selected_cells(seed, (os.environ.get("CELLS") or "*").split(","))
+    except ValueError as error:
+        sys.exit(str(error))
+    run(cells, seed, int(os.environ.get("JOBS") or 2))

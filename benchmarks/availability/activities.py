@@ -1,0 +1,251 @@
+"""What a DBA does in an ordinary month. The fault happens at the `yield` of an activity."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import enum
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
+from typing import Final
+
+from benchmarks.availability.cluster import ActivityFailed, Cluster
+from lab.sites import CLUSTER, SQL_ERRORS, Server
+
+_REPORT: Final = ("START TRANSACTION WITH CONSISTENT SNAPSHOT", "SELECT COUNT(*) FROM app.orders")
+_ABSENCE_S: Final = 8
+"""Right after the loss of a replica, not even a DBA could tell whether it alone had the last writes."""
+
+
+class ReplicaState(enum.Enum):
+    """What an activity leaves of its replica, for a DBA who needs a new primary."""
+
+    USABLE = enum.auto()
+    WITHHELD = enum.auto()
+    """It replicates, but an operator has ordered to leave it alone."""
+    ABSENT = enum.auto()
+    """It receives nothing, or may stop at any moment."""
+
+
+@dataclass(frozen=True, slots=True)
+class Activity:
+    """A routine activity.
+
+    Attributes:
+        is_unannounced_stop: The replica stops acknowledging for a while, and primacy was not informed.
+        moves_primary: It includes a switchover, which closes each connection once.
+    """
+
+    run: Callable[[Cluster], AsyncIterator[None]]
+    replica: ReplicaState = ReplicaState.USABLE
+    is_unannounced_stop: bool = False
+    moves_primary: bool = False
+
+
+async def dump_replica(cluster: Cluster) -> AsyncIterator[None]:
+    position = "--dump-slave=2 --gtid" if cluster.replica.mariadb else "--dump-replica=2"
+    async with cluster.slow_backup(cluster.replica, "mysqldump", f"--single-transaction {position} app"):
+        yield
+
+
+async def dump_primary(cluster: Cluster) -> AsyncIterator[None]:
+    position = "--master-data=2 --gtid" if cluster.primary.mariadb else "--source-data=2"
+    async with cluster.slow_backup(cluster.primary, "mysqldump", f"--single-transaction --flush-logs {position} app"):
+        yield
+
+
+async def locking_dump(cluster: Cluster) -> AsyncIterator[None]:
+    """With its default options, a dump locks the tables, so the applier waits."""
+    async with cluster.slow_backup(cluster.replica, "mysqldump", "app"):
+        yield
+
+
+async def backup_replica(cluster: Cluster) -> AsyncIterator[None]:
+    async with _physical_backup(cluster, cluster.replica):
+        yield
+
+
+async def backup_primary(cluster: Cluster) -> AsyncIterator[None]:
+    async with _physical_backup(cluster, cluster.primary):
+        yield
+
+
+async def report(cluster: Cluster) -> AsyncIterator[None]:
+    """A long report on the replica, for whose metadata lock a replicated schema change waits."""
+    async with cluster.replica.session(*_REPORT, account=cluster.sites.credentials.app):
+        await cluster.primary.sql("ALTER TABLE app.orders FORCE")
+        yield
+
+
+async def schema_change(cluster: Cluster) -> AsyncIterator[None]:
+    async with _repeating(lambda: cluster.primary.sql("ALTER TABLE app.orders FORCE, ALGORITHM = COPY")):
+        yield
+
+
+async def batch_job(cluster: Cluster) -> AsyncIterator[None]:
+    """Each transaction has 4 MB in the binary log."""
+
+    async def update() -> None:
+        statement = "UPDATE app.orders SET revision = revision + 1"
+        async with cluster.primary.session(statement, account=cluster.sites.credentials.app):
+            pass
+
+    async with _repeating(update):
+        yield
+
+
+async def change_capture(cluster: Cluster) -> AsyncIterator[None]:
+    logs = await cluster.primary.sql("SHOW BINARY LOGS")
+    identity = "--stop-never-slave-server-id" if cluster.primary.mariadb else "--connection-server-id"
+    options = f"--read-from-remote-server --raw --stop-never {identity}=5400 {logs[-1]['Log_name']}"
+    client = "mariadb-binlog" if cluster.primary.mariadb else "mysqlbinlog"
+    async with cluster.program(cluster.primary, client, options) as reader:
+        with contextlib.suppress(TimeoutError):
+            _, error = await asyncio.wait_for(reader.communicate(), 1)
+            raise ActivityFailed(error.decode())
+        yield
+
+
+async def changes_by_sql(cluster: Cluster) -> AsyncIterator[None]:
+    """A new account, a setting, the rotation of logs, and a restart of replication."""
+    await cluster.primary.sql(
+        "DROP USER IF EXISTS analyst",
+        "CREATE USER analyst IDENTIFIED BY 'analyst' ACCOUNT LOCK",
+        "GRANT SELECT ON app.* TO analyst",
+        "ANALYZE TABLE app.orders",
+        "SET GLOBAL long_query_time = 5",
+        "FLUSH BINARY LOGS",
+    )
+    await cluster.replica.sql("FLUSH LOCAL LOGS", "STOP REPLICA", "START REPLICA")
+    yield
+
+
+async def stopped_replica(cluster: Cluster) -> AsyncIterator[None]:
+    await cluster.replica.sql("STOP REPLICA")
+    await asyncio.sleep(_ABSENCE_S)
+    yield
+    await cluster.sites.require(f"server replication start {cluster.replica}")
+
+
+async def reboot(cluster: Cluster) -> AsyncIterator[None]:
+    async with cluster.rebooting(cluster.replica):
+        await asyncio.sleep(_ABSENCE_S)
+        yield
+
+
+async def after_reboot(cluster: Cluster) -> AsyncIterator[None]:
+    async with cluster.rebooting(cluster.replica):
+        pass
+    await asyncio.sleep(3)  # The replica connects, and catches up.
+    yield
+
+
+async def downtime(cluster: Cluster) -> AsyncIterator[None]:
+    await cluster.command(f"server downtime begin {cluster.replica} --for 2h --reason benchmark")
+    yield
+    await cluster.sites.command(f"server downtime end {cluster.replica}")  # A promotion may have ended it.
+
+
+async def verify(cluster: Cluster) -> AsyncIterator[None]:
+    async with _repeating(lambda: cluster.sites.command(f"verify {CLUSTER}", within_s=120)):
+        yield
+
+
+async def drain(cluster: Cluster) -> AsyncIterator[None]:
+    await cluster.command(f"drain {cluster.replica} --reason benchmark")
+    yield
+    await cluster.sites.require(f"undrain {cluster.replica}")
+
+
+async def after_patch(cluster: Cluster) -> AsyncIterator[None]:
+    """What `primacy roll` does with each replica."""
+    await cluster.command(f"drain {cluster.replica} --reason benchmark")
+    async with cluster.rebooting(cluster.replica):
+        pass
+    await cluster.command(f"undrain {cluster.replica}")
+    yield
+
+
+async def after_switchover(cluster: Cluster) -> AsyncIterator[None]:
+    await cluster.command(f"switchover {CLUSTER} --to {cluster.replica}")
+    cluster.primary, cluster.replica = cluster.replica, cluster.primary
+    yield
+
+
+async def after_policy(cluster: Cluster) -> AsyncIterator[None]:
+    for policy in ("--durability async", cluster.setup.policy):
+        await cluster.command(f"policy set {CLUSTER} --replace {policy} --reason benchmark")
+    yield
+
+
+async def after_rebuild(cluster: Cluster) -> AsyncIterator[None]:
+    await cluster.command(f"server rebuild {cluster.replica}")
+    yield
+
+
+async def after_commands(cluster: Cluster) -> AsyncIterator[None]:
+    """The short commands: a pause ends, logs are purged, and another node leads."""
+    await cluster.primary.sql("FLUSH BINARY LOGS")
+    await cluster.command(f"pause {CLUSTER} --reason benchmark")
+    await cluster.command(f"resume {CLUSTER}")
+    await cluster.sites.require(f"server purge-logs {cluster.primary}")
+    if followers := [node for node in cluster.sites.nodes if not await node.api.leads()]:
+        await cluster.command(f"node transfer {followers[0].site}")
+    yield
+
+
+def _physical_backup(cluster: Cluster, server: Server) -> contextlib.AbstractAsyncContextManager[None]:
+    if server.mariadb:
+        return cluster.slow_backup(
+            server, "mariadb-backup", "--backup --stream=xbstream --slave-info --safe-slave-backup"
+        )
+    # Neither Debian nor conda-forge has XtraBackup. These are its statements.
+    return server.session(
+        "LOCK INSTANCE FOR BACKUP", "FLUSH LOCAL BINARY LOGS", "SELECT * FROM performance_schema.log_status"
+    )
+
+
+@contextlib.asynccontextmanager
+async def _repeating(job: Callable[[], Awaitable[object]]) -> AsyncIterator[None]:
+    """Repeat a job with pauses of a second, until the block ends or the job loses its server."""
+
+    async def repeat() -> None:
+        with contextlib.suppress(*SQL_ERRORS):
+            while True:
+                await job()
+                await asyncio.sleep(1)
+
+    task = asyncio.create_task(repeat())
+    try:
+        yield
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+
+
+ACTIVITIES: Final = {
+    activity.run.__name__.replace("_", "-"): activity
+    for activity in (
+        Activity(dump_replica),
+        Activity(dump_primary),
+        Activity(locking_dump),
+        Activity(backup_replica),
+        Activity(backup_primary),
+        Activity(report),
+        Activity(schema_change),
+        Activity(batch_job),
+        Activity(change_capture),
+        Activity(changes_by_sql),
+        Activity(stopped_replica, ReplicaState.ABSENT, is_unannounced_stop=True),
+        Activity(reboot, ReplicaState.ABSENT, is_unannounced_stop=True),
+        Activity(after_reboot, is_unannounced_stop=True),
+        Activity(downtime, ReplicaState.WITHHELD),
+        Activity(verify),
+        Activity(drain, ReplicaState.ABSENT),
+        Activity(after_patch),
+        Activity(after_switchover, moves_primary=True),
+        Activity(after_policy),
+        Activity(after_rebuild),
+        Activity(after_commands),
+    )
+}

@@ -1,0 +1,179 @@
+"""The cluster under test: its installation, and what activities and faults can do with it."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from benchmarks.report import progress
+from lab import Flavor
+from lab.dump import find_client
+from lab.sites import CLUSTER, SITES, Layout, OptionFile, Server, Sites, deploy
+from lab.sites.application import LOCAL_PROXY
+
+CONNECTION_COUNT: Final = 2
+"""The persistent connections of the application."""
+DEGRADE_AFTER_S: Final = 5
+NODE_COUNT: Final = int(os.environ.get("NODES") or 3)
+
+_TOPOLOGIES: Final = {2: "p@dc1 -> r1@dc2", 3: "p@dc1 -> r1@dc2 r2@dc3"}
+_ORDERS: Final = (
+    "CREATE TABLE app.orders (id INT AUTO_INCREMENT PRIMARY KEY, revision INT NOT NULL DEFAULT 0, note TEXT)",
+    "INSERT INTO app.orders (note) VALUES (REPEAT('x', 1000))",
+    *["INSERT INTO app.orders (note) SELECT note FROM app.orders"] * 11,
+)
+"""2 MB, which is more than a pipe takes."""
+_PROGRAM_TIMEOUT_S: Final = 30
+
+
+class ActivityFailed(Exception):
+    """A command or a program of the DBA has failed."""
+
+
+@dataclass(frozen=True, slots=True)
+class Setup:
+    """What is installed. Cells with the same set-up use one cluster, one after the other."""
+
+    flavor: Flavor
+    server_count: int
+    durability: str
+
+    @property
+    def is_strict(self) -> bool:
+        return self.durability == "strict"
+
+    @property
+    def is_pair(self) -> bool:
+        return self.server_count == 2
+
+    @property
+    def has_agents(self) -> bool:
+        """Whether agents rewind and copy the servers. Three MariaDB servers have the rebuild hook instead."""
+        return self.is_pair and self.flavor is Flavor.MARIADB
+
+    @property
+    def policy(self) -> str:
+        """The options of `primacy policy set` with which the cluster should need no operator."""
+        if not self.is_strict:
+            return "--durability semi-sync --rebuild-automatically"
+        return "--durability strict" + (f" --degrade-after {DEGRADE_AFTER_S}s" if self.is_pair else "")
+
+    @property
+    def server_options(self) -> tuple[str, ...]:
+        """What `primacy preflight` and `primacy policy set` ask for, besides starting read-only."""
+        if self.flavor is Flavor.MYSQL:
+            return ("--relay-log-recovery=ON",)
+        return (
+            "--gtid-strict-mode=ON",
+            "--slave-net-timeout=9",
+            "--rpl-semi-sync-slave-enabled=ON",
+            "--rpl-semi-sync-master-wait-point=AFTER_SYNC",
+            *(["--rpl-semi-sync-master-timeout=315360000000"] if self.is_strict else []),
+        )
+
+
+@dataclass(slots=True)
+class Cluster:
+    """The cluster during one cell.
+
+    Attributes:
+        primary: The server that the DBA has last made or found the primary; faults hit it.
+        replica: The replica on which the activity takes place.
+    """
+
+    sites: Sites
+    setup: Setup
+    primary: Server
+    replica: Server
+    _programs: dict[Server, asyncio.subprocess.Process] = field(default_factory=dict)
+
+    async def command(self, line: str) -> None:
+        """Run `primacy LINE` once; raise `ActivityFailed` unless it succeeds."""
+        result = await self.sites.command(line, within_s=120)
+        if result.code:
+            raise ActivityFailed(f"primacy {line}: {result.err or result.out}")
+
+    @contextlib.asynccontextmanager
+    async def program(self, server: Server, client: str, options: str) -> AsyncIterator[asyncio.subprocess.Process]:
+        """Run a client program on the host of a server, until the end of the block at the latest."""
+        program = await asyncio.to_thread(find_client, self.setup.flavor, client)
+        process = self._programs[server] = await asyncio.create_subprocess_exec(
+            *("nsenter", f"--net={server.host.namespace}", *program, "--no-defaults"),
+            *(f"--host={server.host.address}", f"--user={server.root.user}", *options.split()),
+            env={"PATH": os.defpath, "MYSQL_PWD": server.root.password},
+            cwd=self.sites.directory,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.PIPE,
+        )
+        try:
+            yield process
+        finally:
+            await self.kill_program(server)
+
+    async def kill_program(self, server: Server) -> None:
+        """End the client program on the host of a server, if there is one."""
+        if process := self._programs.pop(server, None):
+            with contextlib.suppress(ProcessLookupError):
+                process.kill()
+            await process.communicate()
+
+    @contextlib.asynccontextmanager
+    async def slow_backup(self, server: Server, client: str, options: str) -> AsyncIterator[None]:
+        """Make a backup last as long as the block, by reading the rest of its output only afterwards."""
+        async with self.program(server, client, options) as process:
+            assert process.stdout is not None
+            try:
+                await asyncio.wait_for(process.stdout.readexactly(100_000), _PROGRAM_TIMEOUT_S)
+            except asyncio.IncompleteReadError:
+                raise ActivityFailed((await process.communicate())[1].decode()) from None
+            yield
+            with contextlib.suppress(TimeoutError):  # Its server may have crashed.
+                await asyncio.wait_for(process.communicate(), _PROGRAM_TIMEOUT_S)
+
+    @contextlib.asynccontextmanager
+    async def rebooting(self, server: Server) -> AsyncIterator[None]:
+        """Shut a server down normally, and keep its host silent until the end of the block."""
+        server.signal(signal.SIGTERM)
+        await server.kill(after_s=_PROGRAM_TIMEOUT_S)
+        with self.sites.network.cut_off(server.host.address):
+            server.agent.reboot()
+            yield
+        await self.boot(server)
+
+    async def boot(self, server: Server) -> None:
+        """Start what runs on the host of a server."""
+        if self.setup.has_agents:
+            server.agent.start()
+        await server.start()
+
+
+@contextlib.asynccontextmanager
+async def installed(setup: Setup) -> AsyncIterator[Sites]:
+    """Yield a cluster with its policy, and an application that writes."""
+    layout = Layout(
+        "availability",
+        _TOPOLOGIES[setup.server_count],
+        setup.flavor,
+        option_file=OptionFile.ALL_READ_ONLY,
+        stock_channels=True,
+        agents_copy=setup.has_agents,
+        node_sites=SITES[:NODE_COUNT],
+        options=setup.server_options,
+    )
+    async with deploy(layout, applications=False) as sites:
+        try:
+            await sites.run_agents(sites.servers if setup.has_agents else ())
+            await sites.require("setting set brake.recoveries 0 --reason benchmark")
+            await sites.require(f"policy set {CLUSTER} {setup.policy} --reason benchmark")
+            await sites.servers[0].sql(*_ORDERS, timeout_s=60)
+            await sites.start_applications(SITES[:1])
+            sites.direct.address = LOCAL_PROXY
+            yield sites
+        except Exception as error:
+            progress(f"{setup}: {error!r}\n    logs: {sites.copy_logs(layout.name)}")
+            raise

@@ -1,0 +1,128 @@
+"""Judges a cell by two baselines, which do not depend on the rules of primacy.
+
+1. While the primary works, the application does as well as without primacy, apart from the price of its durability.
+2. When the primary dies, writes resume if a DBA who sees the same servers would promote a replica without hesitation.
+   Otherwise they resume when the servers are back.
+
+In both cases no acknowledged write is lost, the cluster heals without a person, and its status is true.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from primacy.recovery.v1.health_pb2 import VERDICT_CRITICAL, ClusterHealth, Story
+
+from benchmarks.availability.activities import ACTIVITIES, ReplicaState
+from benchmarks.availability.cells import Cell
+from benchmarks.availability.cluster import CONNECTION_COUNT, DEGRADE_AFTER_S
+from benchmarks.availability.faults import FAULTS
+
+_JITTER_S: Final = 2
+"""A pause that a machine with all hosts on it can cause by itself."""
+_PROMOTION_S: Final = 8
+_SEMI_SYNC_TIMEOUT_S: Final = 10
+_RETURN_S: Final = 20
+"""From the return of the last server to the first write."""
+_STATUS_DELAY_S: Final = 15
+"""For how long the status may miss that writes have stopped: commits count as blocked after 10 s."""
+_ALARM_DELAY_S: Final = 8
+"""For how long an alarm may outlast its cause: a server is read every 5 s."""
+
+
+@dataclass(slots=True)
+class Record:
+    """What happened in a cell. Times are Unix times.
+
+    Attributes:
+        return_time: When fault and activity had ended, so that all servers ran.
+        write_times: When each write was acknowledged, in order.
+        primary_changes: How often the next write was acknowledged by another server.
+        statuses: What a node reported, about once a second.
+        person_needed: Why the cell did not end with a healthy cluster; empty = it did.
+    """
+
+    start_time: float
+    fault_time: float = 0
+    return_time: float = 0
+    end_time: float = 0
+    write_times: list[float] = field(default_factory=list)
+    errors: list[str] = field(default_factory=list)
+    lost_count: int = 0
+    primary_changes: int = 0
+    statuses: list[tuple[float, ClusterHealth]] = field(default_factory=list)
+    person_needed: str = ""
+
+    @property
+    def outage_s(self) -> float:
+        """The longest time without an acknowledged write."""
+        return self.longest_pause_s(self.start_time, self.end_time)
+
+    def longest_pause_s(self, start_time: float, end_time: float) -> float:
+        times = (start_time, *(time for time in self.write_times if start_time < time < end_time), end_time)
+        return max(later - earlier for earlier, later in itertools.pairwise(times))
+
+
+def must_await_servers(cell: Cell) -> bool:
+    """Return whether the primary dies, and a DBA could not resume writes without overriding an order or the policy."""
+    replica = ACTIVITIES[cell.activity].replica
+    if not FAULTS[cell.fault].kills_primary or replica is ReplicaState.USABLE:
+        return False
+    has_candidate = not cell.setup.is_pair and cell.rule != "must-not"
+    return not has_candidate or (cell.setup.is_strict and replica is ReplicaState.ABSENT)
+
+
+def allowed_outage_s(cell: Cell) -> float:
+    """Return the longest acceptable time without writes, apart from a wait for servers."""
+    activity, fault = ACTIVITIES[cell.activity], FAULTS[cell.fault]
+    seconds = _JITTER_S + fault.silence_s
+    if fault.kills_primary or activity.moves_primary:
+        seconds += _PROMOTION_S
+    if cell.setup.is_pair and activity.is_unannounced_stop:
+        seconds += DEGRADE_AFTER_S + 2 if cell.setup.is_strict else _SEMI_SYNC_TIMEOUT_S
+    return seconds
+
+
+def failures(cell: Cell, record: Record) -> Iterator[str]:
+    """Yield each way in which a cell has missed the baselines."""
+    limit_s = allowed_outage_s(cell)
+    if must_await_servers(cell):
+        limit_s += max(record.return_time - record.fault_time, 0) + _RETURN_S
+    if record.outage_s > limit_s:
+        yield f"no write for {record.outage_s:.1f} s, instead of at most {limit_s:.0f} s"
+    if not FAULTS[cell.fault].kills_primary:
+        switchover_count = int(ACTIVITIES[cell.activity].moves_primary)
+        if len(record.errors) > switchover_count * CONNECTION_COUNT:
+            yield f"{len(record.errors)} errors although the primary worked, the last: {record.errors[-1]}"
+        if record.primary_changes > switchover_count:
+            yield "a working primary was replaced"
+    if record.lost_count:
+        yield f"{record.lost_count} acknowledged writes are lost"
+    if record.person_needed:
+        yield f"a person is needed: {record.person_needed}"
+    if statement := false_status(cell, record):
+        yield statement
+
+
+def false_status(cell: Cell, record: Record) -> str:
+    """Return the first status that the record of the application contradicts; empty = none."""
+    fault = FAULTS[cell.fault]
+    # Without strict durability, primacy cannot know that a crash has lost nothing.
+    may_be_critical = fault.hits_nodes or (fault.kills_primary and not cell.setup.is_strict)
+    for time, health in record.statuses:
+        story = health.story
+        text = f"after {time - record.start_time:.0f} s: {' '.join((story.now, *story.why))}"
+        is_alarm = story.writes == Story.WRITES_FAIL or (health.verdict == VERDICT_CRITICAL and not may_be_critical)
+        since_time = max(time - _ALARM_DELAY_S, record.start_time)
+        follows_crash = fault.kills_primary and since_time <= record.fault_time <= time
+        if is_alarm and not follows_crash and record.longest_pause_s(since_time, time) < 1:
+            return f"a false alarm {text}"
+        last_write_time = max((write for write in record.write_times if write < time), default=record.start_time)
+        if story.writes == Story.WRITES_WORK and time - last_write_time > _STATUS_DELAY_S:
+            return f"the status misses the outage {text}"
+    if record.lost_count and record.statuses and record.statuses[-1][1].story.nothing_lost:
+        return "the status denies the loss"
+    return ""

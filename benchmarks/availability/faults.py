@@ -1,0 +1,91 @@
+"""The faults. At the `yield` of one that kills the primary, that server is down; it returns afterwards."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from typing import Final
+
+from benchmarks.availability.cluster import Cluster
+from lab.busy import cpu_quota
+
+_BLIP_S: Final = 1.2
+_AFTERMATH_S: Final = 4
+"""How long the activity continues after a harmless fault, so that a wrong reaction can show."""
+
+
+@dataclass(frozen=True, slots=True)
+class Fault:
+    """A fault.
+
+    Attributes:
+        silence_s: For how long the primary is silent, before it responds again or a DBA would call it dead.
+    """
+
+    run: Callable[[Cluster], AsyncIterator[None]]
+    kills_primary: bool = False
+    hits_nodes: bool = False
+    silence_s: float = 0
+
+
+async def none(cluster: Cluster) -> AsyncIterator[None]:
+    await asyncio.sleep(2 * _AFTERMATH_S)
+    yield
+
+
+async def kill(cluster: Cluster) -> AsyncIterator[None]:
+    await cluster.primary.kill()
+    yield
+    await cluster.primary.start()
+
+
+async def power_cut(cluster: Cluster) -> AsyncIterator[None]:
+    """No connection is closed, and the disk loses what was not synced."""
+    server = cluster.primary
+    with cluster.sites.network.cut_off(server.host.address):
+        server.agent.reboot()
+        await server.kill()
+        await cluster.kill_program(server)
+        yield
+        await asyncio.to_thread(server.disk.lose_power)
+    await cluster.boot(server)
+
+
+async def blip(cluster: Cluster) -> AsyncIterator[None]:
+    with cluster.sites.network.cut_off(cluster.primary.host.address):
+        await asyncio.sleep(_BLIP_S)
+    await asyncio.sleep(_AFTERMATH_S)
+    yield
+
+
+async def starved_nodes(cluster: Cluster) -> AsyncIterator[None]:
+    nodes = cluster.sites.nodes
+    with cpu_quota([pid for node in nodes for pid in node.pids], cores=0.02 * len(nodes)):
+        await asyncio.sleep(12)
+    await asyncio.sleep(_AFTERMATH_S)
+    yield
+
+
+async def restarted_nodes(cluster: Cluster) -> AsyncIterator[None]:
+    for node in cluster.sites.nodes:
+        node.signal(signal.SIGKILL)
+    for node in cluster.sites.nodes:
+        node.start()
+    await cluster.sites.require("node wait")
+    await asyncio.sleep(_AFTERMATH_S)
+    yield
+
+
+FAULTS: Final = {
+    fault.run.__name__.replace("_", "-"): fault
+    for fault in (
+        Fault(none),
+        Fault(kill, kills_primary=True),
+        Fault(power_cut, kills_primary=True, silence_s=6),
+        Fault(blip, silence_s=2 * _BLIP_S),  # TCP doubles the pause between its retransmissions.
+        Fault(starved_nodes, hits_nodes=True),
+        Fault(restarted_nodes, hits_nodes=True),
+    )
+}

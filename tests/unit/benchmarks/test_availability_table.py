@@ -1,0 +1,58 @@
+"""The choice of the cells of the availability table, and how they are judged."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from primacy.recovery.v1.health_pb2 import VERDICT_CRITICAL, ClusterHealth, Story
+
+from benchmarks.availability.cells import ALL_CELLS, covering_cells, selected_cells
+from benchmarks.availability.expectations import Record, failures
+
+CELLS = {str(cell): cell for cell in ALL_CELLS}
+QUIET = "dump-replica/none/mysql/2/semi-sync/no-rule"
+CRASH = "dump-replica/kill/mysql/2/semi-sync/no-rule"
+NO_CANDIDATE = "reboot/kill/mysql/3/semi-sync/must-not"
+CRITICAL = ClusterHealth(verdict=VERDICT_CRITICAL)
+WORKING = ClusterHealth(story=Story(writes=Story.WRITES_WORK))
+
+
+def paused(seconds: float) -> Record:
+    """Return a minute whose writes pause from the fault at 10 s on. All servers run again at 25 s."""
+    times = [tick / 2 for tick in range(120) if not 10 < tick / 2 < 10 + seconds]
+    return Record(0, fault_time=10, return_time=25, end_time=60, write_times=times)
+
+
+def test_few_cells_cover_every_pair_of_values() -> None:
+    cells = covering_cells(seed=1)
+
+    assert {pair for cell in cells for pair in cell.pairs} == {pair for cell in ALL_CELLS for pair in cell.pairs}
+    assert len(cells) < len(ALL_CELLS) / 15
+
+
+def test_a_pattern_without_cells_is_an_error() -> None:
+    with pytest.raises(ValueError, match="no cell matches flood"):
+        selected_cells(1, [CRASH, "*/kill/*", "flood/*"])
+
+
+@pytest.mark.parametrize(
+    ("name", "record", "failure"),
+    [
+        pytest.param(QUIET, paused(0), "", id="steady writes"),
+        pytest.param(QUIET, paused(4), "no write for 4.0 s", id="pause beside a working primary"),
+        pytest.param(QUIET, replace(paused(0), errors=["2013"]), "1 errors", id="closed connection"),
+        pytest.param(QUIET, replace(paused(0), primary_changes=1), "a working primary", id="needless failover"),
+        pytest.param(QUIET, replace(paused(0), statuses=[(30, CRITICAL)]), "a false alarm", id="false alarm"),
+        pytest.param(CRASH, replace(paused(4), errors=["2013"], primary_changes=1), "", id="failover"),
+        pytest.param(CRASH, paused(20), "no write for 20.0 s", id="no failover during a dump"),
+        pytest.param(CRASH, replace(paused(1), lost_count=3), "3 acknowledged writes", id="loss"),
+        pytest.param(NO_CANDIDATE, paused(20), "", id="wait for the primary"),
+        pytest.param(NO_CANDIDATE, paused(99), "no write for 50.0 s", id="writes never resume"),
+        pytest.param(NO_CANDIDATE, replace(paused(20), statuses=[(28, WORKING)]), "the status misses", id="silence"),
+    ],
+)
+def test_a_cell_is_judged_by_the_record_of_the_application(name: str, record: Record, failure: str) -> None:
+    reasons = list(failures(CELLS[name], record))
+
+    assert [reason[: len(failure)] for reason in reasons] == ([failure] if failure else [])
