@@ -99,10 +99,11 @@ format: setup ## Format the code
 	@$(BIN)/ruff format .
 	@$(BIN)/ruff check --fix .
 
-lint: setup breaking ## ruff, mypy --strict, import-linter, buf
+lint: setup breaking ## ruff, mypy --strict, import-linter, deptry, buf
 	@echo "==> ruff"; $(BIN)/ruff format --check . && $(BIN)/ruff check .
 	@echo "==> mypy"; $(BIN)/mypy
 	@echo "==> import-linter"; $(BIN)/lint-imports
+	@echo "==> deptry"; $(BIN)/deptry services
 	@echo "==> buf lint"; cd protos && ../$(BIN)/buf lint
 
 API_LINTER := .cache/api-linter-$(API_LINTER_VERSION)/api-linter
@@ -281,6 +282,8 @@ release: setup breaking ## Make a release: make release VERSION=1.0.0 (test data
 	@$(MAKE) --no-print-directory release-data
 	@sed -i "s/^## $(VERSION) (unreleased)$$/## $(VERSION) ($$(date -u +%F))/" CHANGELOG.md
 	@git add --all && git commit --quiet --message "Release $(VERSION)" && git tag --annotate "v$(VERSION)" --message "primacy $(VERSION)"
+	@git rev-parse HEAD > tests/testdata/stores/$(VERSION)/commit
+	@git add --all && git commit --quiet --message "Record the commit of $(VERSION) for the upgrade test"
 	@rm -rf dist && $(MAKE) --silent packages
 	@echo "tagged v$(VERSION); the packages are in dist/. Then: git push --follow-tags"
 

@@ -1,7 +1,7 @@
 """`python -m deploy.packages`: build the .deb and the .rpm for x86-64. Needs no privileges.
 
 The directory /opt/primacy has two layers. Python and the locked dependencies change rarely and are kept in `.cache`;
-the two wheels of this repository are installed on top of a copy.
+the wheel of this repository is installed on top of a copy.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import shutil
 import subprocess
 import tempfile
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -68,7 +68,7 @@ def main() -> None:
         stage = Path(scratch)
         prefix = stage / "primacy"
         _run("cp", "--archive", "--link", _runtime(), prefix)
-        _install(prefix, *_build_wheels(options.directory.resolve(), version))
+        _install(prefix, _build_wheels(options.directory.resolve(), version))
         _compile(prefix, prefix / _LIBRARY / "site-packages/primacy", prefix / _LIBRARY / "site-packages/services")
         _write_completions(prefix, stage)
         # nfpm expands no variables in this field.
@@ -126,11 +126,12 @@ async def _install_python(prefix: Path) -> None:
         shutil.copytree(licenses, prefix / "licenses" / licenses.parents[1].name)
 
 
-def _build_wheels(directory: Path, version: str) -> Sequence[Path]:
+def _build_wheels(directory: Path, version: str) -> Path:
+    """Build both wheels, and return that of the services, which contains the client."""
     print("==> building the wheels", flush=True)
     for project in (".", "clients/python"):
         _run(_UV, "build", "--quiet", "--wheel", "--out-dir", directory, project)
-    return [directory / f"{name}-{version}-py3-none-any.whl" for name in ("primacy", "primacy_client")]
+    return directory / f"primacy-{version}-py3-none-any.whl"
 
 
 def _install(prefix: Path, *requirements: str | Path) -> None:

@@ -1,10 +1,11 @@
-"""Build hook: compiles the protos into typed Python stubs and adds them to the wheel."""
+"""Build hook of both wheels: compiles the protos into typed Python stubs and adds them to the wheel."""
 
 from __future__ import annotations
 
 import shutil
 import sys
 import tempfile
+import zlib
 from importlib import resources
 from pathlib import Path
 from typing import Any
@@ -13,20 +14,28 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 
 class StubsBuildHook(BuildHookInterface):  # type: ignore[misc]  # hatchling ships no types
-    """Includes the protos and their stubs under `primacy/`. The stubs exist only in the wheel."""
+    """Includes the client, the protos and their stubs under `primacy/`. The stubs exist only in the wheel.
+
+    The option `checksum-file` names a further file of the wheel, with the CRC-32 of the descriptors.
+    """
 
     PLUGIN_NAME = "custom"
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Generate the stubs; `version` is hatchling's build target version and does not matter here."""
-        root = Path(self.root)
-        is_sdist = (root / "PKG-INFO").exists()
-        protos = (root if is_sdist else root.parents[1]) / "protos"
+        """Generate the stubs; `version` is the kind of the wheel, `standard` or `editable`."""
+        root, client = Path(self.root).resolve(), Path(__file__).resolve().parent
+        protos = (root if (root / "protos").exists() else root.parents[1]) / "protos"
         self._scratch = tempfile.TemporaryDirectory()
         target = Path(self._scratch.name)
         shutil.copytree(protos / "primacy", target / "primacy")
         generate_stubs(protos, target)
-        build_data["force_include"][str(target / "primacy")] = "primacy"
+        included = build_data["force_include"]
+        included[str(target / "primacy")] = "primacy"
+        if root != client:
+            included[str(client / "primacy/client")] = "primacy/client"
+        if version == "standard" and (checksum_file := self.config.get("checksum-file")):
+            (target / "checksum").write_text(str(zlib.crc32((target / "primacy/descriptors.binpb").read_bytes())))
+            included[str(target / "checksum")] = checksum_file
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         """Delete the stubs."""

@@ -41,6 +41,7 @@ class ForkedProcess:
         seed: int = 0,
         namespace: str = "",
         user: int | None = None,
+        checkout: Path = REPOSITORY,
     ) -> None:
         """Start it in `directory`.
 
@@ -54,6 +55,7 @@ class ForkedProcess:
             seed: Of its hashes. Members of a group must agree although theirs differ.
             namespace: File of the network namespace in which it runs; needs root.
             user: Id of its user and group; needs root.
+            checkout: Another commit, installed in its own `.venv`, whose code it runs.
         """
         request = {
             "module": module,
@@ -70,7 +72,7 @@ class ForkedProcess:
                 empty = stack.enter_context(Path(os.devnull).open("rb"))
                 log = stack.enter_context((directory / "output.log").open("ab"))
                 streams = (empty.fileno(), log.fileno(), log.fileno())
-            server = _server(seed, f"{module}.__main__") if seed else _server(0)
+            server = _server(checkout, seed, f"{module}.__main__") if seed else _server(checkout, 0)
             socket.send_fds(server.requests, [json.dumps(request).encode()], [*streams, report])
         self.pid = self._read()
         self._exit_code: int | None = None
@@ -137,14 +139,15 @@ class _Server:
 
 
 @functools.cache
-def _server(seed: int, *modules: str) -> _Server:
+def _server(checkout: Path, seed: int, *modules: str) -> _Server:
     """Start a server whose hashes have a seed; it imports these modules, by default all."""
     requests, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    python = sys.executable if checkout == REPOSITORY else str(checkout / ".venv/bin/python")
     with theirs:
         process = subprocess.Popen(
-            [sys.executable, "-m", "lab.nodes.fork_server", str(theirs.fileno()), *modules],
-            cwd=REPOSITORY,
-            env={**os.environ, "PYTHONHASHSEED": str(seed), "PYTHONPATH": str(REPOSITORY)},
+            [python, "-m", "lab.nodes.fork_server", str(theirs.fileno()), *modules],
+            cwd=checkout,
+            env={**os.environ, "PYTHONHASHSEED": str(seed), "PYTHONPATH": str(checkout)},
             pass_fds=[theirs.fileno()],
             start_new_session=True,
         )

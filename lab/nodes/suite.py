@@ -40,7 +40,7 @@ from primacy.topology.v1 import topology_pb2
 
 from lab import Fleet, LabInstance
 from lab.eventually import eventually
-from lab.nodes.forked import ForkedProcess
+from lab.nodes.forked import REPOSITORY, ForkedProcess
 from lab.nodes.registry_items import policy_item
 from lab.ports import ports_in_a_row
 from lab.process import ServerProcess
@@ -71,8 +71,11 @@ _ALLOW_ALL: Final = {"PRIMACY_DISCOVERY_ALLOW_INSTANCES": '["*"]'}
 class ServiceProcess:
     """One service of one node."""
 
-    def __init__(self, spec: ProcessSpec, environment: Mapping[str, str], *, forked: bool = True) -> None:
+    def __init__(
+        self, spec: ProcessSpec, environment: Mapping[str, str], *, forked: bool = True, checkout: Path = REPOSITORY
+    ) -> None:
         self.spec = spec
+        self.checkout = checkout
         self._forked = forked
         self._environment = {**spec.environment, **environment}
         self._process: ForkedProcess | ServerProcess | None = None
@@ -102,7 +105,9 @@ class ServiceProcess:
         directory.mkdir(parents=True, exist_ok=True)
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(_PREFIX)}
         if self._forked:
-            self._process = ForkedProcess(self.spec.program[-1], {**inherited, **self._environment}, directory)
+            self._process = ForkedProcess(
+                self.spec.program[-1], {**inherited, **self._environment}, directory, checkout=self.checkout
+            )
         else:
             variables = (f"{name}={value}" for name, value in {**inherited, **self._environment}.items())
             self._process = ServerProcess(("env", "-i", *variables, *PYTHON, *self.spec.program), directory=directory)
@@ -313,6 +318,7 @@ class Suite:
         settings: Mapping[str, str] | None = None,
         default_timers: bool = False,
         forked: bool = True,
+        checkout: Path = REPOSITORY,
     ) -> None:
         """Prepare a suite that watches a fleet.
 
@@ -326,8 +332,10 @@ class Suite:
             settings: Further settings of every service, with their full names.
             default_timers: Elections and leases are as short as in production.
             forked: False = each service starts its own interpreter, which is slow, but needs the memory of production.
+            checkout: As of `ForkedProcess`.
         """
         self._forked = forked
+        self._checkout = checkout
         self._linked = linked
         self._settings = {**_ALLOW_ALL, **({} if default_timers else _LONG_TIMERS), **(settings or {})}
         directory.mkdir(parents=True, exist_ok=True)
@@ -496,7 +504,7 @@ class Suite:
                 **({} if uplink is None else uplink.environment),
                 f"{prefix}ALLOW_VOLATILE_STORE": "true",  # Test directories may be on tmpfs.
             }
-        return ServiceProcess(spec, environment, forked=self._forked)
+        return ServiceProcess(spec, environment, forked=self._forked, checkout=self._checkout)
 
 
 def free_base_port(nodes: int) -> int:

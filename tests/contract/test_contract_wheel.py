@@ -149,8 +149,8 @@ async def test_a_client_with_the_wheel_alone_reads_error_details(met: Met) -> No
     assert refused == ("FAILED_PRECONDITION", "NOT_LEADER", met.leader)
 
 
-def install_product(directory: Path, client: Path, resolution: str) -> Path:
-    """Return the interpreter of a new environment with both wheels and their dependencies, ignoring the lock file."""
+def install_product(directory: Path, resolution: str) -> Path:
+    """Return the interpreter of a new environment with the wheel and its dependencies, ignoring the lock file."""
 
     def uv(*arguments: str | Path) -> None:
         subprocess.run([find_uv(), "--quiet", *arguments], cwd=directory, check=True, timeout=200)
@@ -162,20 +162,22 @@ def install_product(directory: Path, client: Path, resolution: str) -> Path:
     # Only what the command line names counts as direct.
     declared = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["dependencies"]
     options = ("--resolution", resolution, "--only-binary", ":all:", "--compile-bytecode")
-    uv("pip", "install", "--python", interpreter, *options, product, client, *declared)
+    uv("pip", "install", "--python", interpreter, *options, product, *declared)
     return interpreter
 
 
 @pytest.mark.mysql
 @pytest.mark.parametrize("resolution", ["lowest-direct", "highest"])
-async def test_installed_product_fails_over(wheel: Path, tmp_path: Path, resolution: str) -> None:
-    interpreter = install_product(tmp_path, wheel, resolution)
+async def test_installed_product_fails_over(tmp_path: Path, resolution: str) -> None:
+    interpreter = install_product(tmp_path, resolution)
     for package in ("demo", "lab"):  # Without `services`, which has to come from the wheel.
         (tmp_path / package).symlink_to(ROOT / package)
     command = ("env", f"--chdir={tmp_path}", str(interpreter))
 
     code, _, err = await run(*command, "-c", IMPORT_ALL, deadline_s=60)
     assert code == 0, err
+    code, _, err = await run(find_uv(), "pip", "install", "--python", str(interpreter), "rich", deadline_s=60)
+    assert code == 0, err  # Only the demo needs it.
     code, out, err = await run(*command, "-m", "demo", deadline_s=200)
     assert code == 0, out + err
     assert " 0 lost" in out

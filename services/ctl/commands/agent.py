@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from pathlib import Path
 from typing import Annotated, Final, TypedDict
 
@@ -101,11 +102,12 @@ def join(
     if started := start and is_installed:
         systemctl(_UNIT, "enable")  # Also reloads the unit.
         systemctl(_UNIT, "restart")
+    start_command = f"systemctl enable --now {_UNIT}" if has_unit(_UNIT) else f"{sys.executable} -m services.agent"
     lines = [
         line(good("Wrote"), f" {file}, and a certificate for ", strong(", ".join(hosts)), "."),
         line("The agent runs; `primacy status --full` on a node shows its servers.")
         if started
-        else line(f"The agent is not running: `systemctl enable --now {_UNIT}` starts it."),
+        else line(f"The agent is not running: `{start_command}` starts it."),
     ]
     output.show(lines, {"hosts": hosts, "config_file": str(file), "started": started})
 

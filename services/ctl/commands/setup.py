@@ -523,11 +523,12 @@ def _store_in_the_way(files: NodeFiles) -> CtlError:
 
 
 def _empty(files: NodeFiles) -> str:
-    return f"To set this host up again, stop {_TARGET}, and move the content of {files.data_dir} elsewhere"
+    return f"To set this host up again, stop the node, and move the content of {files.data_dir} elsewhere"
 
 
 def _not_started(node: NodeIdentity) -> Line:
-    return line(strong(node.name), f" is set up, but not running: `systemctl enable --now {_TARGET}` starts it.")
+    start = f"systemctl enable --now {_TARGET}" if _has_target() else "primacy up"
+    return line(strong(node.name), f" is set up, but not running: `{start}` starts it.")
 
 
 def _redeeming_command(kind: str, address: str, token: str) -> str:

@@ -7,7 +7,7 @@ import contextlib
 import enum
 import os
 import signal
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Annotated
 
@@ -17,11 +17,17 @@ from primacy.recovery.v1 import recovery_pb2
 from services.ctl.arguments import parse_instance
 from services.ctl.client import RECOVERY, Suite, load_ctl_settings
 from services.ctl.commands.recoveries import ended
+from services.ctl.commands.setup import file_errors
+from services.ctl.configuration import mistakes
 from services.ctl.failure import CtlError, Exit
+from services.ctl.node_files import NodeFiles
 from services.ctl.session import Output, command
+from services.ctl.settings import CtlSettings
 from services.ctl.text import good, line, strong
 from services.ctl.up.layout import (
     PORT_STEP,
+    START_ORDER,
+    ProcessSpec,
     SuiteOptions,
     check_password_file,
     check_ports,
@@ -29,13 +35,15 @@ from services.ctl.up.layout import (
     claimed,
     default_data,
     nodes_of,
+    process_of,
     suite_processes,
 )
 from services.ctl.up.processes import Fork, fork_services
 from services.ctl.up.supervisor import Event, Supervisor, UpEvent, event_json, event_line
 from services.ctl.views.recoveries import recoveries_lines
-from services.shared.runtime.nodes import DEFAULT_BASE_PORT, LAST_OFFSET, Service
-from services.shared.runtime.values import CONFIG_VARIABLE
+from services.shared.runtime.nodes import DEFAULT_BASE_PORT, LAST_OFFSET, NodeAddress, Service
+from services.shared.runtime.settings import load_settings
+from services.shared.runtime.values import CONFIG_VARIABLE, config_path
 
 
 class Policy(enum.StrEnum):
@@ -89,12 +97,10 @@ def up(
     A node consists of all five services, with SQLite stores; nothing else needs to be installed. Prints the address
     of the web console, and a line for each recovery. Restarts services that crash, writes their logs to the data
     directory, and stops everything on Ctrl-C. Other settings of the services are taken from the environment
-    (PRIMACY_DISCOVERY_POLL=1s), or in a file that PRIMACY_CONFIG names.
+    (PRIMACY_DISCOVERY_POLL=1s), or in a file that PRIMACY_CONFIG names. Exits if they are invalid.
+
+    After `primacy init` or `primacy join`, and without options, it runs that node in place of systemd.
     """
-    os.environ.setdefault(CONFIG_VARIABLE, "")  # The file of an installed node does not describe these nodes.
-    if nodes == 1 and not os.environ[CONFIG_VARIABLE]:
-        # No other node could take over, so short timers would only cost processor time.
-        os.environ.setdefault("PRIMACY_CONSENSUS_PROFILE", "wan")
     options = SuiteOptions(
         data=(data or default_data()).expanduser().absolute(),
         node_count=nodes,
@@ -107,27 +113,64 @@ def up(
         policy=policy.value if policy else "",
         environment=os.environ,
     )
+    has_options = options != SuiteOptions(default_data().absolute(), environment=os.environ)
+    files = _set_up_node() if CONFIG_VARIABLE in os.environ or not has_options else None
+    if files is not None and has_options:
+        raise CtlError(f"{files.config_file} describes this node: run `primacy up` without options", Exit.USAGE)
+    if not (_run_local_group(options, output) if files is None else _run_node(files, output)):
+        raise typer.Exit(int(Exit.REFUSED))
+
+
+def _set_up_node() -> NodeFiles | None:
+    """Return the files that `primacy init` or `primacy join` has completed; None = this user can read none."""
+    path = config_path(os.environ)
+    if path is None or not os.access(path, os.R_OK):
+        return None
+    with file_errors():
+        files = NodeFiles.of(None)
+        return files if files.member_id else None
+
+
+def _run_node(files: NodeFiles, output: Output[UpEvent]) -> bool:
+    if problems := mistakes(os.environ):
+        raise CtlError("\n".join(map(str, problems)), Exit.REFUSED)
+    with file_errors():
+        if files.data_dir.stat().st_uid != os.geteuid():  # Its owner could not open the files of another user.
+            raise CtlError(f"{files.data_dir} belongs to another user: start the node as that user", Exit.REFUSED)
+    settings = load_settings(CtlSettings, os.environ)
+    specs = [
+        process_of(settings.node, settings.address, service, files.data_dir / "logs", {}) for service in START_ORDER
+    ]
+    check_ports(specs, "if this node is already running, `primacy status` shows it")
+    return asyncio.run(_supervise((settings.address,), specs, fork_services(specs), output))
+
+
+def _run_local_group(options: SuiteOptions, output: Output[UpEvent]) -> bool:
+    os.environ.setdefault(CONFIG_VARIABLE, "")  # The file of an installed node does not describe these nodes.
+    if options.node_count == 1 and not os.environ[CONFIG_VARIABLE]:
+        # No other node could take over, so short timers would only cost processor time.
+        os.environ.setdefault("PRIMACY_CONSENSUS_PROFILE", "wan")
     check_password_file("--mysql-password-file", options.mysql_password_file)
     check_password_file("--reader-password-file", options.reader_password_file)
     with claimed(options):
         specs = suite_processes(options)
         check_ports(specs)
         check_shape(options)
-        runs_well = asyncio.run(_supervise(options, fork_services(specs), output))
-    if not runs_well:
-        raise typer.Exit(int(Exit.REFUSED))
+        return asyncio.run(_supervise(nodes_of(options), specs, fork_services(specs), output))
 
 
 def _absolute(path: Path | None) -> Path | None:
     return None if path is None else path.expanduser().absolute()
 
 
-async def _supervise(options: SuiteOptions, forks: Mapping[str, Fork], output: Output[UpEvent]) -> bool:
+async def _supervise(
+    nodes: Sequence[NodeAddress], specs: Sequence[ProcessSpec], forks: Mapping[str, Fork], output: Output[UpEvent]
+) -> bool:
     def report(event: Event) -> None:
         output.show([event_line(event)], event_json(event))
 
-    suite = Suite(nodes_of(options), _CALL_TIMEOUT_S, load_ctl_settings())
-    supervisor = Supervisor(suite_processes(options), report, forks)
+    suite = Suite(nodes, _CALL_TIMEOUT_S, load_ctl_settings())
+    supervisor = Supervisor(specs, report, forks)
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         loop.add_signal_handler(number, supervisor.stop)

@@ -126,6 +126,15 @@ def _process(options: SuiteOptions, name: str, node: NodeAddress, service: Servi
         and (file := options.environment.get(_ACKNOWLEDGED_FILE))
     ):
         settings["ACKNOWLEDGED_FILE"] = str(Path(file).with_stem(f"{Path(file).stem}-{name}"))
+    return process_of(
+        name, node, service, options.data / name, {prefix + key: value for key, value in settings.items()}
+    )
+
+
+def process_of(
+    name: str, node: NodeAddress, service: Service, logs: Path, environment: Mapping[str, str]
+) -> ProcessSpec:
+    """Return the process of one service of a node, with its log in the directory `logs`."""
     raft = (node.base_port + RAFT_OFFSET,) if service is Service.CONSENSUS else ()
     return ProcessSpec(
         node=name,
@@ -133,8 +142,8 @@ def _process(options: SuiteOptions, name: str, node: NodeAddress, service: Servi
         program=("-m", f"services.{service.label}"),
         listen=node.endpoint(service),
         ports=(node.base_port + service.value, *raft),
-        environment={prefix + key: value for key, value in settings.items()},
-        log_file=options.data / name / f"{service.label}.log",
+        environment=environment,
+        log_file=logs / f"{service.label}.log",
     )
 
 
@@ -211,12 +220,12 @@ def _kept_shape(file: Path) -> dict[str, object]:
     return kept if isinstance(kept, dict) else {}
 
 
-def check_ports(specs: Sequence[ProcessSpec]) -> None:
+def check_ports(specs: Sequence[ProcessSpec], remedy: str = "stop its listener, or choose another --base-port") -> None:
     """Raise `CtlError` unless all ports are free."""
     for spec in specs:
         for port in spec.ports:
             if not _free(port):
-                message = f"port {port} of {spec.name} is in use; stop its listener, or choose another --base-port"
+                message = f"port {port} of {spec.name} is in use; {remedy}"
                 raise CtlError(message, Exit.REFUSED)
 
 

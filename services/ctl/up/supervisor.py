@@ -1,9 +1,9 @@
 """Keeps the processes of `primacy up` running until asked to stop.
 
 Each process has a task: it starts the process, waits until it listens, then until it ends, and restarts it, with a
-longer delay after every consecutive crash. A process that cannot start does not affect the others, and is retried: the
-cause may be temporary, such as a port that is in use. Processes end with their parent, and are stopped with SIGTERM
-before SIGKILL.
+longer delay after every consecutive crash. If a process is misconfigured at its first start, all are stopped. Once it
+has listened, it is always retried: a mistake in an edited file must not end the other services. Processes end with
+their parent, and are stopped with SIGTERM before SIGKILL.
 """
 
 from __future__ import annotations
@@ -206,7 +206,7 @@ class Supervisor:
         await self._all_listen.wait()
 
     async def run(self) -> bool:
-        """Keep the processes running until `stop`. Return False if a process could not be started by then."""
+        """Keep the processes running until `stop` or a failed first start. Return False if one could not be started."""
         async with asyncio.TaskGroup() as tasks:
             for spec in self._specs:
                 tasks.create_task(self._keep_running(spec))
@@ -220,9 +220,8 @@ class Supervisor:
                 process = self._running.pop(spec.name, None) or await start(spec)
             except OSError as error:  # The log cannot be written, or there are too many processes.
                 backoff = backoff.after_crash(timedelta())
-                self._unable.add(spec.name)
                 words = f"{error.strerror}: {error.filename}" if error.filename else str(error)
-                self._report(Event(EventKind.MISCONFIGURED, spec, 0, None, backoff.delay, words))
+                self._report(self._misconfigured(spec, 0, None, backoff, words))
             else:
                 if not await self._until_end(spec, process):
                     return
@@ -260,9 +259,15 @@ class Supervisor:
     def _ended(self, spec: ProcessSpec, process: Process, backoff: Backoff) -> Event:
         words = last_words(spec.log_file)
         if process.returncode == EXIT_CONFIG:
-            self._unable.add(spec.name)
-            return Event(EventKind.MISCONFIGURED, spec, process.pid, process.returncode, backoff.delay, words)
+            return self._misconfigured(spec, process.pid, process.returncode, backoff, words)
         return Event(EventKind.CRASHED, spec, process.pid, process.returncode, backoff.delay, words)
+
+    def _misconfigured(self, spec: ProcessSpec, pid: int, exit_code: int | None, backoff: Backoff, words: str) -> Event:
+        self._unable.add(spec.name)
+        if spec.name not in self._listening:
+            self._stopping.set()
+        delay = None if self._stopping.is_set() else backoff.delay
+        return Event(EventKind.MISCONFIGURED, spec, pid, exit_code, delay, words)
 
     async def _pause(self, seconds: float) -> None:
         """Wait, but at most until `stop`."""

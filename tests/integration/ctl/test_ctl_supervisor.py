@@ -93,23 +93,25 @@ async def test_crash_is_told_with_the_last_line_of_the_log(tmp_path: Path) -> No
     assert second == first * 2
 
 
-async def test_process_that_cannot_start_is_tried_again_and_leaves_the_others_alone(tmp_path: Path) -> None:
+async def test_process_that_is_misconfigured_at_its_first_start_ends_all(tmp_path: Path) -> None:
     program = "import sys; print('setting X: wrong', file=sys.stderr); sys.exit(78)"
-    blocked = replace(spec(tmp_path, LISTEN), node="node2", log_file=tmp_path)  # A folder.
-    unable, able = replace(spec(tmp_path, program), node="node3"), spec(tmp_path, LISTEN)
-    async with supervised(unable, blocked, able) as (supervisor, events, task):
-        refused = ("node3 analysis", EventKind.MISCONFIGURED, "setting X: wrong")
-        broken = ("node2 analysis", EventKind.MISCONFIGURED, f"Is a directory: {tmp_path}")
+    unable = replace(spec(tmp_path, program), node="node2")
+    async with supervised(unable, spec(tmp_path, LISTEN)) as (_, events, task):
+        assert not await asyncio.wait_for(asyncio.shield(task), 60)
 
-        def told() -> list[tuple[str, EventKind, str]]:
-            return [(event.process.name, event.kind, event.last_words) for event in events]
+    (refusal,) = (event for event in events if event.kind is not EventKind.LISTENING)
+    assert (refusal.kind, refusal.last_words, refusal.restart_in) == (EventKind.MISCONFIGURED, "setting X: wrong", None)
 
-        await eventually(lambda: told().count(refused) > 1 and told().count(broken) > 1, within=10, message=told)
-        await eventually(lambda: ("node1 analysis", EventKind.LISTENING, "") in told(), within=10, message=told)
-        assert all(event.restart_in for event in events if event.kind is EventKind.MISCONFIGURED)
-        assert not [event for event in events if event.kind is EventKind.CRASHED]
-        supervisor.stop()
-        assert not await asyncio.wait_for(asyncio.shield(task), 10)
+
+async def test_process_that_cannot_restart_is_retried(tmp_path: Path) -> None:
+    process = spec(tmp_path, LISTEN)
+    async with supervised(process) as (supervisor, events, task):
+        await asyncio.wait_for(supervisor.all_listen(), 60)
+        process.log_file.unlink()
+        process.log_file.mkdir()
+        os.kill(events[0].pid, signal.SIGKILL)
+        await eventually(lambda: sum(event.kind is EventKind.MISCONFIGURED for event in events) > 1, within=60)
+        assert not task.done()
 
 
 async def test_stop_ends_the_process_and_is_no_crash(tmp_path: Path) -> None:

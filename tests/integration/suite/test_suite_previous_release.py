@@ -1,0 +1,143 @@
+"""A rolling upgrade from the code of the previous release, under writes."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+from typing import Final
+
+import grpc
+import pytest
+
+from benchmarks.checkouts import checkout_of
+from lab import Flavor, Fleet, Lab, LabInstance
+from lab.errors import MissingPrerequisite
+from lab.eventually import eventually
+from lab.nodes.command_line import primacy
+from lab.nodes.consensus_group import STEADY
+from lab.nodes.forked import REPOSITORY
+from lab.nodes.suite import Suite, SuiteNode
+from lab.replication import execute_unlogged, is_replicating
+from lab.writer import Writer
+from services.shared.group_version import MAX_GROUP_VERSION
+from services.shared.runtime.nodes import Service
+from tests.support.release_stores import STORES
+
+_WITHIN_S: Final = 180
+_PREVIOUS: Final = STORES / re.findall(r"^## (\S+)", (REPOSITORY / "CHANGELOG.md").read_text(), re.MULTILINE)[1]
+
+
+@pytest.fixture
+def previous() -> Path:
+    try:
+        return checkout_of((_PREVIOUS / "commit").read_text().strip())
+    except SystemExit as missing:
+        raise MissingPrerequisite(f"{missing}: run `git fetch --unshallow`") from None
+
+
+async def run(node: SuiteNode, command: str) -> str:
+    done = await primacy(*command.split(), "--nodes", str(node.node), "--timeout", "60s", within_s=_WITHIN_S)
+    assert done.code == 0, done
+    return done.out
+
+
+async def await_agreement(suite: Suite, group_version: int) -> None:
+    """Wait until all nodes have applied the same entries, and assert that they have the same state."""
+
+    async def digests() -> set[object]:
+        views = [await node.status() for node in suite.nodes]
+        assert not any(view.quarantine for view in views)
+        positions = {(view.applied_index, view.group_version) for view in views}
+        return {view.state_digest for view in views} if positions == {(views[0].last_index, group_version)} else set()
+
+    assert len(await eventually(digests, within=_WITHIN_S, retry_on=grpc.aio.AioRpcError, message=suite.logs)) == 1
+
+
+async def install(suite: Suite, node: SuiteNode, checkout: Path) -> None:
+    node.kill()
+    for process in node.processes.values():
+        process.checkout = checkout
+    node.start()
+    await suite.caught_up(within=_WITHIN_S)
+
+
+async def fail_over(suite: Suite, fleet: Fleet, writer: Writer, leader: SuiteNode) -> LabInstance:
+    """Kill the primary while a node leads, and return the new primary."""
+
+    async def leads() -> bool:
+        await primacy("node", "transfer", leader.name, "--nodes", str(leader.node), within_s=_WITHIN_S)
+        return await suite.leader() is leader
+
+    async def has_ended() -> bool:
+        return all(recovery.HasField("end_time") for recovery in await leader.recoveries())
+
+    await eventually(leads, within=_WITHIN_S, message=suite.logs)
+    servers = {server.endpoint: server for server in fleet}
+    (failed,) = await leader.primaries()
+    await eventually(lambda: writer.endpoint == failed, within=_WITHIN_S)
+    await run(leader, "acknowledge --all --reason test")
+    servers[failed].kill()
+    await eventually(lambda: writer.endpoint != failed, within=_WITHIN_S, message=suite.logs)
+    await eventually(has_ended, within=_WITHIN_S, message=suite.logs)
+    assert await suite.leader() is leader
+    return servers[str(writer.endpoint)]
+
+
+async def skip_transaction(node: SuiteNode, primary: LabInstance, replica: LabInstance) -> None:
+    async def has_stopped() -> bool:
+        return not await is_replicating(replica)
+
+    await execute_unlogged(replica, "INSERT INTO app.writes (id) VALUES (1)")
+    await primary.execute("INSERT INTO app.writes (id) VALUES (1), (2)")
+    await eventually(has_stopped, within=_WITHIN_S)
+    await run(node, f"server replication skip {replica.endpoint}")
+
+
+@pytest.mark.mysql
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("flavor", Flavor, ids=lambda flavor: flavor.value)
+async def test_nodes_are_upgraded_one_by_one(lab: Lab, tmp_path: Path, previous: Path, flavor: Flavor) -> None:
+    old_version = json.loads((_PREVIOUS / "schema.json").read_bytes())["group"]["version"]
+    fleet = await lab.deploy("p -> a b c drifted", flavor=flavor, semi_sync=True)
+    drifted, account = fleet["drifted"], fleet.credentials.replication
+    settings = {
+        **{f"PRIMACY_CONSENSUS_{name.upper()}": value for name, value in STEADY.items()},
+        "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
+        "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(tmp_path)),
+    }
+    async with Suite(fleet, tmp_path / "suite", seeds=fleet.endpoints, settings=settings, checkout=previous) as suite:
+        first, second, third = suite.nodes
+        await suite.settled(fleet, within=_WITHIN_S)
+        await run(first, f"cluster name set {fleet.primary.endpoint} shop")
+        await run(first, f"switchover shop --to {fleet['a'].endpoint}")
+        await skip_transaction(first, fleet["a"], drifted)
+        await run(first, "policy set shop --durability strict --failure-timeout 17s --reason test")
+        await run(first, f"server downtime begin {fleet['c'].endpoint} --for 1h --reason test")
+        past = {recovery.recovery_id for recovery in await first.recoveries()}
+
+        with Writer(tuple(fleet), first_id=10, pause_s=0.1, answer_timeout_s=5) as writer:
+            await install(suite, first, REPOSITORY)
+            await run(first, f"server downtime end {fleet['c'].endpoint}")
+            await fail_over(suite, fleet, writer, leader=third)
+            await await_agreement(suite, old_version)
+
+            await install(suite, second, REPOSITORY)
+            primary = await fail_over(suite, fleet, writer, leader=second)
+            await await_agreement(suite, old_version)
+
+            await install(suite, second, previous)  # This also waits until it has read every recovery.
+            await await_agreement(suite, old_version)
+
+            await install(suite, second, REPOSITORY)
+            await install(suite, third, REPOSITORY)
+            await await_agreement(suite, old_version)
+            await run(first, "node raise-version")
+            await await_agreement(suite, MAX_GROUP_VERSION)
+
+        assert await writer.lost_ids(primary) == ()
+        assert "17s" in await run(third, "policy list --output json")
+        for node in suite.nodes:
+            assert past < {recovery.recovery_id for recovery in await node.recoveries()}
+            assert (await node.instances())[drifted.endpoint].drift
+            assert "consensus.entry_unreadable" not in node.processes[Service.CONSENSUS].log
