@@ -100,7 +100,7 @@ class BackgroundTasks:
 
     async def _report_readiness(self) -> None:
         expected = bool(self._app.member().recovery_endpoint)
-        ready = self._readiness.judge(self._loop.read_clock(), expected=expected)
+        ready = self._readiness.judge(self._loop.read_clock(), expected=expected, backoff_ns=self._loop.view.backoff_ns)
         if ready != self._loop.status().ready:
             log.info("consensus.ready" if ready else "consensus.not_ready")
             self._loop.set_ready(ready=ready)

@@ -103,7 +103,7 @@ class LeaseHolders:
         heard = self._heard
         self._heard = {lease.fencing_token: heard.get(lease.fencing_token, now) for lease in live}
         for lease in live:
-            if now - self._heard[lease.fencing_token] > self._ttl_ns:
+            if now - self._heard[lease.fencing_token] > self._ttl_ns + self.app.loop.view.backoff_ns:
                 log.warning("consensus.session_expired", extra={"fencing_token": lease.fencing_token})
                 await self.app.propose(ExpireLease(lease.name, lease.fencing_token))
 
@@ -123,14 +123,15 @@ class Readiness:
         if able:
             self._able_at = now
 
-    def judge(self, now: int, *, expected: bool) -> bool:
+    def judge(self, now: int, *, expected: bool, backoff_ns: int = 0) -> bool:
         """Return whether the node is ready.
 
         Args:
             now: Monotonic time, nanoseconds.
             expected: The configuration names a recovery service on this node. Without one, and without any heartbeat so
                 far, the group runs without recovery services and the node counts as ready.
+            backoff_ns: Added to the grace period.
         """
         if not expected and not self._heard:
             return True
-        return now - self._able_at <= self._grace_ns
+        return now - self._able_at <= self._grace_ns + backoff_ns

@@ -10,7 +10,7 @@ import asyncio
 import logging
 
 from services.consensus.core.raft.core import RaftCore
-from services.consensus.core.raft.model import Configuration, RaftRole
+from services.consensus.core.raft.model import MILLISECOND, Configuration, RaftRole
 from services.consensus.core.raft.outputs import LeaderLease, Leadership, Output
 
 
@@ -55,7 +55,9 @@ class MemberView:
         draining: A leadership transfer is near: lease holders must not start new work.
         removed: This member was removed from the group (M7).
         quarantine: Why the store of this member is not trusted; empty = it is.
-        changed: Fires when any of these changes, except the lease.
+        backoff_ns: By how much repeated timeouts have lengthened the election timeout (E14). The other services of an
+            overloaded node are as late as its member, so their heartbeats get this much more time.
+        changed: Fires when any of these changes, except the lease and the back-off.
         lease_changed: Fires when lease holders should be notified.
     """
 
@@ -67,6 +69,7 @@ class MemberView:
         self.draining = False
         self.removed = status.removed
         self.quarantine = status.quarantine
+        self.backoff_ns = 0
         self.changed = ChangeSignal()
         self.lease_changed = ChangeSignal()
         self._core = core
@@ -84,6 +87,10 @@ class MemberView:
 
     def follow(self, output: Output, heartbeat_ns: int) -> None:
         """Process an output of the core; `heartbeat_ns` is the heartbeat interval."""
+        if self._core.backoff_ns != self.backoff_ns:
+            self.backoff_ns = self._core.backoff_ns
+            election_timeout_ms = self._core.settings.election_min // MILLISECOND
+            log.warning("consensus.timers_changed", extra={"election_timeout_ms": election_timeout_ms})
         if output.lease is not None:
             self._extended(output.lease, heartbeat_ns)
         if output.leadership is not None:

@@ -18,6 +18,8 @@ from services.consensus.lease_holders import LeaseHolders, Readiness, Validity
 
 MIN_EXTENSION_NS: Final = 30_000_000
 """A lease's validity is sent again when it has grown by half a heartbeat."""
+_BACKOFF_DIVISOR: Final = 12
+"""This part of a back-off is added, at most 0.6 s: an overloaded holder reads few messages, and needs recent ones."""
 _NO_LEASE: Final = 0
 
 
@@ -95,7 +97,8 @@ class LeaseServicer(lease_pb2_grpc.LeaseServiceServicer):
                 return
             now = pb.KeepAliveResponse.STATE_DRAINING if loop.view.draining else pb.KeepAliveResponse.STATE_LIVE
             # Every acknowledgement extends the leader lease a little; one message per heartbeat is enough.
-            if now != state or validity.lease_seq > seq or validity.valid_until_ns >= sent_until + MIN_EXTENSION_NS:
+            step_ns = MIN_EXTENSION_NS + loop.view.backoff_ns // _BACKOFF_DIVISOR
+            if now != state or validity.lease_seq > seq or validity.valid_until_ns >= sent_until + step_ns:
                 sent_until, seq, state = validity.valid_until_ns, validity.lease_seq, now
                 yield pb.KeepAliveResponse(state=state, validity=self._validity(validity))
             await loop.view.lease_changed.wait_beyond(count, PROGRESS_S)

@@ -40,6 +40,9 @@ T = TypeVar("T")
 
 HELLO_S: Final = 2.0
 """Time limit for the first frame of a stream."""
+_MIN_VOTE_TIMEOUT_S: Final = 5.0
+"""A late pre-vote counts in the next round. Without it, overloaded members would never get to an election, whose
+failure lengthens their timers (E14)."""
 
 
 class PendingVotes:
@@ -276,7 +279,7 @@ class PeerTransport:
 
     def _round_s(self) -> float:
         """Return how long an election may take: the candidate and its voters must first write to their disks."""
-        return self._loop.timers.election_max / 1e9
+        return max(self._loop.timers.election_max / 1e9, _MIN_VOTE_TIMEOUT_S)
 
     def _term(self) -> int:
         return self._loop.view.leadership.term

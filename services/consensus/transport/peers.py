@@ -90,6 +90,7 @@ class PeerLink:
         self._handshake = handshake = peers.handshake
         self._events = events = peers.events
         self._vote_timeout_s = peers.vote_timeout_s
+        self._pre_vote: asyncio.Task[None] | None = None
         self._refusal = Unreached()
         self._calls: set[asyncio.Task[None]] = set()
 
@@ -120,7 +121,11 @@ class PeerLink:
         match message:
             case AppendRequest():
                 self.data.send(message)
-            case PreVoteRequest() | VoteRequest():
+            case PreVoteRequest():
+                # One at a time: an overloaded member would get them faster than it responds, and never be in time.
+                if self._pre_vote is None or self._pre_vote.done():
+                    self._pre_vote = self._call(self._ask_for_vote(message))
+            case VoteRequest():
                 self._call(self._ask_for_vote(message))
             case TimeoutNow():
                 self._call(self._hand_over(message))
@@ -140,13 +145,14 @@ class PeerLink:
             group.create_task(self.control.run())
             group.create_task(self.data.run())
 
-    def _call(self, work: Coroutine[Any, Any, None]) -> None:
+    def _call(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None] | None:
         if len(self._calls) >= MAX_CALLS:
             work.close()
-            return
+            return None
         task = asyncio.ensure_future(work)
         self._calls.add(task)
         task.add_done_callback(self._calls.discard)
+        return task
 
     async def _ask_for_vote(self, message: PreVoteRequest | VoteRequest) -> None:
         channel = self.control.channel

@@ -71,7 +71,8 @@ LEASE: Final = "recovery"
 _WRITE_TIMEOUT_S: Final = 2.0
 _USER_TIMEOUT_S: Final = 5.0
 """Longest wait for the commit of what a user decides."""
-_CHECK_TIMEOUT_S: Final = 0.5
+_CHECK_TIMEOUT_S: Final = 2.5
+"""A response is useful for as long as the lease lasts, which is seconds on an overloaded node."""
 _HELD: Final = frozenset({lease_pb2.KeepAliveResponse.STATE_LIVE, lease_pb2.KeepAliveResponse.STATE_DRAINING})
 """States in which the lease is held. During a leadership transfer only the running step may continue."""
 _PASSING: Final = frozenset({"NOT_LEADER", "NO_LEADER", "OVERLOADED", "OUTCOME_UNKNOWN"})

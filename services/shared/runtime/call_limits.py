@@ -121,7 +121,11 @@ class Arrivals:
         trust = self._trust.trust()
         sender = None
         if not trust.is_own(identity):
-            sender = trust.sender_of(CallerCredentials(identity, address_of(context.peer())), utc_now())
+            # gRPC forgets the peer of a call that has expired in the queue of a busy service. It may be that of a node,
+            # and an audit record of its refusal would only add to the load.
+            if not (address := address_of(context.peer())):
+                raise InvalidField("request", "was cancelled")
+            sender = trust.sender_of(CallerCredentials(identity, address), utc_now())
         if sender is None or sender.role is Role.NODE:
             return _complete(await context.read()) if stream is None else stream
         name = sender.name

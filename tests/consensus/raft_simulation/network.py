@@ -149,4 +149,5 @@ class Network:
             return
         if isinstance(message, AppendAck | HeartbeatAck) and message.promise_ns > 0:
             self._world.checker.leases.answered(outgoing.to, sender, message.term, sent_at)
+            receiver.longest_lease = max(receiver.longest_lease, message.promise_ns)
         receiver.receive(message)

@@ -60,7 +60,7 @@ class Node:
         self.world = world
         self.member_id = member_id
         self.settings = self.first_settings = settings
-        self.longest_lease = settings.election_min  # It ever asked promises for.
+        self.longest_lease = settings.election_min  # By its settings, or by a promise that it has received.
         self.disk = disk
         self.disk_stuck_until = 0
         self.life = 0  # Grows at each crash: what was on its way to an earlier life is void.

@@ -18,6 +18,7 @@ from services.consensus.core.raft.messages import (
     AppendRequest,
     Heartbeat,
     Message,
+    PreVoteRequest,
     Removed,
     TimeoutNow,
     VoteRefusal,
@@ -250,6 +251,20 @@ async def test_vote_is_waited_for_as_long_as_the_election_timeout(ends: tuple[En
     await delivered(one, two, question)
     asyncio.get_running_loop().call_later(0.1, two.send, 1, answer)
     await eventually(lambda: answer in one.received or None, within=5)
+
+
+async def test_slow_member_gets_one_pre_vote_request_at_a_time(ends: tuple[End, ...]) -> None:
+    one, two, _ = ends
+    one.patience_s = two.patience_s = 30
+    for end in (one, two):
+        end.follow(group_of(one, two), 1)
+    await delivered(one, two, beat(1))
+    request = PreVoteRequest(1, 9, 1, 1)
+    for _round in range(3):
+        one.send(2, request)
+    await delivered(one, two, VoteRequest(1, 9, 1, 1))
+    await eventually(lambda: request in two.received, within=5)
+    assert two.received.count(request) == 1
 
 
 async def test_vote_of_a_member_that_lost_its_store_does_not_arrive(ends: tuple[End, ...]) -> None:

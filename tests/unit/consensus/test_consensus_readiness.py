@@ -11,6 +11,7 @@ def test_recovery_that_is_not_heard_makes_the_member_unready_after_the_grace() -
     readiness = Readiness(GRACE, now=0)
     assert readiness.judge(GRACE, expected=True)
     assert not readiness.judge(GRACE + 1, expected=True)
+    assert readiness.judge(GRACE + 1, expected=True, backoff_ns=1)
 
 
 def test_group_without_recoveries_is_ready() -> None:

@@ -16,7 +16,9 @@ from services.consensus.core.raft.model import (
 )
 from services.consensus.core.raft.outputs import CoreStatus, LeaderLease, PeerProgress, ReplicationState
 from services.consensus.core.raft.transfer import (
+    AHEAD_NS,
     PAUSE_NS,
+    STEADY_NS,
     TransferDecision,
     TransferPolicy,
     TransferReason,
@@ -144,17 +146,31 @@ def test_preference_waits_for_a_recovery_and_for_five_minutes() -> None:
     assert _decide(watch, status, NOW + 50 * SECOND + PAUSE_NS) is not None
 
 
-def test_unready_leader_hands_over_at_once_even_during_a_recovery() -> None:
+def test_unready_leader_hands_over_to_a_steady_peer_at_once_even_during_a_recovery() -> None:
     """`Readiness` has waited already."""
+    watch, status = _watch(), _status(_peer(2), _peer(3), ready=False)
+    _decide(watch, _status(_peer(2)), NOW)
+    assert _decide(watch, status, NOW + STEADY_NS, busy=True) == TransferDecision(2, TransferReason.READINESS)
+
+
+def test_leader_stays_while_all_nodes_are_unready_now_and_then() -> None:
+    watch = _watch()
+    for second in range(60):
+        status = _status(replace(_peer(2), ready=second % 7 != 0), ready=second % 5 > 1)
+        assert _decide(watch, status, NOW + second * SECOND) is None
+
+
+def test_leader_that_stays_unready_hands_over_to_a_peer_that_has_just_become_fit() -> None:
     watch, status = _watch(), _status(_peer(2), ready=False)
-    assert _decide(watch, status, NOW, busy=True) == TransferDecision(2, TransferReason.READINESS)
+    assert _decide(watch, status, NOW) is None
+    assert _decide(watch, status, NOW + AHEAD_NS) == TransferDecision(2, TransferReason.READINESS)
 
 
-def test_silence_is_measured_by_election_min() -> None:
+@pytest.mark.parametrize(("election_min", "is_fit"), [(300 * MILLISECOND, False), (SECOND, True)])
+def test_silence_is_measured_by_election_min(election_min: int, is_fit: bool) -> None:
     watch, status = _watch(), _status(_peer(2, heard_at=NOW - 500 * MILLISECOND), ready=False)
-    assert watch.due_transfer(status, NOW, election_min=300 * MILLISECOND, busy=False) is None
-    decision = watch.due_transfer(status, NOW, election_min=1 * SECOND, busy=False)
-    assert decision == TransferDecision(2, TransferReason.READINESS)
+    _decide(watch, status, NOW - AHEAD_NS)
+    assert bool(watch.due_transfer(status, NOW, election_min=election_min, busy=False)) is is_fit
 
 
 def test_leader_outside_its_configuration_prefers_nobody() -> None:

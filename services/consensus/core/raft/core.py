@@ -191,8 +191,13 @@ class RaftCore:
 
     @property
     def settings(self) -> CoreSettings:
-        """The settings in use."""
+        """The settings in use; their timers may be longer than configured (E14)."""
         return self._member.settings
+
+    @property
+    def backoff_ns(self) -> int:
+        """By how much the longest election timeout exceeds the configured one (E14)."""
+        return self._member.settings.election_max - self._member.backoff.configured.election_max
 
     @property
     def heard_leader_at(self) -> int | None:
@@ -290,6 +295,7 @@ class RaftCore:
                 if leader_state is not None:
                     leader_state.replication.snapshot_sent(event)
             case PeerUnreachable(member_id):
+                member.leader_disconnected |= member_id == member.leader
                 if leader_state is not None:
                     leader_state.replication.unreachable(member_id)
 
@@ -333,6 +339,7 @@ class RaftCore:
                 leader_state.heartbeat_answered(answer)
 
     def _tick(self) -> None:
+        self._member.relax_timers()
         if self._leader is not None:
             self._leader.tick()
         else:

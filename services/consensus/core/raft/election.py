@@ -40,6 +40,10 @@ class Elections:
             member.become_follower(member.term, NO_MEMBER)
             member.restart_election_timer()
             return False
+        # A broken connection shows that the leader has ended, and unanswered pre-votes that this member is isolated.
+        # Longer timers would help in neither case.
+        if member.role is RaftRole.CANDIDATE or (member.leader != NO_MEMBER and not member.leader_disconnected):
+            member.note_timeout()
         return self._ask_pre_votes()
 
     def timeout_now(self, request: TimeoutNow) -> bool:

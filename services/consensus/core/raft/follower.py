@@ -112,7 +112,7 @@ class Follower:
         if term > member.term or member.role is not RaftRole.FOLLOWER or member.leader != sender:
             member.become_follower(term, sender)
         member.promise(promise_ns)
-        member.leader_contact_at = member.now
+        member.leader_contact_at, member.leader_disconnected = member.now, False
         member.restart_election_timer()
         return True
 

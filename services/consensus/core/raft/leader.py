@@ -9,7 +9,7 @@ from services.consensus.core.raft.log import ENTRY_OVERHEAD, UncommittedProposal
 from services.consensus.core.raft.member import Member
 from services.consensus.core.raft.membership import GroupView, changed, judge_change
 from services.consensus.core.raft.messages import AppendAck, AppendReject, Heartbeat, HeartbeatAck, Removed
-from services.consensus.core.raft.model import NO_MEMBER, Entry, EntryKind, RaftRole, encode_configuration
+from services.consensus.core.raft.model import NO_MEMBER, Entry, EntryKind, RaftRole, encode_configuration, reached_by
 from services.consensus.core.raft.outputs import ChangeBlocker, ProposalOutcome, ProposalResult, ReadOutcome, ReadResult
 from services.consensus.core.raft.replication import Progress, Replication
 from services.consensus.core.raft.transfer import Transfers
@@ -40,8 +40,11 @@ class Leader:
         """Step down without a majority or a working disk (E11); else send what is due (R7)."""
         member = self._member
         contact_at = self._note_contact()
-        if not member.store_usable or member.now - contact_at >= member.settings.election_min:
+        has_timed_out = member.now - contact_at >= member.settings.election_min
+        if has_timed_out or not member.store_usable:
             member.become_follower(member.term, NO_MEMBER)
+            if has_timed_out:
+                member.note_timeout()
             return
         if member.now >= self._next_heartbeat:
             self._begin_round()
@@ -260,10 +263,22 @@ class Leader:
         if self.drifts:
             member.lease = self.lease_clock.end()
             return
-        ends = [peer.promise_end for peer in self.replication.voters]
-        need = member.quorum_need if member.votes else member.quorum_need + 1
-        member.lease = self.lease_clock.refresh(ends, need, member.now)
+        has_lapsed = 0 < member.lease.valid_until <= member.now
+        member.lease = self.lease_clock.extend(self._promised_until(), member.now)
         member.promise_until = max(member.promise_until, member.lease.valid_until)
+        if has_lapsed or not member.lease.valid_at(member.now):
+            member.note_timeout()
+
+    def _promised_until(self) -> int:
+        """Return when the promises of a majority end (L4). The leader refuses votes itself while it leads (E2)."""
+        member = self._member
+        if others_needed := member.quorum_need - member.votes:
+            return reached_by([peer.promise_end for peer in self.replication.voters], others_needed)
+        # The only voter sends no request that would wait for its disk, so a back-off counts once it is durable (E9).
+        length, durability = member.settings.election_min, member.durability
+        if durability.hard_barrier() or durability.hard_state.promise_max_ns < length:
+            length = member.backoff.configured.election_min
+        return self.lease_clock.promise_end(member.now, length, member.now)
 
     def _committed(self) -> None:
         self._proposals.committed(self._member.commit_index)

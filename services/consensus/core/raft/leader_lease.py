@@ -20,7 +20,7 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Final
 
-from services.consensus.core.raft.model import CoreSettings, reached_by
+from services.consensus.core.raft.model import CoreSettings
 from services.consensus.core.raft.outputs import LeaderLease, ReadOutcome, ReadResult
 
 _MILLION: Final = 1_000_000
@@ -45,17 +45,8 @@ class LeaseClock:
         drift = self._settings.clock_drift_ppm
         return sent_at + promise_ns * (_MILLION - drift) // (_MILLION + drift) - self._settings.lease_margin
 
-    def refresh(self, promise_ends: list[int], need: int, now: int) -> LeaderLease:
-        """Extend the lease to what a majority promised (L4).
-
-        Args:
-            promise_ends: Of the other voters. The leader's own promise never ends: it refuses votes itself (E2).
-            need: Majority of all voters, the leader included; one more if the leader is not a voter.
-        """
-        if need == 1:
-            valid_until = self.promise_end(now, self._settings.election_min, now)
-        else:
-            valid_until = reached_by(promise_ends, need - 1)
+    def extend(self, valid_until: int, now: int) -> LeaderLease:
+        """Extend the lease to the time up to which a majority has promised; it is never shortened."""
         if valid_until > max(now, self.lease.valid_until):
             seq = self.lease.seq if self.lease.valid_at(now) else self.lease.seq + 1  # It had lapsed (L3).
             self.lease = LeaderLease(self.lease.term, seq, valid_until)

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, Generic, TypeVar
 
+from services.consensus.core.raft.backoff import Backoff
 from services.consensus.core.raft.digests import OwnDigests
 from services.consensus.core.raft.log import DurabilityTracker, Log
 from services.consensus.core.raft.membership import Configurations
@@ -45,7 +46,8 @@ class Member:
 
     def __init__(self, settings: CoreSettings, boot: BootState, seed: int, now: int) -> None:
         """Start as a follower, which does not vote or campaign until earlier promises have ended (E9)."""
-        self.settings: Final = settings
+        self.settings = settings  # With the timers in use, which `backoff` determines (E14).
+        self.backoff = Backoff(settings)
         self.member_id: Final = settings.member_id
         self.now = now
         self.random = SplitMix64(seed)
@@ -64,6 +66,7 @@ class Member:
         self.commit_index = boot.applied_index
         self.applied_index = boot.applied_index
         self.leader_contact_at: int | None = None
+        self.leader_disconnected = False  # The connection to the leader broke after its last message.
         self.lease = LeaderLease(0, 0, 0)
         self.outbox: list[Outgoing] = []
         self.proposal_results: list[ProposalResult] = []
@@ -189,6 +192,22 @@ class Member:
     def _remember_promise(self, length: int) -> None:
         hard = self.durability.hard_state
         self.durability.set_hard_state(HardState(hard.current_term, hard.voted_for, length))
+
+    def note_timeout(self) -> None:
+        """Count a timeout that slow messages may have caused; repeated ones lengthen the timers (E14)."""
+        self._use_timers(self.backoff.timed_out(self.now))
+
+    def relax_timers(self) -> None:
+        """Shorten the timers again after a stable period (E14)."""
+        self._use_timers(self.backoff.decay(self.now))
+
+    def _use_timers(self, settings: CoreSettings) -> None:
+        """Change the timers. A leader's own promise must cover every lease that its requests can yield (L2, E9)."""
+        before, self.settings = self.settings, settings
+        if settings is not before and self.role is RaftRole.LEADER:
+            # Responses to requests for the former length may still arrive.
+            self.promise_until = max(self.promise_until, self.now + before.election_min)
+            self.expect_promise(settings.election_min)
 
     def restart_election_timer(self) -> None:
         """Set a new random deadline: now + E + random(0, max - E), where E is at least the longest promise.

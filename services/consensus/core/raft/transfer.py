@@ -29,6 +29,11 @@ from services.consensus.core.raft.replication import Replication
 
 PAUSE_NS: Final = 300 * 1_000_000_000
 """Shortest time between two transfers because of a preference."""
+STEADY_NS: Final = 10 * 1_000_000_000
+"""A peer that has been fit for this long without a break takes over from a leader that is not ready at once."""
+AHEAD_NS: Final = 2 * 1_000_000_000
+"""Any other peer must stay fit for this long while the leader is not ready. If all nodes are overloaded, each of them
+is not ready now and then, for about a second, and a transfer would only interrupt the running recoveries."""
 
 
 def transfer_targets(
@@ -56,7 +61,7 @@ class TransferReason(Enum):
     PREFERENCE = "preference"
     """A voter of a higher preference has been fit for long enough."""
     READINESS = "readiness"
-    """The recovery service of this node has not responded for too long, and that of another node is alive."""
+    """The recovery service of this node has not responded for too long, and that of another node is reliable."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +79,7 @@ class TransferPolicy:
         """Start without history; a preferred voter must have been fit for `stable_ns` without a break."""
         self._stable_ns = stable_ns
         self._fit_since: dict[int, int] = {}
+        self._unready_since: int | None = None
         self._pause_until = 0
 
     def due_transfer(self, status: CoreStatus, now: int, *, election_min: int, busy: bool) -> TransferDecision | None:
@@ -87,10 +93,13 @@ class TransferPolicy:
         if status.role is RaftRole.LEADER:
             fit = transfer_targets(status.peers, status.configuration, status.last_index, now - election_min)
         self._fit_since = {peer.member_id: self._fit_since.get(peer.member_id, now) for peer in fit}
+        self._unready_since = None if status.ready else self._unready_since or now
         if not fit or status.draining:
             return None
-        if not status.ready:
-            return TransferDecision(fit[0].member_id, TransferReason.READINESS)
+        if self._unready_since is not None:
+            needed_ns = AHEAD_NS if now - self._unready_since >= AHEAD_NS else STEADY_NS
+            better = (peer for peer in fit if now - self._fit_since[peer.member_id] >= needed_ns)
+            return next((TransferDecision(peer.member_id, TransferReason.READINESS) for peer in better), None)
         target = None if busy or now < self._pause_until else self._preferred(status, fit, now)
         if target is None:
             return None
