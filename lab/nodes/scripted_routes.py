@@ -85,7 +85,9 @@ class RoutingNode(ScriptedNode):
         snapshot.snapshot_time.GetCurrentTime()
         for port in self.ports:
             member = snapshot.instances.add(endpoint=f"{self._host}:{port}", read_only=port in self.read_only)
-            if port not in self.unreachable:
+            if port in self.unreachable:
+                member.reading.first_missed_time.CopyFrom(snapshot.snapshot_time)
+            else:
                 member.reading.CopyFrom(pb.Reading(last_check_valid=True, last_seen_time=snapshot.snapshot_time))
             if port != self._primary:
                 source, on = f"{self._host}:{self._primary}", pb.THREAD_STATE_ON

@@ -7,10 +7,12 @@ replicas are probed. See `docs/concepts/limits.md#routing-without-a-leader`.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import enum
 import logging
+from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final
+from typing import Final
 
 import grpc
 from primacy.discovery.v1 import discovery_pb2 as pb
@@ -18,7 +20,7 @@ from primacy.discovery.v1 import discovery_pb2_grpc
 from primacy.topology.v1 import topology_pb2
 
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
-from services.gateway.evidence import doubt_about, possible_successors
+from services.gateway.evidence import commits_strictly, evidence_about, possible_successors
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.data_age import DownPrimary, down_primary
@@ -28,6 +30,10 @@ log = logging.getLogger(__name__)
 
 _READ_S: Final = 1.0
 """Interval between two readings of a cluster, and the longest wait for a probe."""
+_LATE_READ_S: Final = 3.0
+"""The same on a node that is late, which more probes would only slow down further."""
+_ON_TIME_S: Final = 0.3
+"""Discovery returns a cluster from memory in about 2 ms. If it takes longer than this, the node is late."""
 _TIMEOUT_S: Final = 2.0
 _UNUSED_S: Final = 120.0
 """A cluster is followed for this long after the last request."""
@@ -37,6 +43,9 @@ _CATCH_UP_S: Final = 2.0
 """A member that returns has contact with the leader before it has applied the failover that it missed."""
 _TOLERATED_SHARE: Final = 0.7
 """Share of the failure timeout for which a primary is kept without evidence. Load balancers get the rest."""
+_GRACE: Final = timedelta(seconds=30)
+"""How long a replica may miss its probes if this node is late, or if the primary could not commit after an automatic
+failover. It is limited because an operator beyond a partition may force one."""
 
 
 class Standing(enum.StrEnum):
@@ -59,7 +68,7 @@ class ClusterFollower:
         members: By endpoint; None = not read yet.
         verdicts: On the same members.
         down: The primary, if the last readings show that it is down.
-        doubt: Why the last probes did not show that the primary is still followed; empty = they did, or none ran.
+        doubt: Why the primary may have been replaced, by the last probes; empty = they give no such reason.
         evaluated: Set once the first attempt to read the cluster has ended.
         used_at: Monotonic time of the last request.
     """
@@ -75,7 +84,9 @@ class ClusterFollower:
         self.doubt = ""
         self.evaluated = asyncio.Event()
         self.used_at = self._began_at = monotonic_s()
-        self._followed_at = self._leaderless_at = float("-inf")
+        self._followed_at = self._leaderless_at = self._late_at = float("-inf")
+        self._commits_strictly = False
+        self._probes: dict[str, asyncio.Task[None]] = {}
         self._current_at: dict[str, float] = {}
         """For each member, the monotonic time up to which it is known to have all transactions."""
         self._withdrawn = False
@@ -111,6 +122,13 @@ class ClusterFollower:
 
     async def run(self) -> None:
         """Follow the cluster until no load balancer asks about it."""
+        try:
+            await self._follow()
+        finally:
+            for probe in self._probes.values():
+                probe.cancel()
+
+    async def _follow(self) -> None:
         while (began_at := monotonic_s()) < self.used_at + _UNUSED_S:
             before, self._primary = self._primary, self._directory.primary_of(self._primary.cluster_id) or self._primary
             if self._primary.epoch != before.epoch:
@@ -120,6 +138,8 @@ class ClusterFollower:
                 self._leaderless_at = began_at
             needs_evidence = began_at - self._leaderless_at <= (_CATCH_UP_S if self._withdrawn else 0)
             interval_s = min(_READ_S, self._tolerated_s() / 4) if needs_evidence else _READ_S
+            if self._is_late():
+                interval_s = _LATE_READ_S
             try:
                 if needs_evidence:
                     await self._verify(interval_s)
@@ -139,7 +159,12 @@ class ClusterFollower:
 
     async def _read(self) -> topology_pb2.TopologySnapshot:
         request = pb.GetTopologyRequest(cluster=self._primary.cluster_id)
-        response: pb.GetTopologyResponse = await self._discovery.GetTopology(request, timeout=_TIMEOUT_S)
+        requested_at = monotonic_s()
+        try:
+            response: pb.GetTopologyResponse = await self._discovery.GetTopology(request, timeout=_TIMEOUT_S)
+        finally:
+            if monotonic_s() - requested_at > _ON_TIME_S:
+                self._late_at = monotonic_s()
         if self.members is None:
             self._directory.notify_change()
         self.members = {plain(member.endpoint): member for member in response.snapshot.instances}
@@ -148,6 +173,8 @@ class ClusterFollower:
         self.verdicts = {endpoint: verdict_on(server) for endpoint, server in servers.items()}
         primary = servers.get(self._primary.endpoint)
         self.down = None if primary is None else down_primary(primary, servers.values())
+        policy = self._directory.policy_of(self._primary)
+        self._commits_strictly = primary is not None and commits_strictly(primary, servers.values(), policy)
         if self.down is not None:
             self._down_at = now
         for endpoint, member in self.members.items():
@@ -160,23 +187,37 @@ class ClusterFollower:
     async def _verify(self, probe_s: float) -> None:
         """Probe the possible successors, because routine probes of replicas are too rare, and record the result."""
         members = self.members.values() if self.members else (await self._read()).instances
-        began_at = monotonic_s()
-        probes: list[Any] = [
-            self._discovery.Refresh(pb.RefreshRequest(instance=member.endpoint), timeout=probe_s)
-            for member in possible_successors(self._primary, members)
-        ]
-        await asyncio.gather(*probes, return_exceptions=True)  # A failed probe shows in the readings.
+        await self._probe([member.endpoint for member in possible_successors(self._primary, members)], probe_s)
+        requested_at = monotonic_s()
         snapshot = await self._read()
-        now, contact_at = monotonic_s(), self._directory.leader_contact_at
+        contact_at, tolerated = self._directory.leader_contact_at, timedelta(seconds=self._tolerated_s())
         snapshot_time = snapshot.snapshot_time.ToDatetime(UTC)
         lost_before = datetime.min.replace(tzinfo=UTC)
         if contact_at is not None:
-            lost_before = snapshot_time - timedelta(seconds=now - contact_at + self._tolerated_s())
-        read_since = snapshot_time - timedelta(seconds=now - began_at)
-        doubt = doubt_about(self._primary, snapshot.instances, read_since, lost_before)
-        if not doubt:
-            self._followed_at = began_at
-        self._set_doubt(doubt)
+            lost_before = snapshot_time - timedelta(seconds=monotonic_s() - contact_at) - tolerated
+        grace = _GRACE if self._commits_strictly or self._is_late() else timedelta()
+        evidence = evidence_about(self._primary, snapshot, max_age=tolerated, grace=grace, lost_before=lost_before)
+        if evidence.followed_time is not None:
+            self._followed_at = requested_at - (snapshot_time - evidence.followed_time).total_seconds()
+        if evidence.doubt or evidence.followed_time or not self._withdrawn:  # Only evidence restores a primary.
+            self._set_doubt(evidence.doubt)
+
+    async def _probe(self, endpoints: Sequence[str], wait_s: float) -> None:
+        """Request a probe of each server that has no open request, and wait at most `wait_s` for the results."""
+        self._probes = {endpoint: probe for endpoint, probe in self._probes.items() if not probe.done()}
+        for endpoint in endpoints:
+            if endpoint not in self._probes:
+                self._probes[endpoint] = asyncio.create_task(self._refresh(endpoint))
+        if self._probes:
+            await asyncio.wait(self._probes.values(), timeout=wait_s)
+
+    async def _refresh(self, endpoint: str) -> None:
+        with contextlib.suppress(grpc.aio.AioRpcError):  # A failed probe shows in the readings.
+            await self._discovery.Refresh(pb.RefreshRequest(instance=endpoint), timeout=_TIMEOUT_S)
+
+    def _is_late(self) -> bool:
+        """Return whether this node has been too slow of late to blame a server for a missed probe."""
+        return monotonic_s() < self._late_at + self._tolerated_s()
 
     def _set_doubt(self, doubt: str) -> None:
         """Withdraw the primary when the last evidence expires, or restore it if there is no doubt."""

@@ -5,14 +5,19 @@ See `docs/concepts/limits.md#routing-without-a-leader`.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from datetime import datetime
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 
 from primacy.topology.v1 import topology_pb2
 
 from services.gateway.directory import PublishedPrimary, plain
+from services.shared.registry.durability import why_not_in_force
+from services.shared.registry.policy import Policy
 from services.shared.topology.convert import role_from_proto
+from services.shared.topology.instance import Instance
 from services.shared.topology.role import REPLACED
+from services.shared.topology.server import WaitCause
 
 
 def possible_successors(
@@ -34,31 +39,74 @@ def _can_succeed(member: topology_pb2.Instance) -> bool:
     return not (awaits_rejoin or lacks_binary_log or member.promotion_rule == topology_pb2.PROMOTION_RULE_MUST_NOT)
 
 
-def doubt_about(
-    primary: PublishedPrimary, members: Sequence[topology_pb2.Instance], read_since: datetime, lost_before: datetime
-) -> str:
-    """Return why a primary may have been replaced; empty = the readings show that it was not.
+@dataclass(frozen=True, slots=True)
+class Evidence:
+    """What readings show about a primary. If neither field is set, they show nothing, as on a node that is late.
+
+    Attributes:
+        doubt: Why the primary may have been replaced.
+        followed_time: Until when the primary is known not to have been replaced.
+    """
+
+    doubt: str = ""
+    followed_time: datetime | None = None
+
+
+def evidence_about(
+    primary: PublishedPrimary,
+    snapshot: topology_pb2.TopologySnapshot,
+    *,
+    max_age: timedelta,
+    grace: timedelta,
+    lost_before: datetime,
+) -> Evidence:
+    """Return what the readings of its cluster show about a primary.
 
     Args:
-        read_since: Older readings prove nothing.
+        max_age: Older readings prove nothing, either way.
+        grace: How long a possible successor may miss its probes before that is a reason for doubt.
         lost_before: A server that has not responded since before this time failed independently of the quorum. It is
             ignored, provided that another replica still receives from the primary.
     """
+    members, now = snapshot.instances, snapshot.snapshot_time.ToDatetime(UTC)
     successors = possible_successors(primary, members)
-    fresh = [member for member in members if member.reading.last_seen_time.ToDatetime(read_since.tzinfo) >= read_since]
-    for member in successors:
-        if _is_promoted(member):
-            return f"{plain(member.endpoint)} accepts writes and has no source"
-        missed = member.reading.first_missed_time.ToDatetime(lost_before.tzinfo)
-        if member not in fresh and not (member.reading.HasField("first_missed_time") and missed < lost_before):
-            return f"{plain(member.endpoint)} does not respond and may have been promoted"
+    if not successors:
+        return Evidence(followed_time=now)
+    fresh = [member for member in members if _missed_time(member) is None and now - _seen_time(member) <= max_age]
+    watched = [member for member in successors if (_missed_time(member) or now) >= lost_before]
+    for member in watched:
+        if member in fresh and _is_promoted(member):
+            return Evidence(f"{plain(member.endpoint)} accepts writes and has no source")
+        if (missed_time := _missed_time(member)) is not None and now - missed_time >= grace:
+            return Evidence(f"{plain(member.endpoint)} does not respond and may have been promoted")
+    if any(member not in fresh for member in watched):
+        return Evidence()
     names = next((_names(member) for member in members if primary.endpoint in _names(member)), {primary.endpoint})
-    is_followed = any(
-        channel.io_state == topology_pb2.THREAD_STATE_ON and plain(channel.source) in names
+    connected_times = [
+        _seen_time(member)
         for member in fresh
         for channel in member.channels
-    )
-    return "" if is_followed or not successors else "no reachable replica is connected to it"
+        if channel.io_state == topology_pb2.THREAD_STATE_ON and plain(channel.source) in names
+    ]
+    if not connected_times:
+        return Evidence("no reachable replica is connected to it")
+    return Evidence(followed_time=min([max(connected_times), *map(_seen_time, watched)]))
+
+
+def commits_strictly(primary: Instance, members: Collection[Instance], policy: Policy) -> bool:
+    """Return whether replicas acknowledge each commit of a primary, so that it could not commit after a failover."""
+    if policy.durability is None or not policy.is_strict:
+        return False
+    is_blocked = primary.commit_wait is not None and primary.commit_wait.cause is WaitCause.SEMI_SYNC
+    return not is_blocked and not why_not_in_force(policy.durability, primary, members)
+
+
+def _seen_time(member: topology_pb2.Instance) -> datetime:
+    return member.reading.last_seen_time.ToDatetime(UTC)
+
+
+def _missed_time(member: topology_pb2.Instance) -> datetime | None:
+    return member.reading.first_missed_time.ToDatetime(UTC) if member.reading.HasField("first_missed_time") else None
 
 
 def _names(member: topology_pb2.Instance) -> set[str]:

@@ -16,11 +16,13 @@ import pymysql
 import pytest
 
 from lab import Flavor, Lab, LabInstance
+from lab.busy import cpu_quota
 from lab.eventually import eventually
 from lab.haproxy import RoutedWriter
 from lab.nodes.behind_haproxy import Routed, behind_haproxy, haproxy_of
 from lab.nodes.suite import Suite
-from services.shared.registry.policy import Policy
+from lab.pooled_application import through_proxy
+from services.shared.registry.policy import Durability, Policy
 from services.shared.runtime.nodes import Service
 from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.data_age import DEFAULT_MAX_LAG
@@ -118,3 +120,27 @@ async def test_reads_outlive_a_primary_that_is_not_replaced(lab: Lab, tmp_path: 
 
             replica.kill()
             await eventually(lambda: not proxy.servers_up(readers), within=60, message=lambda: proxy.log)
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    ("flavor", "durability"),
+    [
+        pytest.param(Flavor.MYSQL, Durability.STRICT, marks=pytest.mark.mysql, id="mysql-strict"),
+        pytest.param(Flavor.MARIADB, Durability.SEMI_SYNC, marks=pytest.mark.mariadb, id="mariadb-semi-sync"),
+    ],
+)
+async def test_starved_nodes_interrupt_no_application(
+    lab: Lab, tmp_path: Path, flavor: Flavor, durability: Durability
+) -> None:
+    fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True)
+    async with Suite(fleet, tmp_path, default_timers=True) as suite:
+        await suite.settled(fleet, within=120)
+        await suite.set_policy(durability=durability)
+        async with haproxy_of(suite, fleet) as (proxy, cluster, port):
+            await eventually(lambda: proxy.servers_up(f"{cluster}_primary"), within=30, retry_on=OSError)
+            pids = [process.pid for node in suite.nodes for process in node.processes.values()]
+            with through_proxy(fleet, port) as application, cpu_quota(pids, cores=0.2):
+                await asyncio.sleep(50)  # The length of the fault.
+    assert application.acknowledged
+    assert not application.errors, suite.logs()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
@@ -10,9 +11,14 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.gateway.directory import PublishedPrimary
-from services.gateway.evidence import doubt_about
+from services.gateway.evidence import Evidence, commits_strictly, evidence_about
+from services.shared.registry.durability import AFTER_SYNC, NO_FALLBACK
+from services.shared.registry.policy import Durability, Policy
+from services.shared.topology.server import CommitWait, SemiSync, WaitCause
+from tests.support.recovery.topologies import primary, replica
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
+SECOND = timedelta(seconds=1)
 PRIMARY = PublishedPrimary("c1", "shop", "p:3306", 2)
 
 
@@ -25,6 +31,18 @@ def server(host: str, source: str = "p", silent_s: int = 0, io: str = "ON", **fa
     if source:
         member.channels.add(source=f"{source}:3306", io_state=f"THREAD_STATE_{io}")
     return member
+
+
+def overdue(member: pb.Instance, age_s: int = 20) -> pb.Instance:
+    """Return a member that a slow node has not probed for some time."""
+    member.reading.last_seen_time.seconds -= age_s
+    return member
+
+
+def evidence_of(*others: pb.Instance, grace_s: int = 0) -> Evidence:
+    snapshot = pb.TopologySnapshot(instances=[server("p", ""), *others])
+    snapshot.snapshot_time.FromDatetime(NOW)
+    return evidence_about(PRIMARY, snapshot, max_age=4 * SECOND, grace=grace_s * SECOND, lost_before=NOW - 50 * SECOND)
 
 
 @pytest.mark.parametrize(
@@ -51,5 +69,45 @@ def server(host: str, source: str = "p", silent_s: int = 0, io: str = "ON", **fa
     ],
 )
 def test_primary_is_kept_only_on_evidence(others: list[pb.Instance], is_kept: bool) -> None:
-    doubt = doubt_about(PRIMARY, [server("p", ""), *others], NOW, NOW - timedelta(seconds=10))
-    assert (not doubt) is is_kept, doubt
+    evidence = evidence_of(*others)
+    assert (not evidence.doubt, evidence.followed_time == NOW) == (is_kept, is_kept), evidence
+
+
+@pytest.mark.parametrize("member", [server("a"), server("a", io="OFF"), server("a", "")])
+def test_old_reading_without_a_missed_probe_proves_nothing(member: pb.Instance) -> None:
+    assert evidence_of(overdue(member), server("b")) == Evidence()
+
+
+def test_evidence_is_as_old_as_its_oldest_reading() -> None:
+    assert evidence_of(overdue(server("a"), 3), server("b")).followed_time == NOW - 3 * SECOND
+
+
+@pytest.mark.parametrize(
+    ("others", "is_doubted"),
+    [
+        pytest.param([server("a"), server("b", silent_s=29)], False, id="silent"),
+        pytest.param([server("a", silent_s=29)], False, id="pair"),
+        pytest.param([server("a"), server("b", silent_s=30)], True, id="silent-for-too-long"),
+        pytest.param([server("a", silent_s=2), server("b", "")], True, id="promoted"),
+        pytest.param([server("a", io="CONNECTING")], True, id="none-connected"),
+    ],
+)
+def test_grace_period_covers_only_missed_probes(others: list[pb.Instance], is_doubted: bool) -> None:
+    evidence = evidence_of(*others, grace_s=30)
+    assert (bool(evidence.doubt), evidence.followed_time) == (is_doubted, None)
+
+
+def test_only_a_primary_whose_commits_are_strictly_acknowledged_gets_the_grace_period() -> None:
+    waits = SemiSync(
+        clients=1, source_enabled=True, waits_without_replicas=True, timeout=NO_FALLBACK, wait_point=AFTER_SYNC
+    )
+    replicas = [replica("a", semi_sync=SemiSync(replica_enabled=True, replica_status=True))]
+    strict = Policy(durability=Durability.STRICT)
+    assert commits_strictly(primary(semi_sync=waits), replicas, strict)
+    assert not commits_strictly(primary(semi_sync=waits), replicas, Policy(durability=Durability.SEMI_SYNC))
+    for unprotected in (
+        primary(semi_sync=replace(waits, source_enabled=False)),
+        primary(semi_sync=replace(waits, clients=0)),
+        primary(semi_sync=waits, commit_wait=CommitWait(cause=WaitCause.SEMI_SYNC, begin_time=NOW)),
+    ):
+        assert not commits_strictly(unprotected, replicas, strict)
