@@ -37,13 +37,14 @@ class ProxysqlNode:
         hostgroups: Sequence[str] = ("shop=10/20",),
         addresses: Sequence[str] = (),
         mode: Mode = Mode.ACT,
+        interval: timedelta = timedelta(seconds=0.2),
     ) -> None:
         self.leads, self.dns, self.state = True, dict[str, str](), NodeState(synced={"registry"})
         self.state.change_primaries([ClusterRecord(CLUSTER, "shop", servers[0].key, "", 1)], first=True)
         entries, mappings = list(map(ClusterHostgroups.parse, hostgroups)), list(map(ServerAddress.parse, addresses))
         self.wanted = WantedClusters(self.state, Policies(self.state, Policy(mode=mode)), entries, mappings)
         admin = Admin(endpoint, ProxysqlAccount(USER, lambda: PASSWORD), timedelta(seconds=20))
-        self.port = Proxysql(admin, self.wanted, self._resolve, lambda: self.leads, timedelta(seconds=0.2))
+        self.port = Proxysql(admin, self.wanted, self._resolve, lambda: self.leads, interval)
         self.read(*servers)
 
     def read(self, *servers: Instance) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import socket
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
@@ -37,6 +38,7 @@ _DESTINATIONS: Final = (
     " UNION SELECT destination_hostgroup FROM mysql_query_rules_fast_routing"
 )
 _READ_ONLY: Final = "SHOW GLOBAL VARIABLES LIKE 'read_only'"
+_PING: Final = "SELECT 1"
 _Result = Sequence[Sequence[Any]]
 
 
@@ -78,9 +80,20 @@ class Admin:
         self._timeout_s = timeout.total_seconds()
         self._thread = ClientThread(self.name, 2 * timeout)
         self._connection: pymysql.Connection[Any] | None = None
+        self._has_read_tables = False  # On the present connection.
+
+    async def may_have_restarted(self) -> bool:
+        """Return whether ProxySQL responds, but no longer on the connection on which `tables` was last called."""
+        await self._thread.run(lambda: self._read(_PING))
+        return not self._has_read_tables
 
     async def tables(self) -> Tables:
-        (rows,) = await self._thread.run(lambda: self._read(_SERVERS))
+        def read() -> _Result:
+            (rows,) = self._read(_SERVERS)
+            self._has_read_tables = True
+            return rows
+
+        rows = await self._thread.run(read)
         return Tables(
             {_row(*values[:3]): values[3] for values in rows if values[4] is None},
             {_row(*values[:3]): Pool(values[3], *map(int, values[4:])) for values in rows if values[4] is not None},
@@ -134,19 +147,29 @@ class Admin:
             raise (StoreUnavailable if is_silent else AdminRefused)(f"{self.name}: {error}") from None
 
     def _connect(self) -> pymysql.Connection[Any]:
-        return pymysql.connect(
-            host=self._endpoint.host,
-            port=self._endpoint.port,
-            user=self._account.user,
-            password=self._account.password().encode(),
-            connect_timeout=max(1, round(self._timeout_s)),
-            read_timeout=self._timeout_s,
-            write_timeout=self._timeout_s,
-            autocommit=None,  # Saves a statement, which this interface ignores.
-        )
+        # PyMySQL would first take 15 ms for a TLS context, at each of the frequent attempts while ProxySQL is down.
+        try:
+            tcp = socket.create_connection((self._endpoint.host, self._endpoint.port), self._timeout_s)
+        except OSError as error:
+            raise StoreUnavailable(f"{self.name}: cannot connect: {error}") from None
+        with contextlib.ExitStack() as on_error:
+            on_error.enter_context(tcp).setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            connection = pymysql.connect(
+                host=self._endpoint.host,
+                user=self._account.user,
+                password=self._account.password().encode(),
+                read_timeout=self._timeout_s,
+                write_timeout=self._timeout_s,
+                autocommit=None,  # Saves a statement, which this interface ignores.
+                defer_connect=True,
+            )
+            connection.connect(tcp)
+            on_error.pop_all()
+        return connection
 
     def _disconnect(self) -> None:
         connection, self._connection = self._connection, None
+        self._has_read_tables = False
         if connection is not None:
             with contextlib.suppress(pymysql.MySQLError):
                 connection.close()

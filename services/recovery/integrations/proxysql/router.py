@@ -39,6 +39,8 @@ from services.shared.topology.key import InstanceKey
 log = logging.getLogger(__name__)
 
 _POLL_S: Final = 0.01
+_RESTART_CHECK_S: Final = 0.25
+"""ProxySQL serves applications as soon as it starts, with the rows of its disk or its file, which may be old."""
 
 
 class Proxysql:
@@ -62,6 +64,7 @@ class Proxysql:
         self._reach = Reach()
         self._known = KnownPrimaries(admin.name, RouterReport.KIND_PROXYSQL)
         self._error = ""
+        self._is_refusing = False
         self._reports: Sequence[RouterReport] = ()
 
     def notice(self) -> None:
@@ -74,6 +77,7 @@ class Proxysql:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(keep_correct(self._round, self._changed, self._interval))
             tasks.create_task(self._keep_resolving())
+            tasks.create_task(self._watch_restarts())
 
     async def close(self) -> None:
         await self._admin.close()
@@ -137,7 +141,9 @@ class Proxysql:
             if monotonic_s() - self._diagnosed_s > self._interval.total_seconds() * (3 if is_urgent else 0.5):
                 await self._diagnose()
             reports = [self._known.report(""), *self._doubts()]
+            self._is_refusing = False
         except StoreUnavailable as error:
+            self._is_refusing = isinstance(error, AdminRefused)
             problem, clusters = str(error), self._wanted.current()
             for wanted in clusters:
                 self._known.note(wanted.cluster_id, wanted.epoch, wanted.primary, is_written=False)
@@ -165,7 +171,13 @@ class Proxysql:
                 await self._read_again()
             for comparison in self._comparisons:
                 wanted = comparison.wanted
-                self._known.note(wanted.cluster_id, wanted.epoch, wanted.primary, is_written=comparison.follows)
+                self._known.note(
+                    wanted.cluster_id,
+                    wanted.epoch,
+                    wanted.primary,
+                    is_written=comparison.follows,
+                    is_recent=bool(changes),
+                )
 
     async def _save(self) -> None:
         """Correct the disk, from which ProxySQL starts. A former leader may have loaded rows without saving them."""
@@ -201,6 +213,16 @@ class Proxysql:
         if self._diagnostics.is_read_only and any(comparison.wanted.may_change for comparison in self._comparisons):
             raise AdminRefused(f"{self._admin.name}: its admin interface is read-only")
         self._diagnosed_s = monotonic_s()
+
+    async def _watch_restarts(self) -> NoReturn:
+        """As leader, start a round as soon as ProxySQL responds on a new connection."""
+        while True:
+            await asyncio.sleep(_RESTART_CHECK_S)
+            # A refusal ends the connection too, and is retried with the growing pauses of the rounds.
+            if self._leads() and not self._is_refusing:
+                with contextlib.suppress(StoreUnavailable):
+                    if await self._admin.may_have_restarted():
+                        self._changed.set()
 
     async def _keep_resolving(self) -> NoReturn:
         """Renew addresses beside the corrections, so that a failover does not wait for DNS."""

@@ -50,10 +50,13 @@ class KnownPrimaries:
         self._kind = kind
         self._by_cluster: dict[str, tuple[int, InstanceKey, datetime | None]] = {}
 
-    def note(self, cluster_id: str, epoch: int, primary: InstanceKey, *, is_written: bool) -> None:
+    def note(
+        self, cluster_id: str, epoch: int, primary: InstanceKey, *, is_written: bool, is_recent: bool = True
+    ) -> None:
+        """Record the result of an update; not `is_recent`: another node has written it, at an unknown time."""
         known = self._by_cluster.setdefault(cluster_id, (0, primary, None))
         if is_written and known[:2] != (epoch, primary):
-            self._by_cluster[cluster_id] = epoch, primary, utc_now()
+            self._by_cluster[cluster_id] = epoch, primary, utc_now() if is_recent else None
 
     def report(self, error: str, cluster_id: str = "") -> RouterReport:
         """Return a report, given why an update has failed; empty = it has not."""

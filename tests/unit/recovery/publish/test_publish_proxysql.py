@@ -12,6 +12,7 @@ from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterRepor
 
 from lab.eventually import eventually
 from lab.nodes.registry_items import registry_of
+from lab.proxy import TcpProxy
 from services.recovery.core.cluster.record import Closure, ClusterRecord, Drain
 from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.health.routers import doubtful_routes, misrouted, update_problems
@@ -71,6 +72,26 @@ async def check(node: ProxysqlNode, server: str) -> RouterReport:
     request.wait.FromSeconds(60)
     (report,) = await node.port.check(request)
     return report
+
+
+@pytest.mark.parametrize("is_seen_down", [False, True])
+async def test_old_rows_are_corrected_after_a_restart_without_waiting_for_a_round(
+    proxysql: LabProxysql, is_seen_down: bool
+) -> None:
+    proxysql.add(WRITER, P)
+    async with TcpProxy("127.0.0.1", proxysql.port) as link:
+        node = ProxysqlNode(link.endpoint, SERVERS, interval=timedelta(hours=1))
+        async with node.running():
+            await reported(node)
+            if (stand_in := proxysql.stand_in) is not None:  # The first rounds have ended.
+                await eventually(lambda: stand_in.statements[-2:] == ["SELECT 1"] * 2, within=20)
+            await link.cut()
+            if is_seen_down:
+                assert (await check(node, P)).state == RouterReport.STATE_SILENT
+            proxysql.sql("DELETE FROM mysql_servers")
+            proxysql.add(WRITER, R1)
+            await link.heal()
+            await routes(proxysql, {P}, {R1, R2})
 
 
 async def test_server_keeps_its_address_and_its_limits_in_both_hostgroups(proxysql: LabProxysql) -> None:
