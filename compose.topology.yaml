@@ -10,7 +10,7 @@ x-mysqld: &mysqld
   stop_grace_period: 30s
   healthcheck:
     test: ["CMD-SHELL", "mysql -h 127.0.0.1 -uroot -pstaging-only -e 'SELECT 1' >/dev/null 2>&1"]
-    interval: 5s
+    interval: 15s
     timeout: 10s
     retries: 30
     start_period: 10m

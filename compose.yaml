@@ -16,7 +16,7 @@ x-host: &host
   networks: [primacy]
   extra_hosts: ["host.docker.internal:host-gateway"]
 
-# Each check starts Python. `up --wait` fails at the first unhealthy container, so a busy host gets five minutes.
+# `up --wait` fails at the first unhealthy container, so a busy host gets five minutes.
 x-healthcheck: &healthcheck
   interval: 30s
   timeout: 30s
@@ -47,25 +47,32 @@ x-nodes:
     environment: {<<: *settings, PRIMACY_ALL_NODE: node3, PRIMACY_ALL_ADDRESS: node3}
     configs: [{source: primacy, target: /etc/primacy/primacy.toml}]
 
-# Without the file, a health check starts faster.
+# The checks only connect, and that of the gateway also shows whether the node has a leader. `primacy node health`
+# tells more, but 15 starts of Python at once would starve the services on a small host.
 x-services:
   - &consensus
     command: ["python", "-m", "services.consensus"]
-    healthcheck: {<<: *healthcheck, test: ["CMD", "env", "PRIMACY_CONFIG=", "primacy", "node", "health", "127.0.0.1:14054"]}
+    healthcheck: {<<: *healthcheck, test: ["CMD", "bash", "-c", ": </dev/tcp/127.0.0.1/14054"]}
   - &discovery
     command: ["python", "-m", "services.discovery"]
-    healthcheck: {<<: *healthcheck, test: ["CMD", "env", "PRIMACY_CONFIG=", "primacy", "node", "health", "127.0.0.1:14051"]}
+    healthcheck: {<<: *healthcheck, test: ["CMD", "bash", "-c", ": </dev/tcp/127.0.0.1/14051"]}
     secrets: [reader_password]
   - &analysis
     command: ["python", "-m", "services.analysis"]
-    healthcheck: {<<: *healthcheck, test: ["CMD", "env", "PRIMACY_CONFIG=", "primacy", "node", "health", "127.0.0.1:14052"]}
+    healthcheck: {<<: *healthcheck, test: ["CMD", "bash", "-c", ": </dev/tcp/127.0.0.1/14052"]}
   - &recovery
     command: ["python", "-m", "services.recovery"]
-    healthcheck: {<<: *healthcheck, test: ["CMD", "env", "PRIMACY_CONFIG=", "primacy", "node", "health", "127.0.0.1:14053"]}
+    healthcheck: {<<: *healthcheck, test: ["CMD", "bash", "-c", ": </dev/tcp/127.0.0.1/14053"]}
     secrets: [mysql_password]
   - &gateway
     command: ["python", "-m", "services.gateway"]
-    healthcheck: {<<: *healthcheck, test: ["CMD", "env", "PRIMACY_CONFIG=", "primacy", "node", "health", "127.0.0.1:14056"]}
+    healthcheck:
+      <<: *healthcheck
+      test:
+        - CMD
+        - bash
+        - -c
+        - exec 3<>/dev/tcp/127.0.0.1/14056 && printf 'GET /health HTTP/1.0\r\nHost:localhost\r\n\r\n' >&3 && grep -q '^HTTP.* 200' <&3
 
 services:
   # docker compose exec cli primacy status

@@ -68,6 +68,7 @@ def test_a_service_runs_its_module_and_says_how_healthy_it_is(node: str, name: s
     service = SUITE["services"][f"{node}-{name}"]
     assert service["command"] == ["python", "-m", f"services.{name}"]
     assert str(PORTS[name]) in json.dumps(service["healthcheck"]["test"])
+    assert not re.search("python|primacy", json.dumps(service["healthcheck"]["test"])), "too expensive for a check"
 
 
 def settings_of(kind: type[SettingsT], node: str) -> SettingsT:
