@@ -451,7 +451,15 @@ class ModelSession(port.Session):
     def application_activity(self) -> list[port.ApplicationSession]:
         def sessions(server: Server) -> list[port.ApplicationSession]:
             applications = (other for other in server.sessions if other.is_application)
-            return [port.ApplicationSession(other.id, other.activity, other.is_executing) for other in applications]
+            return [
+                port.ApplicationSession(
+                    other.id,
+                    other.activity,
+                    other.is_executing,
+                    min_lifetime=timedelta(seconds=self._world.now_s - other.connected_s),
+                )
+                for other in applications
+            ]
 
         return self._look(sessions)
 

@@ -11,7 +11,7 @@ from typing import Final
 from services.recovery.core.model.errors import GivenUp
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import StepState
-from services.recovery.core.steps.block import BlockResult
+from services.recovery.core.steps.block import AwaitWritesCommand, AwaitWritesResult, BlockCommand, BlockResult
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import (
     KillSessions,
@@ -21,11 +21,17 @@ from services.recovery.core.steps.operations import (
     WaitForLongWrites,
 )
 from services.recovery.execute.catch_up import why_behind
-from services.recovery.execute.client_drain import await_long_writes, close_sessions, costly_write, drain_clients
+from services.recovery.execute.client_drain import (
+    await_long_writes,
+    close_sessions,
+    costly_write,
+    drain_clients,
+    find_last_old_session,
+)
 from services.recovery.execute.fence import force_read_only
 from services.recovery.execute.privileged_clients import note_privileged_clients
 from services.recovery.execute.session import LOCK_WAIT_TIMEOUT, OpenWrite
-from services.recovery.execute.work import AnyWork
+from services.recovery.execute.work import AnyWork, Work
 from services.shared.mysql.errors import StatementFailed
 from services.shared.runtime.clock import monotonic_s
 
@@ -33,11 +39,13 @@ _LAST_CHECK: Final = timedelta(seconds=2)
 """Longest wait for the target to keep up again right before writes are blocked; covered by the hold of BLOCK."""
 
 
-def await_writes(work: AnyWork) -> StepResult:
-    """Wait until a primary has no long write."""
+def await_writes(work: Work[AwaitWritesCommand]) -> StepResult:
+    """Wait until a primary has no long write, and its old sessions are known."""
     (wait,) = work.command.step.operations_of(WaitForLongWrites)
-    refusal = await_long_writes(work, wait)
-    return work.failed(_left_alone(work, refusal)) if refusal else work.done(wait.goal)
+    last_old_id = find_last_old_session(work, work.command.young_for) if work.command.young_for else None
+    if refusal := await_long_writes(work, wait):
+        return work.failed(_left_alone(work, refusal))
+    return AwaitWritesResult(work.number, StepState.DONE, wait.goal, last_old_id=last_old_id)
 
 
 def _left_alone(work: AnyWork, write: OpenWrite) -> str:
@@ -48,7 +56,7 @@ def _left_alone(work: AnyWork, write: OpenWrite) -> str:
     return f"{write}, and was left alone: {remedy}, or kill it"
 
 
-def block(work: AnyWork) -> StepResult:
+def block(work: Work[BlockCommand]) -> StepResult:
     """Drain the clients of a primary, and make it read-only. Sessions that block this for too long are killed.
 
     A commit that waits for an acknowledgement blocks it too, and is released last: see `force_read_only`.
@@ -65,7 +73,7 @@ def block(work: AnyWork) -> StepResult:
     note_privileged_clients(work)
     waits = () if state.read_only else work.command.step.operations_of(WaitForClients)
     try:
-        drained = [drain_clients(work, wait.timeout) for wait in waits]
+        drained = [drain_clients(work, wait.timeout, work.command.last_old_id) for wait in waits]
     except GivenUp as given_up:
         return StepResult(work.number, StepState.SKIPPED, f"stopped waiting: {given_up}")
     if not state.read_only and (refusal := _write_at_block(work)):

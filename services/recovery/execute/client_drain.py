@@ -4,6 +4,9 @@ Routers hold new connections back meanwhile, but cannot move a session. A pool t
 a closed one without an error, unless it is closed between the validation and the first statement. So a session is
 closed only after it has been quiet for a while. That time shrinks, because a busy session would otherwise stay open.
 
+A young session probably belongs to one request, as in Django or PHP. Its client would not replace it, but closes it
+soon, so it is left alone for most of the drain. Connection IDs only grow, so one ID separates young sessions from old.
+
 What remains at the deadline is closed before the server becomes read-only: its transaction then fails once. Left open,
 a pooled session would pass each validation, and fail each write.
 
@@ -33,26 +36,59 @@ _HURRY_S: Final = 2.0
 """After this time, what remains is a long transaction, for which frequent rounds would only load the server."""
 _ADMITTING_ROUNDS: Final = 4
 """Later sessions are not waited for: their clients connect directly, and would return after each kill."""
+_YOUNG_SHARE: Final = 0.9
+"""The part of a drain in which young sessions may end by themselves. The rest closes those that belong to a pool."""
+_LIFETIME_POLL_S: Final = 0.05
 _MOST_KILLS: Final = 200
 _KILLS_BOUND: Final = timedelta(seconds=1)
 _MOST_ROWS_TO_UNDO: Final = 10_000
 """InnoDB rolls back about 100,000 rows a second, and a tenth of that on a busy host."""
 
 
-def drain_clients(work: AnyWork, timeout: timedelta) -> str:
-    """Close sessions between their transactions until a deadline; return how many, as part of an outcome.
+def find_last_old_session(work: AnyWork, lifetime: timedelta) -> int | None:
+    """Return a connection ID up to which all sessions are older than `lifetime`; None if they cannot be read.
+
+    Servers show only a lower bound of that age. So this waits until the present sessions have ended or are known to be
+    old, for `lifetime` at most, while all writes go on.
 
     Raises:
         GivenUp, LeaseLost: The wait was interrupted.
         MysqlError: The server did not respond.
     """
-    began_s, awaited = monotonic_s(), set[int]()
+    deadline_s = monotonic_s() + lifetime.total_seconds()
+    try:
+        sessions = work.session.application_activity()
+        last_id = max((session.id for session in sessions), default=0)
+        while monotonic_s() < deadline_s:
+            old_id = max((session.id for session in sessions if session.min_lifetime >= lifetime), default=0)
+            if all(session.closes_itself for session in sessions if old_id < session.id <= last_id):
+                break
+            sleep(_LIFETIME_POLL_S)
+            work.guard.wait_on()
+            sessions = work.session.application_activity()
+    except (PrivilegeMissing, StatementFailed):
+        return None  # The drain reports this.
+    return last_id
+
+
+def drain_clients(work: AnyWork, timeout: timedelta, last_old_id: int | None = None) -> str:
+    """Close sessions between their transactions until a deadline; return how many, as part of an outcome.
+
+    Args:
+        last_old_id: The result of `find_last_old_session`; None: no session is young.
+
+    Raises:
+        GivenUp, LeaseLost: The wait was interrupted.
+        MysqlError: The server did not respond.
+    """
+    began_s, awaited, young = monotonic_s(), set[int](), set[int]()
     first_seen_s: dict[tuple[int, int], float] = {}
 
     def may_close(session: ApplicationSession) -> bool:
         quiet_s = monotonic_s() - first_seen_s.setdefault((session.id, session.activity), monotonic_s())
         is_checked_out = session.has_pinged and session.age.total_seconds() <= 1 and quiet_s < _QUIET_AFTER_PING_S
-        return not (session.is_busy or session.closes_itself or is_checked_out)
+        is_spared = session.id in young and monotonic_s() - began_s < _YOUNG_SHARE * timeout.total_seconds()
+        return not (session.is_busy or session.closes_itself or is_checked_out or is_spared)
 
     try:
         for number, quiet_s in enumerate(chain(_QUIET_S, repeat(_QUIET_S[-1]))):
@@ -60,6 +96,8 @@ def drain_clients(work: AnyWork, timeout: timedelta) -> str:
             sessions = work.session.application_activity()
             if number < _ADMITTING_ROUNDS:
                 awaited.update(session.id for session in sessions)
+            if number == 0 and last_old_id is not None:  # Later ones may only replace those that were closed.
+                young.update(session.id for session in sessions if session.id > last_old_id)
             remaining = [session for session in sessions if session.id in awaited]
             # A dump or a report is unlikely to end in time, and all other clients would wait for it.
             is_over = number > 0 and all(session.is_busy and session.age > timeout for session in remaining)

@@ -110,6 +110,7 @@ class ApplicationSession(NamedTuple):
         age: Time in its present state, in whole seconds.
         closes_itself: It belongs to one of primacy's clients, which close their connections during a drain.
         has_pinged: Its last command was a ping, with which pools validate a connection. MariaDB does not show this.
+        min_lifetime: It has been connected for at least this long.
     """
 
     id: int
@@ -118,6 +119,7 @@ class ApplicationSession(NamedTuple):
     age: timedelta = timedelta()
     closes_itself: bool = False
     has_pinged: bool = False
+    min_lifetime: timedelta = timedelta()
 
 
 class OpenWrite(NamedTuple):

@@ -28,6 +28,12 @@ _OF_LAST_COMMAND: Final = (
 )
 _MYSQL_ACTIVITY: Final = _OF_LAST_COMMAND.format("EVENT_ID")
 _MYSQL_HAS_PINGED: Final = _OF_LAST_COMMAND.format("EVENT_NAME = 'statement/com/Ping'")
+_MYSQL_IDLE_MS: Final = (
+    "(SELECT SUM_TIMER_WAIT DIV 1000000000"
+    " FROM performance_schema.events_waits_summary_by_thread_by_event_name AS waits"
+    " WHERE waits.THREAD_ID = threads.THREAD_ID AND EVENT_NAME = 'idle')"
+)
+"""The sum of a session's completed waits for a command. Neither flavor reports when a session has connected."""
 _TRANSACTION: Final = re.compile(
     r"^---TRANSACTION [^\n]*ACTIVE[^\n]*\n(?:[^-][^\n]*\n){0,4}?(?:MySQL|MariaDB) thread id (\d+)", re.MULTILINE
 )
@@ -41,13 +47,13 @@ def select_sessions(dialect: Dialect) -> str:
     """Return the query for all sessions. `activity` changes with each command that one receives, also with a ping."""
     if dialect.mariadb:
         prefix, table = "", "information_schema.processlist"
-        activity, has_pinged = "QUERY_ID", "0"
+        activity, has_pinged, idle_ms = "QUERY_ID", "0", "0"
     else:
         prefix, table = "PROCESSLIST_", "performance_schema.threads AS threads"
-        activity, has_pinged = _MYSQL_ACTIVITY, _MYSQL_HAS_PINGED
+        activity, has_pinged, idle_ms = _MYSQL_ACTIVITY, _MYSQL_HAS_PINGED, _MYSQL_IDLE_MS
     return (
         f"SELECT {prefix}ID AS id, {prefix}USER AS user, {prefix}COMMAND AS command, {prefix}STATE AS state,"  # noqa: S608
-        f" {prefix}TIME AS age_s, {activity} AS activity, {has_pinged} AS has_pinged,"
+        f" {prefix}TIME AS age_s, {activity} AS activity, {has_pinged} AS has_pinged, {idle_ms} AS idle_ms,"
         f" IS_USED_LOCK(CONCAT({literal(CLIENT_LOCK)}, {prefix}ID)) AS holder,"
         f" SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AS me FROM {table}"
         # A thread that a statement has started, such as the receiver of acknowledgements, has a user but no ID.

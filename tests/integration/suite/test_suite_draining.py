@@ -1,9 +1,13 @@
-"""Applications with pools run through a switchover on real servers: with primacy's client, and behind HAProxy."""
+"""Applications run through a switchover on real servers: with primacy's client, and behind HAProxy."""
 
 from __future__ import annotations
 
+import asyncio
+import itertools
+import time
 from datetime import timedelta
 
+import pymysql
 import pytest
 from primacy.recovery.v1.node_report_pb2 import GetNodeReportRequest, RouterReport
 from primacy.recovery.v1.node_report_pb2_grpc import NodeReportServiceStub
@@ -13,8 +17,11 @@ from lab import Flavor
 from lab.eventually import eventually
 from services.shared.runtime.nodes import Service
 
+pytestmark = pytest.mark.parametrize(
+    "flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor]
+)
 
-@pytest.mark.parametrize("flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])
+
 async def test_primacys_client_does_not_notice_a_switchover(flavor: Flavor) -> None:
     async with installed(flavor, node_count=1) as installation:
         await installation.suite.set_policy(client_drain_timeout=timedelta(seconds=5))  # The machine may be slow.
@@ -29,3 +36,34 @@ async def test_primacys_client_does_not_notice_a_switchover(flavor: Flavor) -> N
 
     assert metrics["python"]["application_errors"] == 0
     assert [client["lost_acknowledged_writes"] for client in metrics.values()] == [0, 0]
+
+
+async def test_requests_with_their_own_connections_end_by_themselves(flavor: Flavor) -> None:
+    """As in Django: autocommit, a pause between two statements, and no validation or retry."""
+    async with installed(flavor, node_count=1) as installation:
+        await installation.suite.set_policy(client_drain_timeout=timedelta(seconds=5))  # The machine may be slow.
+        account, tls, ids = installation.fleet.credentials.app, installation.fleet.primary.tls, itertools.count(1)
+
+        def request() -> None:
+            connection = pymysql.connect(
+                host="127.0.0.1",
+                port=installation.proxy_port,
+                user=account.user,
+                password=account.password,
+                ssl=tls,
+                ssl_disabled=tls is None,
+                autocommit=True,
+            )
+            with connection, connection.cursor() as cursor:
+                cursor.execute("SELECT COUNT(*) FROM app.writes")
+                time.sleep(0.3)  # The work of the application.
+                cursor.execute("INSERT INTO app.writes (id) VALUES (%s)", (next(ids),))
+
+        async def serve() -> None:
+            while not switchover.done():
+                await asyncio.to_thread(request)
+
+        async with asyncio.TaskGroup() as tasks:
+            switchover = tasks.create_task(switch_over(installation, may_be_partial=True))
+            for _ in range(4):
+                tasks.create_task(serve())

@@ -81,6 +81,7 @@ class Session:
 
     def __post_init__(self) -> None:
         self.id = next(self.server.connection_ids)
+        self.connected_s = self.server.world.now_s
 
     def __enter__(self) -> Self:
         return self

@@ -52,7 +52,14 @@ from services.recovery.core.servers.positions import (
 )
 from services.recovery.core.servers.replicate_from import configured_delay, why_not_replicate_from
 from services.recovery.core.steps.applier import ApplierResult
-from services.recovery.core.steps.block import BlockResult, block_step, long_writes_step
+from services.recovery.core.steps.block import (
+    AwaitWritesCommand,
+    AwaitWritesResult,
+    BlockCommand,
+    BlockResult,
+    block_step,
+    long_writes_step,
+)
 from services.recovery.core.steps.catch_up import CatchUpCommand, await_step
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.demote import demote_step
@@ -74,6 +81,8 @@ _LIMITED_BY_POLICY: Final = frozenset({Flaw.LAGS, Flaw.DELAYED, Flaw.DRIFT})
 """Reasons of the verdict that a target may have, as far as the policy or the request allows."""
 _HELD_AFTER_DRAIN: Final = timedelta(seconds=5)
 """How much longer clients wait for the new primary. It covers an election, and the default of `write_block`."""
+_MAX_YOUNG_FOR: Final = timedelta(seconds=3)
+"""A switchover may wait this long to learn which sessions are old; the hold of AWAIT_WRITES has room for it."""
 
 
 def switchover(run: Run) -> Procedure[None]:
@@ -119,8 +128,7 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
 
     # A former leader may have reached the promotion. It continues there, unless the primary has been reopened since.
     if target.key not in run.recovery.maybe_promoted or (primary.writable and not run.was_promoted(target)):
-        if run.recovery.last_step(StepKind.BLOCK) is None:
-            yield from _await_long_writes(run)
+        last_old_id = None if run.recovery.last_step(StepKind.BLOCK) else (yield from _await_long_writes(run))
         yield from stop_other_writers(run)
         require_single_writer(run, primary.key)
         # An import continues while its server is read-only, and may use the channel that the primary needs next.
@@ -145,7 +153,8 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
         # 3. Drain the clients and block writes, if the target still keeps up. Only the first attempt saw the original
         # state of the primary.
         block, earlier = block_step(primary, run.policy.client_drain_timeout), run.recovery.last_step(StepKind.BLOCK)
-        blocked = yield from execute(replace(block, undo=earlier.undo) if earlier else block, then=[catch_up])
+        block = replace(block, undo=earlier.undo) if earlier else block
+        blocked = yield from execute(BlockCommand(block, last_old_id=last_old_id), then=[catch_up])
         if blocked.state is StepState.SKIPPED:
             raise Abort(f"nothing was blocked: {blocked.outcome}")
         if not isinstance(blocked, BlockResult):
@@ -192,13 +201,16 @@ def _preflight_and_choose(run: Run) -> Procedure[None]:
     require_acknowledgers(run)
 
 
-def _await_long_writes(run: Run) -> Procedure[None]:
+def _await_long_writes(run: Run) -> Procedure[int | None]:
+    """Wait for a moment without a long write; return `BlockCommand.last_old_id`."""
     options, began = run.options, run.now
-    waited = yield from execute(long_writes_step(run.old_primary, options))
+    young_for = min(run.policy.client_drain_timeout, _MAX_YOUNG_FOR)
+    waited = yield from execute(AwaitWritesCommand(long_writes_step(run.old_primary, options), young_for=young_for))
     if not waited.done:
         raise Abort(f"nothing was blocked: {waited.error}")
     if options.wait_for_writes and not options.catch_up_timeout and run.now - began > timedelta(seconds=1):
         run.apply_timeout = max(run.apply_timeout, options.wait_for_writes)  # The target must now apply such a write.
+    return waited.last_old_id if isinstance(waited, AwaitWritesResult) else None
 
 
 def _why_not_equal(run: Run, blocked: BlockResult, reached: StepResult) -> str:

@@ -21,11 +21,25 @@ from services.recovery.core.steps.operations import (
 from services.shared.topology.instance import Instance
 
 
+@dataclass(frozen=True)
 class AwaitWritesCommand(Command):
-    """Wait until a primary has no long write, while all writes continue."""
+    """Wait until a primary has no long write, while all writes continue.
+
+    Attributes:
+        young_for: How long a session counts as young in the drain that follows; zero: there is no drain.
+    """
 
     kind = StepKind.AWAIT_WRITES
     shows_progress = True
+
+    young_for: timedelta = timedelta()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AwaitWritesResult(StepResult):
+    """Result of AWAIT_WRITES; see `BlockCommand.last_old_id`."""
+
+    last_old_id: int | None
 
 
 def long_writes_step(primary: Instance, options: RecoveryOptions) -> Step:
@@ -37,12 +51,19 @@ def long_writes_step(primary: Instance, options: RecoveryOptions) -> Step:
     return step_on(primary, StepKind.AWAIT_WRITES, (wait,))
 
 
+@dataclass(frozen=True)
 class BlockCommand(Command):
-    """Drain the clients of a primary, and make it read-only."""
+    """Drain the clients of a primary, and make it read-only.
+
+    Attributes:
+        last_old_id: Sessions with a higher connection ID are young, and may end by themselves; None: none is.
+    """
 
     kind = StepKind.BLOCK
     hold = timedelta(seconds=15)
     phase = "block"
+
+    last_old_id: int | None = None
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
         return BlockResult(self.step.number, StepState.DONE, gtid_set=server.executed_gtid_set)

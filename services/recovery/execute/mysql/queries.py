@@ -904,6 +904,8 @@ def application_activity(session: SqlSession) -> list[ApplicationSession]:
             age=timedelta(seconds=int(row["age_s"] or 0)),
             closes_itself=row["holder"] is not None,
             has_pinged=bool(row["has_pinged"]),
+            # MySQL counts the seconds that have begun, so 1 may be a millisecond.
+            min_lifetime=timedelta(seconds=max(int(row["age_s"] or 0) - 1, 0), milliseconds=int(row["idle_ms"] or 0)),
         )
         for row in rows
         if (client := _client(row)).is_application and client.user != session.credentials.reader_user
