@@ -33,11 +33,13 @@ class FailureTimeout:
         waits_for: What must end before the server can count as dead; empty = nothing.
         test_time: Since when its replicas should reconnect; None = they should not.
         next_time: When this changes without a new reading; None = never.
+        alive_time: When a replica last received from it; None = not since its first missed probe.
     """
 
     waits_for: str = ""
     test_time: datetime | None = None
     next_time: datetime | None = None
+    alive_time: datetime | None = None
 
 
 NOT_WAITING: Final = FailureTimeout()
@@ -69,8 +71,12 @@ def failure_timeout_of(
     ]
     if reading.first_missed_time is None or not channels:
         return NOT_WAITING
-    end_time = reading.first_missed_time + timeout
-    test_time = end_time - _CONNECT_TIME
+    contacts = (memory.last_contact(replica, names, reading.first_missed_time) for replica in replicas)
+    # A server that shuts down still sends heartbeats, but serves no application.
+    alive_time = None if reading.shutting_down else max(filter(None, contacts), default=None)
+    start_time = alive_time or reading.first_missed_time
+    # While no replica could be read, this node may have been isolated from a working cluster.
+    end_time = start_time + timeout + min(memory.unread_for(replica, start_time) for replica, _ in channels)
 
     waits_for = ""
     is_over = now >= end_time and (reading.last_checked_time or now) >= end_time - _PROBE_GAP
@@ -89,8 +95,12 @@ def failure_timeout_of(
     heartbeats_decide = all((allowed_silence(channel) or timedelta.max) <= timeout for _, channel in connected)
     # A server that returns errors, such as "too many connections", is alive, and would not let its replicas back in.
     needs_test = connected and reading.failure_kind in NO_RESPONSE and (all_lag or (all_idle and not heartbeats_decide))
+    # The reported time stays the same during one failure, because the pause between its tests grows with their number.
+    first_test_time = reading.first_missed_time + timeout - _CONNECT_TIME
+    test_time = first_test_time if connected and all_lag else end_time - _CONNECT_TIME
     return FailureTimeout(
         waits_for,
-        test_time if needs_test and now >= test_time else None,
+        first_test_time if needs_test and now >= test_time else None,
         next((time for time in (test_time, end_time) if time > now), None),
+        alive_time,
     )

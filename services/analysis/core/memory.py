@@ -1,20 +1,26 @@
 """Remembers facts from earlier probes, for verdicts that need more than the last probe.
 
-There are three such facts: how long a channel has received nothing, how long a binary log position has not changed, and
-how long a restarted IO thread has been without a connection. These durations end with the newest *probe
-of that server*, not with the current time: without a probe, it is unknown whether anything has changed.
+The facts are when a channel last received something, how long a binary log position has not changed, how long a
+restarted IO thread has been without a connection, and when a server could not be read. These durations end with the
+newest *probe of that server*, not with the current time: without a probe, it is unknown whether anything has changed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections import deque
+from collections.abc import Collection, Hashable
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import Final, NamedTuple
 
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import Reading
 from services.shared.topology.server import WaitCause
+
+_MAX_GAPS: Final = 16
+"""Number of periods without readings that are kept for each server."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +53,14 @@ class _Interruption:
     io_state: _Since
 
 
+class _Contact(NamedTuple):
+    """The period within which a channel last received something; MariaDB shows that only by changed counters."""
+
+    source: InstanceKey
+    earliest_time: datetime
+    latest_time: datetime
+
+
 def _received(channel: ReplicationChannel) -> Hashable:
     """Return a value that changes with every received event, even within a transaction."""
     return (channel.source, channel.read_position, channel.received_gtid_set)
@@ -60,12 +74,18 @@ class Memory:
         self._suspected: dict[InstanceKey, _Since] = {}
         self._interrupted: dict[InstanceKey, dict[str, _Interruption]] = {}
         self._pseudo_gtid: set[InstanceKey] = set()
+        self._readings: dict[InstanceKey, Reading] = {}
+        self._contacts: dict[InstanceKey, dict[str, _Contact]] = {}
+        self._gaps: dict[InstanceKey, deque[tuple[datetime, datetime]]] = {}
 
     def note(self, instance: Instance) -> None:
-        """Record the result of a probe; a failed probe changes nothing."""
-        seen = instance.reading.last_seen_time
+        """Record the result of a probe."""
+        seen, previous = instance.reading.last_seen_time, self._readings.get(instance.key)
+        self._readings[instance.key] = instance.reading
         if seen is None or not instance.reading.succeeded:
             return
+        if previous is not None and previous.last_seen_time != seen:
+            self._note_since(previous, instance, seen)
         before = self._connected.get(instance.key, {})
         after = {
             channel.name: _connection(before.get(channel.name), channel, seen)
@@ -78,6 +98,36 @@ class Memory:
             self._connected[instance.key] = after
         else:
             self._connected.pop(instance.key, None)
+
+    def _note_since(self, previous: Reading, replica: Instance, seen: datetime) -> None:
+        """Record what has happened between two readings: missed probes, and contacts with sources."""
+        if previous.first_missed_time is not None:
+            self._gaps.setdefault(replica.key, deque(maxlen=_MAX_GAPS)).append((previous.first_missed_time, seen))
+        if (earliest := previous.last_seen_time) is None:
+            return
+        for channel in replica.channels:
+            # A restart of the IO thread may change its counters without any contact.
+            if channel.io_state is not ThreadState.ON:
+                continue
+            connection, heard = self._connected.get(replica.key, {}).get(channel.name), channel.last_heartbeat_time
+            if heard is not None and heard > earliest:
+                sampled = heard - (replica.reading.latency or timedelta())  # The age was read before the probe ended.
+                contact = _Contact(channel.source, sampled if channel.between_transactions else earliest, heard)
+            elif connection is None or connection.received.value != _received(channel):
+                contact = _Contact(channel.source, earliest, seen)  # A login, or a part of a large transaction.
+            else:
+                continue
+            self._contacts.setdefault(replica.key, {})[channel.name] = contact
+
+    def last_contact(self, replica: Instance, sources: Collection[InstanceKey], after: datetime) -> datetime | None:
+        """Return when a replica last received something from these endpoints; None: not provably after a time."""
+        contacts = (contact for contact in self._contacts.get(replica.key, {}).values() if contact.source in sources)
+        return max((contact.latest_time for contact in contacts if contact.earliest_time > after), default=None)
+
+    def unread_for(self, replica: Instance, after: datetime) -> timedelta:
+        """Return for how long in all a server has missed its probes, between a time and its last reading."""
+        gaps = self._gaps.get(replica.key, ())
+        return sum((end - max(begin, after) for begin, end in gaps if end > after), timedelta())
 
     def _note_interruptions(self, replica: Instance, seen: datetime) -> None:
         before = self._interrupted.pop(replica.key, {})
@@ -115,6 +165,9 @@ class Memory:
         self._connected.pop(key, None)
         self._suspected.pop(key, None)
         self._interrupted.pop(key, None)
+        self._readings.pop(key, None)
+        self._contacts.pop(key, None)
+        self._gaps.pop(key, None)
         self._pseudo_gtid.discard(key)
 
     def silence(self, replica: Instance, channel: ReplicationChannel) -> timedelta | None:

@@ -135,6 +135,7 @@ class Finding:
     downtimed: bool = False
     replicas_downtimed: bool = False
     connection_test_time: datetime | None = None
+    last_contact_time: datetime | None = None
     sources: tuple[InstanceKey, ...] = ()
     counts: ReplicaCounts = field(default_factory=ReplicaCounts)
     replicas: tuple[InstanceKey, ...] = ()

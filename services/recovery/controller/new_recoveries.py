@@ -15,12 +15,12 @@ from services.recovery.core.model.finding import Finding, GateState
 from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions, Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.procedures.outage import failure_time_of
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.system import new_uuid
 from services.shared.runtime.trace_context import running_span
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.reading import STALE_AFTER
 from services.shared.topology.snapshot import Cluster
 
 
@@ -42,7 +42,7 @@ def recovery_of_finding(
         orchestrator_code=finding.kind.orchestrator_code,
         detect_time=finding.detect_time,
         phases=phases_until_start(finding, failed, now),
-        failure_time=_failure_time(failed, finding) if finding.recovery.counts_as_promotion else None,
+        failure_time=failure_time_of(failed, finding) if finding.recovery.counts_as_promotion else None,
         description=finding.description,
         gates=gates,
     )
@@ -62,7 +62,7 @@ def requested_recovery(
         failed_server_uuid=primary.server_uuid,
         orchestrator_code=finding.kind.orchestrator_code if finding is not None else "",
         detect_time=None,
-        failure_time=_failure_time(primary, finding) if kind.begins_with_freeze else None,
+        failure_time=failure_time_of(primary, finding) if kind.begins_with_freeze else None,
         options=options,
         **origin,
     )
@@ -186,23 +186,6 @@ def _as_recorded(record: ClusterRecord | None, server_uuid: str) -> tuple[Loss, 
     if member is None:
         return Loss(LossState.UNKNOWN), None
     return Loss(LossState.UNKNOWN, acknowledged=member.acknowledged or AcknowledgedTransactions()), member.errant
-
-
-def _failure_time(primary: Instance | None, finding: Finding | None) -> datetime | None:
-    """Return since when a primary has taken no writes; None if it has not failed.
-
-    The end of a process is noticed at once, unless this node stood still. Silence may have begun right after the last
-    reading.
-    """
-    if primary is None:
-        return None
-    if not primary.reading.has_failed:
-        return primary.commit_wait.begin_time if primary.commit_wait is not None else None
-    seen_time = primary.reading.last_seen_time
-    if primary.suspicion is None or not primary.suspicion.nothing_listens:
-        return seen_time
-    noticed_time = min(filter(None, (primary.suspicion.begin_time, finding.detect_time if finding else None)))
-    return seen_time if seen_time and noticed_time - seen_time > STALE_AFTER else noticed_time
 
 
 def phases_until_start(finding: Finding, failed: Instance | None, now: datetime) -> tuple[PhaseTiming, ...]:

@@ -1,4 +1,4 @@
-"""A primary falls silent, and its replicas have the default heartbeat period and retry interval."""
+"""A primary falls silent, for the probes alone or also for its replicas."""
 
 from __future__ import annotations
 
@@ -13,17 +13,21 @@ from lab import Flavor, Lab
 from lab.eventually import eventually
 from lab.nodes.outcome import assert_failed_over, ended_recovery, recovery_of, writable
 from lab.nodes.suite import Suite
+from lab.sockets import connects_from
 
-pytestmark = pytest.mark.timeout(240)
+pytestmark = [
+    pytest.mark.timeout(240),
+    pytest.mark.parametrize(
+        "flavor",
+        [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)],
+    ),
+]
 
 
-@pytest.mark.parametrize(
-    "flavor",
-    [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)],
-)
 async def test_primary_survives_a_blip_and_is_replaced_after_the_timeout(
     lab: Lab, tmp_path: Path, flavor: Flavor
 ) -> None:
+    """Its replica has the default heartbeat period and retry interval."""
     subject, word = ("MASTER", "master") if flavor is Flavor.MARIADB else ("REPLICATION SOURCE", "source")
     fleet = await lab.deploy(
         "p -> r", flavor=flavor, semi_sync=True, options=[f"--rpl-semi-sync-{word}-timeout=86400000"]
@@ -55,3 +59,28 @@ async def test_primary_survives_a_blip_and_is_replaced_after_the_timeout(
         assert failover.start_time.ToDatetime(UTC) - fault_time > timedelta(seconds=5.5)
         assert failover.loss.state == pb.Loss.STATE_PROVEN_NONE, failover.loss
         assert len(await replica.query("SELECT id FROM app.writes")) == 2
+
+
+async def test_timeout_and_outage_count_from_the_last_sign_of_life(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    fleet, timeout = await lab.deploy("p -> r", flavor=flavor, behind_proxies=True), timedelta(seconds=12)
+    primary, replica = fleet
+    async with Suite(fleet, tmp_path, nodes=1) as suite:
+        await suite.set_policy(failure_timeout=timeout)
+        await suite.settled(fleet)
+        pids = [process.pid for process in suite.node(1).processes.values()]
+        primary.network.spare(lambda client: not connects_from(pids, client, primary.port))
+        await primary.network.hang()
+        await asyncio.sleep(timeout.total_seconds() + 2)  # The length of this fault, and below that of the next.
+        primary.stop()
+        await asyncio.sleep(5)
+        primary.resume()
+
+        last_write_time = datetime.now(UTC)
+        await primary.execute("INSERT INTO app.writes (id) VALUES (1)")
+        assert await recovery_of(suite.node(1), primary) is None
+        await eventually(lambda: replica.query("SELECT id FROM app.writes"), within=30)
+        primary.stop()
+        failover = await ended_recovery(suite, primary, within=100)
+        assert failover.failure_time.ToDatetime(UTC) >= last_write_time
+        assert failover.start_time.ToDatetime(UTC) >= last_write_time + timeout
+        assert timeout <= failover.outage.ToTimedelta() <= datetime.now(UTC) - last_write_time

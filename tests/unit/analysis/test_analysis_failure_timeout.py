@@ -16,7 +16,7 @@ from services.analysis.core.model import AnalysisLimits, Finding, PeerMessage, P
 from services.shared.registry.durability import AFTER_SYNC, NO_FALLBACK
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.policy import Durability
-from services.shared.topology.channel import ThreadState
+from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import FailureKind
@@ -128,3 +128,39 @@ def test_connections_to_a_primary_that_is_known_to_be_alive_are_not_tested(analy
     healthy = VerdictChanges((PeerVerdict(PRIMARY, FindingKind.NO_PROBLEM),))
     analyst.take_peer_message("node2", PeerMessage("node2", healthy, timedelta()), at(8), first=True)
     assert not probe(analyst, 20, IDLE).connection_test_time
+
+
+def test_timeout_counts_from_the_last_heartbeat_of_a_replica(analyst: Analyst) -> None:
+    for second in range(2, 23):
+        assert probe(analyst, second, a_replica(1, heartbeat=second)).last_contact_time is None
+    silent = a_replica(1, heartbeat=22)
+    assert [probe(analyst, seconds, silent).actionable for seconds in (26, 27.9, 28)] == [False, False, True]
+    assert analyst.findings()[0].last_contact_time == at(22)
+
+
+def test_timeout_and_connection_test_count_from_the_last_part_of_a_large_transaction(analyst: Analyst) -> None:
+    for second in range(2, 23):
+        receiving = with_channel(IDLE, read_position=BinlogPosition("binlog.000001", second))
+        probe(analyst, second, receiving)
+    assert [probe(analyst, seconds, receiving).connection_test_time for seconds in (26, 27)] == [None, at(6)]
+    assert [probe(analyst, seconds, LOST).actionable for seconds in (27.9, 28)] == [False, True]
+
+
+def test_refused_connection_is_conclusive_right_after_a_sign_of_life(analyst: Analyst) -> None:
+    for second in (2, 3):
+        probe(analyst, second, a_replica(1, heartbeat=second))
+    assert probe(analyst, 3.1, LOST, errno.ECONNREFUSED).actionable
+
+
+def test_counters_that_may_have_changed_before_the_failure_do_not_prolong_the_wait(analyst: Analyst) -> None:
+    """MariaDB's time of contact is that of the probe."""
+    analyst.take(a_topology(a_primary(), a_replica(1, heartbeat=0)), at(0))
+    probe(analyst, 3, a_replica(1, heartbeat=3))
+    assert probe(analyst, 7, with_channel(LOST, last_heartbeat_time=at(7))).actionable
+
+
+def test_time_in_which_no_replica_could_be_read_does_not_count(analyst: Analyst) -> None:
+    primary = replace(a_primary(), reading=replace(failed_reading(20), first_missed_time=at(1)))
+    replica = replace(LOST, reading=replace(failed_reading(20), first_missed_time=at(3)))
+    analyst.take(a_topology(primary, replica), at(20))
+    assert [probe(analyst, seconds, LOST).actionable for seconds in (21, 24.9, 25)] == [False, False, True]

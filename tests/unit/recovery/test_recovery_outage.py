@@ -1,4 +1,4 @@
-"""When the stated outage ends if commits on the new primary wait for a replica."""
+"""When the stated outage begins and ends: with commits that wait for a replica, and after the loss of a leader."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from datetime import timedelta
 
 import pytest
 
+from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.outage import record_outage
@@ -39,3 +40,36 @@ def test_replica_that_is_still_receiving_ends_no_outage(receiving: str, outage: 
     record_outage(run, held_up=timedelta())
 
     assert (run.recovery.outage, run.recovery.outage_open) == (outage, outage is None)
+
+
+@pytest.mark.parametrize(
+    ("interrupted", "resumed_s", "serving", "outage_s"),
+    [
+        pytest.param(StepKind.BLOCK, 20, "", 22, id="blocked"),
+        pytest.param(StepKind.BLOCK, 20, "p", None, id="still-writable"),
+        pytest.param(StepKind.BLOCK, 1, "p", 3, id="still-writable-after-a-quick-election"),
+        pytest.param(StepKind.REPOINT, 20, "a", 1, id="re-pointed"),
+        pytest.param(StepKind.REPOINT, 20, "", 22, id="not-re-pointed"),
+    ],
+)
+def test_time_without_a_leader_counts_only_if_no_server_could_commit(
+    interrupted: StepKind, resumed_s: int, serving: str, outage_s: int | None
+) -> None:
+    a, b = (replica(name, semi_sync=SemiSync(replica_enabled=True)) for name in "ab")
+    resumed, cluster = NOW + resumed_s * SECOND, cluster_of(primary(), a, b)
+    block = Step(1, StepKind.BLOCK, P, state=StepState.DONE, start_time=NOW)
+    promote = Step(3, StepKind.PROMOTE, a.key, operations=(SetSemiSync(source=True),), state=StepState.DONE)
+    publish = Step(4, StepKind.PUBLISH, a.key, state=StepState.DONE, start_time=resumed, elapsed=SECOND)
+    repoint = replace(publish, number=5, kind=StepKind.REPOINT, instance=b.key, elapsed=2 * SECOND)
+    lost = Step(2, interrupted, P if interrupted is StepKind.BLOCK else b.key, state=StepState.UNKNOWN, start_time=NOW)
+    if interrupted is StepKind.REPOINT:
+        record = ClusterRecord(CLUSTER, "", a.key, a.server_uuid, 2, publish_time=NOW + SECOND, recovery_id="r")
+        cluster = replace(cluster, record=record)
+    steps = (block, lost, promote, publish, repoint)
+    run = Run(Recovery("r", RecoveryKind.SWITCHOVER, CLUSTER, P, successor=a.key, steps=steps), cluster, SECOND)
+    run.snapshot = cluster.snapshot
+    run.served_times = {key: resumed for name, key in (("p", P), ("a", a.key)) if name == serving}
+
+    record_outage(run, held_up=timedelta())
+
+    assert run.recovery.outage == (outage_s and outage_s * SECOND)

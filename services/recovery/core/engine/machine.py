@@ -192,6 +192,11 @@ class RecoveryMachine:
         self.observe((server for server in readings if server.key not in read_by_fences), snapshot, now)
         self._prepare(snapshot, now)
         self.awaits_readings = False
+        self.run.served_times = {
+            key: now
+            for key, server in self.run.readings.items()
+            if server.writable and not server.semi_sync.lacks_replicas
+        }
         return None if self._foreground else self._advance()
 
     def observe(self, readings: Iterable[Instance], snapshot: TopologySnapshot, now: datetime) -> None:

@@ -55,6 +55,7 @@ class Finding:
     co_primary: bool = False
     connection_test_time: datetime | None = None
     procedure: RecoveryKind | None = None
+    last_contact_time: datetime | None = None
 
     @property
     def recovery(self) -> RecoveryKind | None:

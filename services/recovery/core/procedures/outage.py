@@ -7,13 +7,39 @@ primary, and the routers name it. Both events follow from the steps, so the meas
 from __future__ import annotations
 
 from datetime import datetime, timedelta
+from typing import Final
 
-from services.recovery.core.model.recovery import AUTOMATIC, Recovery
+from services.recovery.core.model.finding import Finding
+from services.recovery.core.model.recovery import AUTOMATIC
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.procedures.logins import has_moved
 from services.recovery.core.procedures.promotion import awaited_count, will_acknowledge
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.steps.operations import WaitForClients
+from services.shared.topology.instance import Instance
+from services.shared.topology.reading import STALE_AFTER
+
+_MAX_UNCERTAINTY: Final = timedelta(seconds=2)
+"""An outage whose start is less certain than this is not stated. An election usually takes less."""
+
+
+def failure_time_of(primary: Instance | None, finding: Finding | None) -> datetime | None:
+    """Return since when a primary has taken no writes; None if it has not failed.
+
+    The end of a process is noticed at once, unless this node stood still. Silence may have begun right after the last
+    sign of life: a reading, or something that a replica has received.
+    """
+    if primary is None:
+        return None
+    if not primary.reading.has_failed:
+        return primary.commit_wait.begin_time if primary.commit_wait is not None else None
+    if finding is not None and finding.last_contact_time is not None:
+        return finding.last_contact_time
+    seen_time = primary.reading.last_seen_time
+    if primary.suspicion is None or not primary.suspicion.nothing_listens:
+        return seen_time
+    noticed_time = min(filter(None, (primary.suspicion.begin_time, finding.detect_time if finding else None)))
+    return seen_time if seen_time and noticed_time - seen_time > STALE_AFTER else noticed_time
 
 
 def record_outage(run: Run, held_up: timedelta | None) -> None:
@@ -26,23 +52,27 @@ def record_outage(run: Run, held_up: timedelta | None) -> None:
         return
     if held_up is None or run.recovery.routing_error or (commit_time := _commit_time(run)) is None:
         run.update(outage_open=True)
-    elif (start_time := _start_time(run.recovery)) is not None:
+    elif (start_time := _start_time(run)) is not None:
         route_time = min(run.route_time or commit_time, run.now)  # It may be by the clock of another node.
         run.update(outage=max(commit_time + held_up, route_time) - start_time)
 
 
 def record_outage_of_rollback(run: Run) -> None:
     """Record the outage of a switchover that has just been rolled back, if applications have noticed it."""
-    if not run.cluster.is_closed and (start_time := _start_time(run.recovery)) is not None:
+    if not run.cluster.is_closed and (start_time := _start_time(run)) is not None:
         run.update(outage=run.now - start_time)
 
 
-def _start_time(recovery: Recovery) -> datetime | None:
+def _start_time(run: Run) -> datetime | None:
     """Return when the old primary last served applications; None: it is not known, as after a promotion by hand."""
+    recovery = run.recovery
     if recovery.kind is RecoveryKind.SWITCHOVER:
         blocks = (step for step in recovery.steps if step.kind is StepKind.BLOCK)
         noticed = (step for step in blocks if step.operations_of(WaitForClients) or step.state is not StepState.SKIPPED)
-        return next((step.start_time for step in noticed), None)
+        start_time = next((step.start_time for step in noticed), None)
+        # If the old primary has outlasted a leader, some applications have written meanwhile, and others were held.
+        served_time = run.served_times.get(recovery.failed)
+        return None if start_time and served_time and served_time - start_time > _MAX_UNCERTAINTY else start_time
     if recovery.started_by != AUTOMATIC:
         return recovery.failure_time or recovery.start_time  # A primary that has not failed is fenced first.
     return (recovery.failure_time or recovery.detect_time) if recovery.requested_successor is None else None
@@ -53,17 +83,23 @@ def _commit_time(run: Run) -> datetime | None:
     recovery = run.recovery
     publish = recovery.last_step(StepKind.PUBLISH)
     assert publish is not None
-    published = publish.end_time or run.now
+    published, record = publish.end_time or run.now, run.cluster.record
+    if record is not None and record.recovery_id == recovery.recovery_id and record.publish_time is not None:
+        published = record.publish_time  # A former leader was lost after the publication, maybe before its record.
     if not (count := awaited_count(run)):
         return published
+    # If commits completed when this leader took over, the interrupted re-points had taken effect.
+    states = (StepState.DONE, StepState.UNKNOWN) if recovery.successor in run.served_times else (StepState.DONE,)
     connections = (
         step
         for step in reversed(recovery.steps)  # The first of each replica counts.
-        if (step.kind, step.state, step.source) == (StepKind.REPOINT, StepState.DONE, None)
+        if (step.kind is StepKind.REPOINT and step.state in states and step.source is None)
         or (step.kind is StepKind.LOG_IN and has_moved(run, step))
     )
-    end_times = {step.instance: step.end_time for step in connections if step.instance not in run.receiving}
-    connected = sorted(end for key, end in end_times.items() if key and end and will_acknowledge(run, key))
+    end_times = {
+        step.instance: step.end_time or published for step in connections if step.instance not in run.receiving
+    }
+    connected = sorted(end for key, end in end_times.items() if key and will_acknowledge(run, key))
     if len(connected) < count:
         return None if run.receiving else run.now
     return max([published, *connected[:count]])

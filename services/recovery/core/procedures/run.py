@@ -87,6 +87,7 @@ class Run:
         rescue: See `Situation`.
         receiving: The replicas that had not received their backlog when their re-point ended.
         route_time: See `RouteResult`.
+        served_times: The servers that could commit when this leader resumed the recovery, each with that time.
         plan: The newest decision of the procedure, or why it was refused.
         abort: Why the procedure gave up.
         announced: The intents that were written for `Together.then`.
@@ -103,6 +104,7 @@ class Run:
         self.readings: dict[InstanceKey, Instance] = {}
         self.read_times: dict[InstanceKey, datetime] = {}
         self.route_time: datetime | None = None
+        self.served_times: dict[InstanceKey, datetime] = {}
         self.rebuild_hook = ""
         self.copy_hosts: CopyHosts = no_copy_host
         self.has_agent = False
