@@ -453,7 +453,7 @@ class HealthMonitor:
             held = [replace(wait, advice=without_quorum(wait.advice)) for wait in held]
             for cause in causes_of(health.conditions):
                 cause.advice.CopyFrom(advice_to_proto(without_quorum(advice_from_proto(cause.advice))))
-        facts = ClusterFacts(cluster, policy, history, held, now, rejoining, has_account)
+        facts = ClusterFacts(cluster, policy, history, held, now, rejoining, has_account, state.findings)
         health.story.CopyFrom(story_of(health, facts))
         return health
 

@@ -7,8 +7,8 @@ the record and the journal know. Ids, timestamps and codes are left out.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
 
@@ -19,7 +19,7 @@ from primacy.recovery.v1 import recovery_pb2
 from services.recovery.core.advice.rejoin import needs_account
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.decision.healing import HEALTHY_FOR, healable_promotions, is_back, lost_nothing
-from services.recovery.core.model.finding import RECOVERABLE, BlockedFinding, BlockerKind
+from services.recovery.core.model.finding import RECOVERABLE, BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
@@ -91,6 +91,7 @@ class ClusterFacts:
         blocked: The recoveries that writes or a failover depend on, and that wait for an operator or a gate.
         rejoining: The servers that are down, and whose rejoin has passed its rehearsal.
         has_replication_account: The settings of this node have one.
+        findings: Those of analysis, by server.
     """
 
     cluster: Cluster
@@ -100,6 +101,7 @@ class ClusterFacts:
     now: datetime
     rejoining: Collection[InstanceKey] = ()
     has_replication_account: bool = True
+    findings: Mapping[InstanceKey, Finding] = field(default_factory=dict)
 
     @property
     def promotion(self) -> Recovery | None:
@@ -313,7 +315,9 @@ def _outage_start(health: pb.ClusterHealth, facts: ClusterFacts) -> datetime:
     """Return since when writes fail: from the last sign of life of the primary, or of the one that it has replaced."""
     times: list[datetime | None] = [_condition(health, Condition.TYPE_WRITABLE).transition_time.ToDatetime(UTC)]
     for primary in (server for server in facts.cluster.servers if str(server.key) == health.primary):
-        times.append(primary.reading.last_seen_time if primary.reading.has_failed else None)
+        finding = facts.findings.get(primary.key)
+        alive_time = (finding.last_contact_time if finding else None) or primary.reading.last_seen_time
+        times.append(alive_time if primary.reading.has_failed else None)
         times.append(primary.commit_wait.begin_time if primary.commit_wait else None)
     start, promotion = min(filter(None, times)), facts.promotion
     if promotion and promotion.outage_open and promotion.end_time and start < promotion.end_time + PENDING_FOR:
