@@ -175,7 +175,8 @@ class LeaseHolder:
             except grpc.aio.AioRpcError as error:
                 end_if_cancelled()
                 log.warning("recovery.lease_stream_lost", extra={"problem": transport_message(error)})
-                if error.code() is not grpc.StatusCode.UNAVAILABLE:
+                # gRPC reports INTERNAL if a write is the first to notice the end of a stream.
+                if error.code() not in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.INTERNAL):
                     self._lose(token)
                 await asyncio.sleep(_RETRY_S)
             finally:

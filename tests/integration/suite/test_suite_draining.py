@@ -44,7 +44,7 @@ async def test_requests_with_their_own_connections_end_by_themselves(flavor: Fla
         await installation.suite.set_policy(client_drain_timeout=timedelta(seconds=5))  # The machine may be slow.
         account, tls, ids = installation.fleet.credentials.app, installation.fleet.primary.tls, itertools.count(1)
 
-        def request() -> None:
+        def request(work_s: float) -> None:
             connection = pymysql.connect(
                 host="127.0.0.1",
                 port=installation.proxy_port,
@@ -56,14 +56,14 @@ async def test_requests_with_their_own_connections_end_by_themselves(flavor: Fla
             )
             with connection, connection.cursor() as cursor:
                 cursor.execute("SELECT COUNT(*) FROM app.writes")
-                time.sleep(0.3)  # The work of the application.
+                time.sleep(work_s)
                 cursor.execute("INSERT INTO app.writes (id) VALUES (%s)", (next(ids),))
 
-        async def serve() -> None:
+        async def serve(work_s: float) -> None:
             while not switchover.done():
-                await asyncio.to_thread(request)
+                await asyncio.to_thread(request, work_s)
 
         async with asyncio.TaskGroup() as tasks:
             switchover = tasks.create_task(switch_over(installation, may_be_partial=True))
-            for _ in range(4):
-                tasks.create_task(serve())
+            for work_s in (0.3, 0.7, 1.1, 1.9):
+                tasks.create_task(serve(work_s))
