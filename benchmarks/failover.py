@@ -1,4 +1,4 @@
-"""Write outage of a failover: `RUNS=10 PROFILE=small|stock|busy|large python -m benchmarks.failover`.
+"""Write outage of a failover: `RUNS=10 PROFILE=small|stock|busy|large|backlog python -m benchmarks.failover`.
 
 Three nodes with default settings on this machine; each run deploys a semi-synchronous primary with two replicas, lets
 an application write to it, kills it, and measures from the last write it acknowledged to the first that its successor
@@ -13,6 +13,8 @@ application behind a real HAProxy, `client` with one whose SQLAlchemy engine use
 `FLAVOR=mariadb` measures MariaDB. `DURABILITY=strict` sets that policy, and each fault waits until it is in force.
 `forwarder` is `kill` with each server behind a TCP forwarder, which accepts connections and then ends them.
 `upstream` is the time until a new primary imports, on both flavours: see `upstream`.
+
+`PROFILE=backlog` depends on the time of a flush, so `TMPDIR` must be on a disk.
 
 With `RTT_MS`, nodes, servers and the application are in three sites: see `outages`.
 
@@ -39,7 +41,7 @@ import tempfile
 import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
@@ -64,7 +66,7 @@ from lab.nodes.outcome import assert_conditions
 from lab.nodes.receivers import Figures as ReceivedMetrics
 from lab.nodes.receivers import Spans, otlp_receiver
 from lab.nodes.suite import Suite, SuiteNode
-from lab.replication import switch_gtid_off
+from lab.replication import build_backlog, switch_gtid_off
 from lab.writer import Outage, Writer, write_until_refused
 from services.shared.registry.policy import Durability
 
@@ -171,7 +173,7 @@ async def main() -> None:
         for measured in flavors:
             await upstream.measure(measured, runs)
         return
-    if mode in _SWITCHOVERS and (profile.connections or profile.resident_bytes):
+    if mode in _SWITCHOVERS and (profile.connections or profile.resident_bytes or profile.backlog):
         raise SystemExit(f"PROFILE={profile.name} applies to one primary, and MODE={mode} alternates between two")
     if os.environ.get("AGENT") == "1":
         await _compare_agents(profile, mode, runs, flavors)
@@ -322,6 +324,9 @@ async def _run(suite: Suite, fleet: Fleet, setup: Setup, figures: Figures) -> No
         if setup.agent:
             await stack.enter_async_context(agent_of(suite, primary.directory / "agent", primary))
         load = await stack.enter_async_context(under_load(primary, setup.profile))
+        backlog = stack.enter_context(ExitStack())
+        if setup.profile.backlog:
+            backlog.callback(await build_backlog(primary, fleet.replicas, setup.profile.backlog))
         watch = stack.enter_context(WritableWatch(tuple(fleet)))
         writer = stack.enter_context(Writer((primary, *fleet.replicas)))
         routed = None
@@ -334,6 +339,7 @@ async def _run(suite: Suite, fleet: Fleet, setup: Setup, figures: Figures) -> No
         connected = primary.connect(account=primary.credentials.app, timeout_s=_OUTAGE_WITHIN_S)
         pid, killed = primary.pid, time.time()
         _FAIL.get(mode, LabInstance.kill)(primary)
+        backlog.close()
         if mode == "vanish":
             killed = time.time()  # It took a moment until packets were dropped.
         if setup.agent and mode == "kill":

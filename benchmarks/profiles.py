@@ -34,6 +34,7 @@ class Profile:
         connections: Further connections to the primary: sysbench's, and idle ones. 0 runs no sysbench.
         transactions_per_s: Rate of sysbench's transactions, which update one row each.
         resident_bytes: Least resident memory of the primary.
+        backlog: Number of small transactions that both replicas have received and not applied at the fault.
     """
 
     name: str
@@ -43,6 +44,7 @@ class Profile:
     connections: int = 0
     transactions_per_s: int = 0
     resident_bytes: int = 0
+    backlog: int = 0
 
 
 PROFILES: Final = {
@@ -58,6 +60,7 @@ PROFILES: Final = {
             transactions_per_s=300,
         ),
         Profile("large", resident_bytes=6 * 10**9),
+        Profile("backlog", options=("--innodb-buffer-pool-size=128M",), backlog=10_000),
     )
 }
 

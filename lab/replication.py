@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from typing import Any, Final
 
 from lab.eventually import eventually
@@ -171,3 +172,22 @@ async def change_unlogged(replica: LabInstance, *statements: str) -> None:
     await replica.execute(
         *locks[:1], "SET sql_log_bin = 0", *statements, "SET sql_log_bin = 1", *locks[1:], timeout_s=60
     )
+
+
+async def build_backlog(primary: LabInstance, replicas: Sequence[LabInstance], count: int) -> Callable[[], None]:
+    """Let replicas receive small transactions in `app.backlog`; a table lock holds their appliers back.
+
+    Returns:
+        The function that releases the locks.
+    """
+    await primary.execute(
+        "CREATE TABLE app.backlog (id INT PRIMARY KEY, note TEXT)",
+        "CREATE PROCEDURE app.fill(n INT) WHILE n > 0 DO"
+        " INSERT INTO app.backlog VALUES (n, REPEAT('x', 200)); SET n = n - 1; END WHILE",
+    )
+    locks = ExitStack()
+    for replica in replicas:
+        assert await has_applied(replica, await executed_gtids(primary), within=60)
+        locks.enter_context(replica.connect(timeout_s=60)).cursor().execute("LOCK TABLES app.backlog READ")
+    await primary.execute(f"CALL app.fill({count})", timeout_s=600)
+    return locks.close

@@ -11,6 +11,7 @@ from functools import lru_cache, partial
 from typing import Any, Final, TypeVar
 
 from services.discovery.core.observe import observe
+from services.recovery.core.cluster.record import SavedFlushing
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.recovery import Recovery
@@ -353,6 +354,10 @@ class ModelSession(port.Session):
         known = instance.settings or ServerSettings()
         settings = replace(known, replica_net_timeout=timedelta(seconds=timeout_s), startup_options=options)
         return self.read_semi_sync(altered(instance, settings=settings))
+
+    def read_flushing(self, instance: Instance) -> SavedFlushing:
+        flushes = self._look(lambda server: server.flushes_now)
+        return SavedFlushing(instance.process, int(flushes), 1 if flushes else 2, relay_log_purge=True)
 
     def read_details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
         if request.kind is not ChangeKind.SKIP_TRANSACTION:

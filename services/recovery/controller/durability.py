@@ -118,9 +118,14 @@ class DurabilityKeeper:
         """Return what a check depends on; None: the cluster has nothing to enforce or to remember."""
         situation = self._node.situation(primary.endpoint, automatic=True)
         policy, waits = situation.policy, situation.primary.semi_sync.source_enabled
+        is_relaxed = any(member.saved_flushing for member in primary.members)
         # The promotion of an only replica deletes the only copy of the channel's settings.
         if not (
-            policy.durability or situation.cluster.remembered.wait_count or waits or len(situation.direct_replicas) == 1
+            policy.durability
+            or situation.cluster.remembered.wait_count
+            or waits
+            or is_relaxed
+            or len(situation.direct_replicas) == 1
         ):
             return None
         members = [

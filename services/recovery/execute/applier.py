@@ -33,7 +33,7 @@ from services.recovery.core.servers.positions import (
     unapplied,
 )
 from services.recovery.core.steps import sequences
-from services.recovery.core.steps.applier import ApplierCommand, ApplierResult
+from services.recovery.core.steps.applier import ApplierCommand, ApplierResult, SlowApplierResult
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import ChangeSource, SetSemiSync
 from services.recovery.execute.channels import change_to_address, why_not_applying
@@ -47,6 +47,11 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 _WAIT_SLICE: Final = timedelta(milliseconds=500)
+_FIRST_SAMPLE: Final = timedelta(milliseconds=100)
+_SLOW_S: Final = 1.0
+"""A backlog that takes longer is worth the two steps that relax and restore the flushing."""
+MIN_LONG_BACKLOG: Final = 50
+"""Fewer transactions do not spend `_SLOW_S` on flushes, even on a disk that needs 10 ms for each."""
 
 
 class ApplierWatch:
@@ -120,9 +125,11 @@ def target_of(work: Work[ApplierCommand], state: Instance) -> GtidSet | None:
 def await_applied(work: Work[ApplierCommand], state: Instance, target: GtidSet, source: InstanceKey) -> StepResult:
     """Wait until a set is applied; give up after the timeout or an error of the applier."""
     started, watch, awaited = monotonic_s(), ApplierWatch(work), _awaited(work, state, target)
+    backlog = _count_missing(target, state) if work.command.reports_slowness else 0
+    wait = _FIRST_SAMPLE if backlog >= MIN_LONG_BACKLOG else _WAIT_SLICE
     while True:
         work.guard.wait_on()
-        if work.session.wait_for_gtids(awaited, min(_WAIT_SLICE, watch.left)):
+        if work.session.wait_for_gtids(awaited, min(wait, watch.left)):
             outcome = f"applied its relay log in {monotonic_s() - started:.3f} s"
             return with_gtid_set(work, outcome, work.read())
         state = work.read()
@@ -133,6 +140,18 @@ def await_applied(work: Work[ApplierCommand], state: Instance, target: GtidSet, 
             applied = executed(state)
             left_over = missing(target, applied) if applied is not None else target
             return watch.failed(f"{problem}; still to apply: {left_over}")
+        if MIN_LONG_BACKLOG <= (left := _count_missing(target, state)) < backlog:
+            left_s = (monotonic_s() - started) * left / (backlog - left)
+            if left_s > _SLOW_S and state.process and (flushing := work.session.read_flushing(state)).syncs_commits:
+                outcome = f"its applier would need about {left_s:.0f} s for the remaining {left} transactions"
+                return SlowApplierResult(work.number, StepState.DONE, outcome, reading=state, flushing=flushing)
+        wait = min(2 * wait, _WAIT_SLICE)
+
+
+def _count_missing(target: GtidSet, replica: Instance) -> int:
+    """Return how many transactions of a set a replica has not executed; 0 if that is not known."""
+    applied = executed(replica)
+    return 0 if applied is None else missing(target, applied).count()
 
 
 def with_gtid_set(work: AnyWork, outcome: str, state: Instance) -> StepResult:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
@@ -61,15 +62,17 @@ def rejoin_remedy(server: InstanceKey, channel: ReplicationChannel | None) -> st
     return f"if its data is the cause, {server} needs a rebuild"
 
 
-def when_applied(work: AnyWork, source: InstanceKey) -> Instance:
-    """Return a replica that no longer receives, after it has applied everything or its applier has stopped."""
+def when_applied(
+    work: AnyWork, source: InstanceKey, is_enough: Callable[[Instance], bool] = lambda _: False
+) -> Instance:
+    """Return a replica that no longer receives, once it has applied all, or enough, or its applier has stopped."""
     state = work.instance
     for _ in polls(work.limits.freeze):
         work.guard.wait_on()
         state = work.read()
         channel = channel_from(state, source)
         applies = channel is not None and channel.sql_state is ThreadState.ON
-        if applied_all(state, source) or not applies:
+        if applied_all(state, source) or not applies or is_enough(state):
             break
     return state
 

@@ -9,6 +9,7 @@ from services.recovery.core.steps.operations import (
     InjectEmpty,
     InstallSemiSync,
     Operation,
+    RelaxFlushing,
     ReleaseCommits,
     SetChannelTimers,
     SetSemiSync,
@@ -45,6 +46,8 @@ def configure(work: AnyWork) -> StepResult:
             if isinstance(operation, ReleaseCommits | InjectEmpty):  # A repetition would only add a waiting commit.
                 raise StepFailed(f"commits still wait: {describe(silent)}") from None
             raise
+    if step.operations_of(RelaxFlushing):  # A failed reading would be mistaken for a refusal.
+        return work.done(step.purpose)
     if step.operations_of(StartReplica):
         await_replicating(work, work.instance.sources[0], work.limits.connect_wait)
     return work.done(step.purpose, work.session.read_configuration(work.read()))

@@ -20,7 +20,7 @@ from services.recovery.core.steps.operations import (
     started_threads,
 )
 from services.recovery.core.steps.repoint import BacklogResult, ErrantResult, RepointCommand, UnfencedResult
-from services.recovery.execute.applier import await_position, has_reached, is_exactly_at
+from services.recovery.execute.applier import MIN_LONG_BACKLOG, await_position, has_reached, is_exactly_at
 from services.recovery.execute.channels import receives, thread_errors, when_applied
 from services.recovery.execute.client_drain import close_sessions
 from services.recovery.execute.interpreter import Starter, await_replicating, interpret
@@ -108,7 +108,7 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
                 settings = (operation for operation in work.command.step.operations if operation not in planned)
                 return replace(await_connected(work, successor, before), operations=(*settings, *sent))
             case (StopReplica(), ChangeSource(), StartReplica()):
-                _apply_relay_log(work, state)
+                _apply_relay_log(work, state, successor)
                 interpret(work, planned, state)
             case _:
                 return work.failed(f"its channel from {successor} no longer exists", planned)
@@ -238,14 +238,21 @@ def set_replica_side(work: AnyWork, replica: Instance | None = None) -> None:
             work.send_all((needed,), rest, then_read=(Ahead.WAITING_APPLIERS,))
 
 
-def _apply_relay_log(work: Work[RepointCommand], state: Instance) -> None:
+def _apply_relay_log(work: Work[RepointCommand], state: Instance, new_source: InstanceKey) -> None:
     """Give a frozen replica a moment to apply what it has received.
 
     A re-point deletes the relay log, and a new primary that does not log replicated changes cannot resend them.
+    Otherwise a long backlog is received again sooner than it is applied, and commits may be waiting for this replica.
     """
-    source = work.command.source
+    source, sender = work.command.source, work.session.servers().instances.get(new_source)
+
+    def can_fetch_again(replica: Instance) -> bool:
+        backlog, advances = unapplied(replica, source), replica.executed_gtid_set != state.executed_gtid_set
+        is_long = backlog is not None and backlog.count() >= MIN_LONG_BACKLOG
+        return advances and is_long and sender is not None and bool(sender.log_replica_updates)
+
     if not receives(state, source) and not applied_all(state, source):
-        after = when_applied(work, source)
+        after = when_applied(work, source, can_fetch_again)
         has_stalled = after.executed_gtid_set == state.executed_gtid_set and not applied_all(after, source)
         if has_stalled and not configured_delay(state) and _do_commits_wait(work):
             _end_blockers(work)

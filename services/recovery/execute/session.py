@@ -24,6 +24,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final, NamedTuple, Self, TypeVar
 
+from services.recovery.core.cluster.record import SavedFlushing
 from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.errors import LeaseLost
@@ -543,6 +544,10 @@ class Session(ABC):
     @abstractmethod
     def read_configuration(self, instance: Instance) -> Instance:
         """Read both of these, and the startup options."""
+
+    @abstractmethod
+    def read_flushing(self, instance: Instance) -> SavedFlushing:
+        """Return how a server that was just read flushes its logs."""
 
     @abstractmethod
     def auth_plugins(self) -> tuple[AuthPlugin, ...]:

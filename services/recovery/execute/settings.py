@@ -38,6 +38,8 @@ class StepLimits:
     """Short enough for the lease to outlast it without a hold, which could not have been committed in advance."""
     semi_sync: timedelta = timedelta(seconds=2)
     """A source that stops waiting for acknowledgements waits for the thread that receives them, up to a second."""
+    flush: timedelta = timedelta(seconds=10)
+    """Longest time to sync the logs after a backlog; up to a whole binary log may be in the page cache."""
     block_wait: timedelta = timedelta(seconds=1)
     """How long a switchover waits for statements and locks that keep the primary from becoming read-only; then their
     sessions are killed. Whole seconds, because servers use this unit."""

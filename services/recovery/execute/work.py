@@ -29,6 +29,7 @@ from services.recovery.core.steps.operations import (
     PersistOptions,
     RefuseAllWrites,
     ResetReplica,
+    RestoreFlushing,
     SetReadLock,
     SetSemiSync,
     StartReplica,
@@ -186,6 +187,8 @@ class Work(Generic[CommandT_co]):
                 if self.session.read_semi_sync(self.instance).semi_sync.source_status is False:
                     self.send(SetSemiSync(source=False))
                     self.send(SetSemiSync(source=True))
+            case RestoreFlushing():
+                self.session.send(operation, self.guard, self.limits.flush)
             case SetSemiSync() | PersistOptions():
                 self.session.send(operation, self.guard, bound or self.limits.semi_sync, then_read=then_read)
             case _:

@@ -26,6 +26,7 @@ class Cause(enum.Enum):
     REWOUND = "it may have the rows of transactions that a rewind has cut"
     REUSED_GTIDS = "a server has lost transactions, and may have used their GTIDs again"
     DIFFERENT_ROWS = "a verification has found tables that differ"
+    UNFLUSHED_BACKLOG = "it has restarted while it applied a backlog without a flush at each commit"
     UNKNOWN = "a later version of primacy has recorded that"
 
 
@@ -70,6 +71,7 @@ HANDLING: Final[Mapping[Cause, Handling]] = {
     Cause.REWOUND:          Handling(False, Use.NEVER, Use.NEVER, needs_backup=False),
     Cause.REUSED_GTIDS:     Handling(False, Use.NEVER, Use.NEVER, is_comparable=False),
     Cause.DIFFERENT_ROWS:   Handling(True,  Use.LAST,  Use.LAST),
+    Cause.UNFLUSHED_BACKLOG: Handling(True, Use.LAST,  Use.LAST),
     Cause.UNKNOWN:          Handling(True,  Use.LAST,  Use.NEVER),
 }  # fmt: skip
 _WITHOUT_DRIFT: Final = Handling(True, Use.FREELY, Use.FREELY, hides_loss=False, needs_backup=False, is_alarm=False)

@@ -378,6 +378,8 @@ class Channel:
             self._is_committing = True
             if self.busy_until_s > world.now_s:
                 await asyncio.sleep(self.busy_until_s - world.now_s)
+            if server.flush_s:
+                await asyncio.sleep(server.flush_s if server.flushes_now else server.flush_s / 3)
             self.sql_errno = await self.execute(transaction)
             if not self.sql_errno and server.data.relay_log:
                 server.data.relay_log.popleft()

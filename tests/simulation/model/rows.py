@@ -260,8 +260,8 @@ def _status(server: Server) -> Rows:
 def _settings(server: Server) -> Rows:
     values: dict[str, object] = {
         "binlog_row_image": "FULL",
-        "sync_binlog": int(server.flushes),
-        "innodb_flush_log_at_trx_commit": 1 if server.flushes else 2,
+        "sync_binlog": int(server.flushes_now),
+        "innodb_flush_log_at_trx_commit": 1 if server.flushes_now else 2,
         "binlog_expire_logs_seconds": 30 * 86_400,
         "report_host": server.host,
         "report_port": PORT,

@@ -40,6 +40,7 @@ class Variables:
 
     Attributes:
         applier_admits: MariaDB's `init_slave` switches `tx_read_only` off when the applier starts; see `lock_out`.
+        is_relaxed: `RelaxFlushing` is in effect.
     """
 
     read_only: bool = False
@@ -54,6 +55,7 @@ class Variables:
     wait_point: str = ""
     waits_without_replicas: bool = True
     net_timeout_s: float = 60
+    is_relaxed: bool = False
 
     def assign(self, name: str, value: str) -> None:
         """Set a variable by its name on any server."""
@@ -95,7 +97,8 @@ class Server:
 
     Attributes:
         option_file: The variables at a start.
-        flushes: `sync_binlog` and `innodb_flush_log_at_trx_commit` are 1.
+        flushes: `sync_binlog` and `innodb_flush_log_at_trx_commit` are 1 in its option file.
+        flush_s: How long its applier needs for a commit with flushes; it needs a third of that without.
         has_filter: Its option file has `replicate_ignore_db = reports`.
         has_remote_administrator: Applications on other hosts have an account that `read_only` does not bind.
         has_strict_gtids: MariaDB's `gtid_strict_mode`, as far as it stops the applier at a number that is out of order.
@@ -136,6 +139,7 @@ class Server:
     release: Release
     option_file: Variables
     flushes: bool = True
+    flush_s: float = 0
     has_filter: bool = False
     has_remote_administrator: bool = False
     domain: int = 0
@@ -255,12 +259,16 @@ class Server:
         self.kill()
         self.boot_id, self.blocked_until_s = self.boot_id + 1, 0.0
         self.data.discard_relay_log()
-        if not self.flushes and self.data.files:
+        if not self.flushes_now and self.data.files:
             self.has_lost_data = True
             self.data.lose_transactions(self.world.now_s - _UNFLUSHED_S, self.server_id)
         if not self.release.syncs_channel:
             synced_s = self.data.logged_s[-1] if self.flushes and self.data.logged_s else 0.0
             self.data.lose_channel_changes(self.world.now_s - _DIRTY_S, synced_s)
+
+    @property
+    def flushes_now(self) -> bool:
+        return self.flushes and not self.variables.is_relaxed
 
     def move_to(self, host: str) -> None:
         """Give a stopped server another address, in the same site; the old one no longer responds."""

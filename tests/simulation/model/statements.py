@@ -65,6 +65,8 @@ async def apply(session: Session, operation: op.Operation) -> None:
             if variables.source_enabled != was_enabled or waits_again:
                 server.semi_sync_on = variables.source_enabled
             server.check_replica_count()
+        case op.RelaxFlushing() | op.RestoreFlushing():
+            variables.is_relaxed = isinstance(operation, op.RelaxFlushing)
         case op.PersistOptions(options=options):
             server.data.persisted |= options
         case op.ReleaseCommits():

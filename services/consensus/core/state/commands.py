@@ -11,7 +11,7 @@ repeated request has the same content.
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import UNSET, Struct, UnsetType
@@ -203,6 +203,15 @@ class Drift(Struct, frozen=True, array_like=True):
     gtid_set: str | None = None
 
 
+class SavedFlushing(Struct, frozen=True, array_like=True):
+    """The settings to restore on a member whose flushing is relaxed; fields as in `cluster.proto`."""
+
+    process: int
+    sync_binlog: int
+    flush_log: int
+    relay_log_purge: bool
+
+
 class ClusterMember(Struct, frozen=True, array_like=True):
     """A server in the record of a cluster, or a note that replaces it; fields as in `cluster.proto`."""
 
@@ -225,6 +234,7 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     has_privileged_clients: bool = False
     discarded: str = ""
     fenced_process: int = 0
+    saved_flushing: Annotated[SavedFlushing | None, GroupVersion.V0_2] = None
 
 
 class Pause(Struct, frozen=True, array_like=True):

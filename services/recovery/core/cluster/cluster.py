@@ -21,7 +21,7 @@ from services.recovery.core.cluster.classify import (
 )
 from services.recovery.core.cluster.drift import drift_by_writes, drift_of
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.record import ClusterRecord, EffectKind, MemberRecord
+from services.recovery.core.cluster.record import ClusterRecord, EffectKind, MemberRecord, SavedFlushing
 from services.recovery.core.cluster.stops import STOPPED, has_stop_order, stopped_by_operator
 from services.recovery.core.servers.replicate_from import has_filters
 from services.recovery.core.steps.operations import NO_THREADS, Threads
@@ -119,6 +119,11 @@ class Cluster:
     def role_of(self, key: InstanceKey) -> Role | None:
         record = self.record_at(key)
         return None if record is None else record.role
+
+    def saved_flushing(self, key: InstanceKey) -> SavedFlushing | None:
+        """Return the settings to restore on a server; None = its flushing is not relaxed."""
+        record = self.record_at(key)
+        return None if record is None else record.saved_flushing
 
     def _record_of(self, server: Instance) -> MemberRecord | None:
         return None if self.record is None else self.record.member(server.server_uuid)

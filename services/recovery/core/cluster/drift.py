@@ -17,6 +17,7 @@ from services.shared.mysql.extra_transactions import has_unreplicated_write, wri
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.drift import Cause, Drift, Drifts, merged
 from services.shared.topology.instance import Instance
+from services.shared.topology.process import ProcessMatch, match_process
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
@@ -35,8 +36,16 @@ def _shown_by(server: Instance, record: MemberRecord | None) -> Iterator[Drift]:
         yield Drift(Cause.REUSED_GTIDS)
     if (record is None or record.role is not Role.PRIMARY) and has_filters(server):
         yield Drift(Cause.FILTERED)
+    if record is not None:
+        yield from drift_by_restart(record, server)
     if record is not None and has_passed_conflict(record, server):
         yield Drift(Cause.SKIPPED, server.executed_gtid_set)
+
+
+def drift_by_restart(record: MemberRecord, server: Instance) -> Iterator[Drift]:
+    """Yield the drift of a restart with relaxed flushing: tables and binary log may have lost different commits."""
+    if record.saved_flushing and match_process(server, record.saved_flushing.process) is ProcessMatch.OTHER:
+        yield Drift(Cause.UNFLUSHED_BACKLOG)
 
 
 def drift_by_writes(server: Instance, role: Role, primary: Instance) -> Iterator[Drift]:

@@ -41,6 +41,21 @@ PASSING_CAUSES: Final = (StopCause.RESTART, StopCause.PASSING_ERROR)
 
 
 @dataclass(frozen=True, slots=True)
+class SavedFlushing:
+    """How a mysqld process has flushed its logs before a failover relaxed that; fields as in `cluster.proto`."""
+
+    process: int
+    sync_binlog: int
+    flush_log: int
+    relay_log_purge: bool
+
+    @property
+    def syncs_commits(self) -> bool:
+        """Whether commits wait for the disk. MariaDB's `innodb_flush_log_at_trx_commit = 3` is stricter than 1."""
+        return self.sync_binlog > 0 or self.flush_log in (1, 3)
+
+
+@dataclass(frozen=True, slots=True)
 class MemberRecord:
     """A server in the record of a cluster, identified by its UUID.
 
@@ -62,6 +77,7 @@ class MemberRecord:
         last_process: While `process` is 0, the last value that it had. What it has lost up to that process is settled.
         rewind_id: The recovery that has ordered its rewind; empty = none. Consensus removes it like `errant`.
         has_privileged_clients: Clients have written to it despite `read_only`, and it has not been rebuilt since.
+        saved_flushing: The settings to restore, see `procedures/backlog.py`; None = its flushing is not relaxed.
         discarded: The GTID set that its last rewind or rebuild has removed; see `procedures/discarded_gtids.py`.
         fenced_process: The process in which it was last fenced; 0 = none. Consensus removes it like `errant`.
     """
@@ -85,6 +101,7 @@ class MemberRecord:
     has_privileged_clients: bool = False
     discarded: str = ""
     fenced_process: int = 0
+    saved_flushing: SavedFlushing | None = None
 
     def __post_init__(self) -> None:
         causes = [drift.cause for drift in self.drift if drift.cause is not Cause.UNKNOWN]

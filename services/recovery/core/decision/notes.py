@@ -24,7 +24,14 @@ from services.recovery.core.procedures.run import Run
 from services.recovery.core.safety.loss import unacknowledged_at
 from services.recovery.core.servers.positions import executed, own_transactions
 from services.recovery.core.steps.catalogue import command_class
-from services.recovery.core.steps.operations import InjectEmpty, ResetReplica, SkipEventGroup, Threads
+from services.recovery.core.steps.operations import (
+    InjectEmpty,
+    RelaxFlushing,
+    ResetReplica,
+    RestoreFlushing,
+    SkipEventGroup,
+    Threads,
+)
 from services.recovery.core.steps.restore import restore_steps
 from services.shared.mysql.extra_transactions import (
     Same,
@@ -77,11 +84,16 @@ def as_primary(record: ClusterRecord | None, server: Instance) -> MemberRecord:
 
 
 def renewed(record: ClusterRecord | None, server: Instance, role: Role) -> MemberRecord:
-    """Return a new record of a server, which keeps only its drift, and whether privileged clients use it."""
+    """Return a new record of a server, which keeps only its drift, its saved flushing and its privileged clients."""
     known = _member(record, server)
     drift = () if record is None else drift_of(known, replace(server, channels=()))  # Without filters of imports.
     return MemberRecord(
-        server.server_uuid, server.key, role, drift=drift, has_privileged_clients=known.has_privileged_clients
+        server.server_uuid,
+        server.key,
+        role,
+        drift=drift,
+        has_privileged_clients=known.has_privileged_clients,
+        saved_flushing=known.saved_flushing,
     )
 
 
@@ -114,7 +126,11 @@ def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
         if key is None:
             continue
         member = _member(before, run.server(key))
-        if member.server_uuid and member.role is not Role.PRIMARY:
+        if step.kind is StepKind.CONFIGURE and (
+            step.operations_of(RelaxFlushing) or step.operations_of(RestoreFlushing)
+        ):
+            notes.append(member)
+        elif member.server_uuid and member.role is not Role.PRIMARY:
             changed = _with_changed_data(member, run.recovery) if key == run.recovery.failed else member
             if (role := command_class(step).role_after(step, member.role, run.recovery)) is not None:
                 notes.append(replace(changed, role=role))

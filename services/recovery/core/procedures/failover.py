@@ -23,6 +23,7 @@ from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, fetch
 from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below, instance_of, is_absent
 from services.recovery.core.model.plan import CandidateVerdict, Loss, Plan, PlanRefusal, PromotionCandidate, Refusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.procedures.backlog import apply_backlog
 from services.recovery.core.procedures.discarded_gtids import record_log_readers
 from services.recovery.core.procedures.outage import record_outage
 from services.recovery.core.procedures.promotion import (
@@ -206,7 +207,7 @@ def _rescue(run: Run, failures: Failures) -> Procedure[None]:
         failures.rescued.add(replica.key)
         if not applied_all(replica, source):
             longest = _time_left(run, plan.candidates)
-            applied = yield from execute(ApplyCommand(apply_step(replica), target=str(has), longest=longest))
+            applied = yield from apply_backlog(run, ApplyCommand(apply_step(replica), target=str(has), longest=longest))
             if not applied.done:
                 _note_unapplied(run, failures, replica.key, applied)
                 continue
@@ -247,7 +248,7 @@ def _fetch_from_old_primary(run: Run, failures: Failures) -> Procedure[None]:
         return
     if situation.failed not in replica.sources or would_be_refused(has, run.old_primary, wanted):
         return
-    if (yield from execute(ApplyCommand(apply_step(replica), target=str(has)))).done:
+    if (yield from apply_backlog(run, ApplyCommand(apply_step(replica), target=str(has)))).done:
         fetch = replace(catch_up_step(replica, situation.failed, situation.failed), undo=())
         yield from execute(CatchUpCommand(fetch, target=str(wanted)))
         yield Together(freeze_steps([replica], situation.failed))
@@ -283,7 +284,7 @@ def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
         first = donor if donor and not is_idle else successor
         if first is not successor and _applies_before_fetch(run, first):
             longest = _time_left(run, run.recovery.candidates)
-            applied = yield from execute(ApplyCommand(apply_step(successor), longest=longest))
+            applied = yield from apply_backlog(run, ApplyCommand(apply_step(successor), longest=longest))
             if not applied.done:
                 _note_unapplied(run, failures, successor.key, applied)
                 return None
@@ -292,7 +293,8 @@ def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
         fetch = catch_up_step(successor, source, interim) if interim else None
         # If the leader is lost, an announced promotion counts as possibly done, so it must not precede a long wait.
         is_quick = not unfrozen and applied_all(first, run.recovery.source_before(first.key))
-        applied = yield from execute(
+        applied = yield from apply_backlog(
+            run,
             ApplyCommand(apply_step(first), longest=_time_left(run, run.recovery.candidates)),
             then=[fetch] if fetch else [promote] if is_quick else [],
         )
@@ -303,7 +305,7 @@ def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
             # Once the server is writable, this position cannot be determined.
             run.update(promotion_position=applied.promotion_position)
         target = donor.executed_gtid_set if donor and is_idle else ""
-        if fetch is not None and not (yield from execute(CatchUpCommand(fetch, target=target))).done:
+        if fetch is not None and not (yield from apply_backlog(run, CatchUpCommand(fetch, target=target))).done:
             failures.passed_over.add(successor.key)
             return None
 

@@ -427,7 +427,10 @@ def _repoint_command(run: Run, key: InstanceKey, promoted: Instance) -> RepointC
     step, inherited = _repoint_step(run, key), executed(promoted)
     if inherited is None or step.source is not None or not (awaited_count(run) and will_acknowledge(run, key)):
         return RepointCommand(step)
-    return RepointCommand(step, backlog=without(inherited, received(run.server(key), run.recovery.source_before(key))))
+    replica = run.server(key)
+    # On MariaDB, a re-point always deletes the relay log.
+    kept = executed(replica) if dialect_of(replica).mariadb else received(replica, run.recovery.source_before(key))
+    return RepointCommand(step, backlog=without(inherited, kept))
 
 
 def _settle(run: Run, steps: Sequence[Step | Command]) -> Procedure[None]:

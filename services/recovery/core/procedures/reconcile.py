@@ -24,7 +24,7 @@ from services.recovery.core.safety.durability import (
     is_disturbed,
     why_unattainable,
 )
-from services.recovery.core.steps.configure import release_step
+from services.recovery.core.steps.configure import release_step, restore_flushing_step
 from services.recovery.core.steps.operations import (
     InstallSemiSync,
     Operation,
@@ -99,9 +99,20 @@ def plan_reconcile(situation: Situation) -> Plan:
     primary = situation.primary
     if not situation.cluster.is_serving(primary):
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} is not a writable primary")
+    restores = list(_flushing_steps(situation))
     if not situation.cluster.remembered.strict and (refusal := why_unattainable(situation)):
+        if restores:
+            return situation.plan(primary.key, restores, NO_PROMOTION)
         return refused(situation, (), PlanRefusal.NOT_SUPPORTED, refusal)
-    return situation.plan(primary.key, (step for step in _steps(situation) if step.operations), NO_PROMOTION)
+    steps = (step for step in _steps(situation) if step.operations)
+    return situation.plan(primary.key, (*steps, *restores), NO_PROMOTION)
+
+
+def _flushing_steps(situation: Situation) -> Iterator[Step]:
+    """Yield the steps for the servers that a failover has left relaxed, because they did not respond."""
+    for server in situation.servers:
+        if server.reading.last_check_valid and (saved := situation.cluster.saved_flushing(server.key)):
+            yield restore_flushing_step(server, saved)
 
 
 def outranks_copy(situation: Situation, copied: InstanceKey) -> bool:

@@ -12,6 +12,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
 from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.drift import drift_by_restart
+from services.recovery.core.cluster.record import SavedFlushing
 from services.recovery.core.cluster.situation import Situation, absent, instance_of, unreadable
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
@@ -24,6 +26,7 @@ from services.recovery.core.servers.positions import as_applied
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.steps.fence import FenceResult
+from services.recovery.core.steps.operations import RelaxFlushing, RestoreFlushing
 from services.recovery.core.steps.repoint import BacklogResult
 from services.recovery.core.steps.rescue import RescueResult
 from services.shared.topology.drift import Drifts
@@ -194,6 +197,14 @@ class Run:
         if drifts:
             self.cluster, self._merged = self.cluster.with_drift(server, drifts), None
 
+    def save_flushing(self, key: InstanceKey, saved: SavedFlushing | None) -> None:
+        """Note the settings to restore on a member, None = it is not relaxed; the step that changes them stores it."""
+        if self.cluster.record is None or (member := self.cluster.record_at(key)) is None:
+            return
+        changed = replace(member.with_drift(*drift_by_restart(member, self.server(key))), saved_flushing=saved)
+        members = [changed if other is member else other for other in self.cluster.record.members]
+        self.cluster, self._merged = self.cluster.with_members(members), None
+
     def observe(self, server: Instance) -> None:
         """Keep a new reading of a server."""
         if self.is_other_server(server):
@@ -208,6 +219,9 @@ class Run:
 
     def learn(self, step: Step, result: StepResult) -> None:
         """Keep what the result of a step shows of its server."""
+        if step.instance is not None and result.state is StepState.FAILED and step.operations_of(RelaxFlushing):
+            self.save_flushing(step.instance, None)
+            self.record(replace(step, undo=()))  # A refusal of the undo would end a rollback early.
         if step.instance is None or isinstance(result, GuardResult):
             return
         server = self.server(step.instance)
@@ -234,6 +248,8 @@ class Run:
             self.observe(step.apply(server))
         else:
             self.read_times.pop(server.key, None)
+        if result.done and result.reading is not None and step.operations_of(RestoreFlushing):
+            self.save_flushing(server.key, None)
 
     # The record.
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
+from services.recovery.core.cluster.record import SavedFlushing
 from services.recovery.core.model.recovery import PromotionPosition, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.servers.positions import as_applied, by_position
@@ -23,6 +24,7 @@ class ApplierCommand(Command):
         keeps_up: The source is writable, and the replica must keep up with it.
         lasting: The timeout restarts whenever a change was applied.
         longest: Longest time to wait in any case; None = no limit.
+        reports_slowness: The wait ends early, with a `SlowApplierResult`, if fewer flushes could shorten it.
     """
 
     shows_progress = True
@@ -32,6 +34,7 @@ class ApplierCommand(Command):
     timeout: timedelta = timedelta(seconds=10)
     lasting: bool = False
     longest: timedelta | None = None
+    reports_slowness: bool = False
 
     @property
     def holder(self) -> InstanceKey | None:
@@ -67,3 +70,10 @@ class ApplierResult(StepResult):
     gtid_set: str | None = None
     source_gtid_set: str | None = None
     promotion_position: PromotionPosition | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SlowApplierResult(StepResult):
+    """Result of APPLY and CATCH_UP if the applier runs, and still has a long backlog; with its present settings."""
+
+    flushing: SavedFlushing

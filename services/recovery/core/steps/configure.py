@@ -4,10 +4,17 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from services.recovery.core.cluster.record import SavedFlushing
 from services.recovery.core.model.recovery import SemiSyncSource
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.steps.command import Command, DryRun, StepResult
-from services.recovery.core.steps.operations import Operations, ReleaseCommits, SetSemiSync
+from services.recovery.core.steps.operations import (
+    Operations,
+    RelaxFlushing,
+    ReleaseCommits,
+    RestoreFlushing,
+    SetSemiSync,
+)
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor
 
@@ -27,6 +34,16 @@ def release_step(primary: Instance) -> Step:
     """Return the step that completes the waiting commits of a primary, once enough replicas acknowledge again."""
     purpose = "have any waiting commits acknowledged by a replica"
     return step_on(primary, StepKind.CONFIGURE, [ReleaseCommits()], purpose=purpose)
+
+
+def relax_flushing_step(replica: Instance, saved: SavedFlushing) -> Step:
+    purpose, undo = "apply the backlog without a flush at each commit", restore_flushing_step(replica, saved).operations
+    return step_on(replica, StepKind.CONFIGURE, [RelaxFlushing()], purpose=purpose, undo=undo)
+
+
+def restore_flushing_step(server: Instance, saved: SavedFlushing) -> Step:
+    restore = RestoreFlushing(saved.sync_binlog, saved.flush_log, saved.relay_log_purge)
+    return step_on(server, StepKind.CONFIGURE, [restore], purpose="restore the flush settings, and flush the logs")
 
 
 class SemiSyncCommand(Command):

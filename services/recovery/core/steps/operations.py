@@ -295,6 +295,32 @@ class PersistVariable(Operation, frozen=True, tag="PersistVariable"):
         return (dialect.set_lasting(self.name, self.value),)
 
 
+class RelaxFlushing(Operation, frozen=True, tag="RelaxFlushing"):
+    """Ends the flushes at each commit, and keeps applied relay logs. If the server refuses it, nothing has changed."""
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        # The flush proves that the account has the privilege for `RestoreFlushing`.
+        return (
+            "FLUSH LOCAL ENGINE LOGS",
+            "SET GLOBAL relay_log_purge = OFF, GLOBAL sync_binlog = 0, GLOBAL innodb_flush_log_at_trx_commit = 2",
+        )
+
+
+class RestoreFlushing(Operation, frozen=True, tag="RestoreFlushing"):
+    """Undoes `RelaxFlushing`, and syncs both logs. The server has synced earlier binary logs at their rotation."""
+
+    sync_binlog: int
+    flush_log: int
+    relay_log_purge: bool
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (
+            f"SET GLOBAL sync_binlog = {self.sync_binlog}, GLOBAL innodb_flush_log_at_trx_commit = {self.flush_log}",
+            "FLUSH LOCAL ENGINE LOGS, BINARY LOGS",
+            f"SET GLOBAL relay_log_purge = {_value(self.relay_log_purge)}",
+        )
+
+
 class SetGtidConsistency(Operation, frozen=True, tag="SetGtidConsistency"):
     """MySQL: accepts, warns of (`WARN`) or rejects (`ON`) statements that are unsafe with GTIDs."""
 

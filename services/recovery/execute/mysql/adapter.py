@@ -37,6 +37,7 @@ class MysqlSession(SqlSession):
     read_settings = queries.read_settings
     read_semi_sync = queries.read_semi_sync
     read_configuration = queries.read_configuration
+    read_flushing = queries.read_flushing
     auth_plugins = queries.auth_plugins
     read_software = queries.read_software
     read_details = queries.read_details

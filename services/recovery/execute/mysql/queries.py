@@ -20,6 +20,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.cluster.record import SavedFlushing
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.software import Software
 from services.recovery.core.procedures.changes.context import GtidReadiness, QuerySession, ServerDetails
@@ -256,6 +257,13 @@ def read_configuration(session: SqlSession, instance: Instance) -> Instance:
         options = (f"{str(row['name']).lower()}={row['value']}" for row in rows if row["value"] is not None)
         settings = replace(settings, startup_options=tuple(options))
     return read_semi_sync(session, read_settings(session, replace(instance, settings=settings)))
+
+
+def read_flushing(session: SqlSession, instance: Instance) -> SavedFlushing:
+    (row,) = session.query(
+        "SELECT @@sync_binlog AS binlog, @@innodb_flush_log_at_trx_commit AS redo, @@relay_log_purge AS relay"
+    )[0]
+    return SavedFlushing(instance.process, int(row["binlog"]), int(row["redo"]), bool(int(row["relay"])))
 
 
 def _new_word(row: Row) -> str:
