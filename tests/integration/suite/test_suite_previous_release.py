@@ -18,7 +18,7 @@ from lab.nodes.command_line import primacy
 from lab.nodes.consensus_group import STEADY
 from lab.nodes.forked import REPOSITORY
 from lab.nodes.suite import Suite, SuiteNode
-from lab.replication import execute_unlogged, is_replicating
+from lab.replication import execute_unlogged
 from lab.writer import Writer
 from services.shared.group_version import MAX_GROUP_VERSION
 from services.shared.runtime.nodes import Service
@@ -85,13 +85,17 @@ async def fail_over(suite: Suite, fleet: Fleet, writer: Writer, leader: SuiteNod
 
 
 async def skip_transaction(node: SuiteNode, primary: LabInstance, replica: LabInstance) -> None:
-    async def has_stopped() -> bool:
-        return not await is_replicating(replica)
+    async def has_recorded_conflict() -> bool:
+        status = await primacy("status", "shop", "--output", "json", "--nodes", str(node.node), within_s=_WITHIN_S)
+        return '"conflict"' in status.out
 
     await execute_unlogged(replica, "INSERT INTO app.writes (id) VALUES (1)")
     await primary.execute("INSERT INTO app.writes (id) VALUES (1), (2)")
-    await eventually(has_stopped, within=_WITHIN_S)
-    await run(node, f"server replication skip {replica.endpoint}")
+    await eventually(has_recorded_conflict, within=_WITHIN_S)
+    if replica.flavor is Flavor.MARIADB:
+        await replica.execute("STOP REPLICA", "SET GLOBAL sql_slave_skip_counter = 1", "START REPLICA")
+    else:
+        await run(node, f"server replication skip {replica.endpoint}")
 
 
 @pytest.mark.mysql
