@@ -185,10 +185,12 @@ async def after_rebuild(cluster: Cluster) -> AsyncIterator[None]:
 
 async def after_commands(cluster: Cluster) -> AsyncIterator[None]:
     """The short commands: a pause ends, logs are purged, and another node leads."""
-    await cluster.primary.sql("FLUSH BINARY LOGS")
+    privilege = "BINLOG ADMIN" if cluster.primary.mariadb else "BINLOG_ADMIN"
+    user = cluster.sites.credentials.management.user
+    await cluster.primary.sql(f"GRANT {privilege} ON *.* TO {user}", "FLUSH BINARY LOGS")
     await cluster.command(f"pause {CLUSTER} --reason benchmark")
     await cluster.command(f"resume {CLUSTER}")
-    await cluster.sites.require(f"server purge-logs {cluster.primary}")
+    await cluster.command(f"server purge-logs {cluster.primary}")
     if followers := [node for node in cluster.sites.nodes if not await node.api.leads()]:
         await cluster.command(f"node transfer {followers[0].site}")
     yield
