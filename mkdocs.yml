@@ -47,6 +47,7 @@ nav:
       - Configure:
           - how-to/discovery.md
           - how-to/durability.md
+          - how-to/two-servers.md
           - how-to/policies.md
       - Change servers:
           - how-to/planned-work.md

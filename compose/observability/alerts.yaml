@@ -34,6 +34,15 @@ groups:
           description: *cluster_conditions
           console_url: *cluster_page
           runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/how-to/alerts.md#primacyclusterunhealthy'
+      # It also fires during a drain, which the verdict accepts.
+      - alert: PrimacyClusterDegraded
+        expr: >-
+          max without (instance) (primacy_recovery_degraded_seconds and on (job, instance) primacy_recovery_leader == 1) > 900
+        labels: {severity: warning}
+        annotations:
+          summary: "Writes to cluster {{ $labels.cluster }} have had only one copy for {{ $value | humanizeDuration }}."
+          console_url: *cluster_page
+          runbook_url: '{{ or $externalLabels.primacy_docs (print $externalURL "/user") }}/how-to/alerts.md#primacyclusterdegraded'
       - alert: PrimacyGroupCritical
         expr: primacy:group_verdict == 4
         for: 10s

@@ -122,6 +122,19 @@ class Network:
             self._router.configure(*(f"rule delete {rule}" for rule in rules))
 
     @contextlib.contextmanager
+    def cut_between(self, first: str, second: str) -> Iterator[None]:
+        """Silently drop the packets between two addresses; both still reach all others."""
+        rules = [
+            f"priority 60 from {sender} to {receiver} blackhole"
+            for sender, receiver in ((first, second), (second, first))
+        ]
+        self._router.configure(*(f"rule add {rule}" for rule in rules))
+        try:
+            yield
+        finally:
+            self._router.configure(*(f"rule delete {rule}" for rule in rules))
+
+    @contextlib.contextmanager
     def cut_off(self, prefix: str) -> Iterator[None]:
         """Silently drop all packets between an address or subnet and the rest; traffic within it continues."""
         priority = 200 if "/" in prefix else 100  # A host that is cut off stays so within a site that is cut off.

@@ -102,6 +102,7 @@ class Action(enum.StrEnum):
     BACKUP_LOCK = enum.auto()
     BLOCKED_DDL = enum.auto()
     LONG_STATEMENT = enum.auto()
+    LARGE_COMMIT = enum.auto()
     FILL_CONNECTIONS = enum.auto()
 
     SWITCHOVER = enum.auto()

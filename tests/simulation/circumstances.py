@@ -30,6 +30,10 @@ class Moment(enum.Enum):
     PROMOTION = enum.auto()
     """The one that makes a replica writable."""
     REPOINT = enum.auto()
+    DEGRADATION = enum.auto()
+    """The one that ends the wait of a strict primary."""
+    END_OF_DEGRADATION = enum.auto()
+    """The one that enables it again."""
 
 
 class Protection(enum.Enum):
@@ -40,6 +44,7 @@ class Protection(enum.Enum):
     NO_TIMEOUT = SemiSync.NO_TIMEOUT, ""
     STRICT = SemiSync.OFF, "--durability strict"
     CROSS_SITE = SemiSync.OFF, "--durability strict-cross-site"
+    DEGRADING = SemiSync.OFF, "--durability strict --degrade-after 3s"
 
 
 class Step(NamedTuple):
@@ -404,4 +409,31 @@ DRAINS: Final[Mapping[str, Circumstance]] = {
     ),
     "the primary": Circumstance((Step(3, Action.DRAIN, hold_s=4),)),
     "a replica": Circumstance((_DRAIN,)),
+}
+
+
+def _degrading(*steps: Step, agents: Agents = Agents.NONE, last_pause_s: float = 2.0) -> Circumstance:
+    return Circumstance(steps, _PAIR, (Protection.DEGRADING,), agents=agents, last_pause_s=last_pause_s)
+
+
+_REPLICA_RESTARTS: Final = Step(1, Action.KILL, "r1", 7)
+_LINK_FAILS: Final = Step(1, Action.STALL_LINK, "r1", 8)
+
+DEGRADATIONS: Final[Mapping[str, Circumstance]] = {
+    "a large commit has passed when the wait is enabled again": _degrading(
+        _REPLICA_RESTARTS, Step(5, Action.LARGE_COMMIT, begins_at=Moment.END_OF_DEGRADATION), last_pause_s=10
+    ),
+    "the leader is paused at the release until the pair is in sync": _degrading(
+        Step(1, Action.PAUSE_NODE, hold_s=14, begins_at=Moment.DEGRADATION), _REPLICA_RESTARTS, last_pause_s=25
+    ),
+    "a degraded primary dies beside its stale replica": _degrading(_LINK_FAILS, Step(7, Action.KILL, hold_s=6)),
+    "the same with an agent": _degrading(_LINK_FAILS, Step(7, Action.KILL, hold_s=6), agents=Agents.ALL),
+    "the primary dies at the release": _degrading(
+        Step(1, Action.KILL_AT_STATEMENT, hold_s=6, begins_at=Moment.DEGRADATION), _LINK_FAILS
+    ),
+    "the primary of a pair is cut off with a node": _degrading(Step(1, Action.CUT_SITE, hold_s=12)),
+    "the lease expires when the wait is enabled again": _degrading(
+        _LINK_FAILS, Step(6, Action.EXPIRE_LEASE, hold_s=4, begins_at=Moment.END_OF_DEGRADATION), last_pause_s=12
+    ),
+    "a pair is rolled": _degrading(Step(1, Action.ROLL)),
 }

@@ -91,6 +91,7 @@ class Cluster:
         split_s: When an operator cut it off from the first cluster.
         upstream: The cluster from which its primary imports.
         subclusters: The subcluster of each member; empty: the cluster has no standby.
+        is_degraded: The replicated log states that writes may have only one copy.
     """
 
     world: World
@@ -118,6 +119,7 @@ class Cluster:
     split_s: float = 0.0
     upstream: Cluster | None = None
     subclusters: dict[Server, str] = field(default_factory=dict)
+    is_degraded: bool = False
 
     @property
     def published(self) -> Server | None:

@@ -250,7 +250,42 @@ _FORMER: Final = (
     ),
 )
 """Faults that real servers once revealed. Each needs rare circumstances."""
-MUTANTS: Final = (*_OF_THE_JUDGE, *_OF_A_READER, *_OF_A_SECOND_READER, *_FORMER)
+_CONFIGURE: Final = "services.recovery.execute.configure"
+_WRONG_ORDERS: Final = (
+    Mutant(
+        "release-before-degraded",
+        f"{_CORE}.steps.command:Command.effects",
+        "step.is_first_entry and step.operations_of(Degrade)",
+        "step.state is StepState.DONE and step.operations_of(Degrade)",
+        Family.DEGRADATION,
+    ),
+    Mutant(
+        "older-sessions-not-killed",
+        "services.recovery.execute.session:Session.take",
+        "if self._taken:",
+        "if True:",
+        Family.DEGRADATION,
+        lambda scenario: _has(scenario, Action.PAUSE_NODE),
+    ),
+    Mutant(
+        "in-sync-by-gtid-executed",
+        f"{_CONFIGURE}:_await_receipt",
+        "has_received(reading, primary, log_end)",
+        "reading.executed_gtid_set == work.read().executed_gtid_set",
+        Family.DEGRADATION,
+        lambda scenario: _has(scenario, Action.LARGE_COMMIT) and not _is_mariadb(scenario),
+    ),
+    Mutant(
+        "in-sync-without-position",
+        f"{_CONFIGURE}:_confirm_in_sync",
+        "_await_receipt(work, ending.replicas)",
+        "pass",
+        Family.DEGRADATION,
+        lambda scenario: _has(scenario, Action.LARGE_COMMIT),
+    ),
+)
+"""Plausible orders of the steps that begin and end a degradation, each of which can lose a write."""
+MUTANTS: Final = (*_WRONG_ORDERS, *_OF_THE_JUDGE, *_OF_A_READER, *_OF_A_SECOND_READER, *_FORMER)
 
 
 SEEDS: Final = Path(__file__).with_name("mutant_seeds.json")

@@ -6,11 +6,12 @@ import asyncio
 import math
 import random
 from collections.abc import AsyncIterator, Callable
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 from typing import Final
 
 from lab.topology import InstanceSpec
 from services.recovery.core.steps import operations as op
+from services.shared.mysql.errors import MysqlError
 from services.shared.runtime.nodes import Service
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import WaitCause
@@ -20,7 +21,7 @@ from tests.faults.plan import Action
 from tests.simulation.agent import Agent
 from tests.simulation.circumstances import Moment
 from tests.simulation.clients import SHORT_S
-from tests.simulation.cluster import Cluster
+from tests.simulation.cluster import Cluster, Write
 from tests.simulation.fleet import Fleet
 from tests.simulation.incidents import HAZARDS
 from tests.simulation.model.channel import DUPLICATE_KEY, LOCK_WAIT_TIMEOUT
@@ -228,6 +229,8 @@ class Nemesis:
             Moment.RESCUE: ((op.StartRescue,), True),
             Moment.PROMOTION: ((op.SetReadOnly,), key == recovery.successor and not (is_primary or is_writable)),
             Moment.REPOINT: ((op.ChangeSource,), not is_primary),
+            Moment.DEGRADATION: ((op.Degrade,), True),
+            Moment.END_OF_DEGRADATION: ((op.SetSemiSync,), is_primary and self._cluster.is_degraded),
         }[moment]
         return applies and any(operation.__name__ == statement for operation in operations)
 
@@ -373,6 +376,14 @@ class Nemesis:
             for host in (*(node.host for node in self._fleet.nodes), *(other.host for other in self._world.servers)):
                 cuts.enter_context(self._world.cut((host, server.host)))
             await self.held()
+
+    async def large_commit(self, primary: Server) -> None:
+        """Log a transaction at once whose commit in the storage engine is slow, and whose transfer is slower still."""
+        with Session(primary, primary.host, Account.APPLICATION, read_only=False) as session, suppress(MysqlError):
+            primary.sessions.append(session)
+            session.engine_commit_s = 0.5
+            transaction = await primary.write(session, next(self._fleet.rows), transfer_s=1.2)
+            self._checker.on_acknowledged(Write.of(primary, transaction, is_routed=False))
 
     async def stall_link(self, replica: Server) -> None:
         with self._world.cut((self._primary.host, replica.host)):

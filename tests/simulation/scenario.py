@@ -26,6 +26,8 @@ AN_HOUR_S: Final = 3600.0
 _INCIDENTS_PER_MONTH: Final = 3
 _RECOMMENDED: Final = "--durability strict"
 """The policy of `docs/how-to/install.md`."""
+_PAIRS: Final = 0.15
+"""The share of the months that have the installation of `docs/how-to/two-servers.md`."""
 _PAUSES_S: Final = (0.01, 0.05, 0.3, 1, 2, 2, 5, 11)
 _THREE_NODES: Final = 0.1
 """The share of the rounds that have three nodes without needing them."""
@@ -182,9 +184,16 @@ class Family(enum.StrEnum):
     PROOF = enum.auto()
     CATCH_UP = enum.auto()
     DRAIN = enum.auto()
+    DEGRADATION = enum.auto()
 
 
-_TURNS: Final = (*Family, *(Family.FENCE, Family.PROOF, Family.GATES) * 2, Family.CATCH_UP, Family.LEASE, Family.DRAIN)
+_TURNS: Final = (
+    *(family for family in Family if family is not Family.DEGRADATION),
+    *(Family.FENCE, Family.PROOF, Family.GATES) * 2,
+    Family.CATCH_UP,
+    Family.LEASE,
+    Family.DEGRADATION,
+)
 """The families of consecutive seeds. With `DAY=rare`, each circumstance has its turn within 200 seeds."""
 
 
@@ -372,6 +381,9 @@ def _draw_month(seed: int) -> Scenario:
         day=Day.ORDINARY,
         copy_s=weighted(chance, {10.0: 3, 40.0: 1}),
     )
+    if random.Random(f"pair {seed}").random() < _PAIRS:
+        pair = replace(scenario.layout, topology="p@dc1 -> r1@dc2", fleet_policy=f"{_RECOMMENDED} --degrade-after 5s")
+        scenario = replace(scenario, layout=pair)
     scenario = replace(scenario, events=(*events, *_hazard(random.Random(f"hazard {seed}"), scenario.layout.flavor)))
     return replace(scenario, node_count=3 if scenario.needs_three_nodes else 1)
 
@@ -785,4 +797,5 @@ _TABLES: Final = {
     Family.PROOF: circumstances.PROOFS,
     Family.CATCH_UP: circumstances.CATCH_UPS,
     Family.DRAIN: circumstances.DRAINS,
+    Family.DEGRADATION: circumstances.DEGRADATIONS,
 }

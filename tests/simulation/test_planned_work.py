@@ -19,7 +19,7 @@ from tests.simulation.test_promises import STRICT, THREE, run
 pytestmark = pytest.mark.quick
 
 
-def _watch_alarms(fleet: Fleet) -> list[str]:
+def watch_alarms(fleet: Fleet) -> list[str]:
     """Return a list that receives the problems of every verdict that is an alarm."""
     alarms: list[str] = []
 
@@ -33,7 +33,7 @@ def _watch_alarms(fleet: Fleet) -> list[str]:
     return alarms
 
 
-async def _upgrade(fleet: Fleet, serviced: list[str], key: InstanceKey) -> None:
+async def upgrade(fleet: Fleet, serviced: list[str], key: InstanceKey) -> None:
     server = fleet.world.server_at(key)
     assert server is not None
     assert server is not fleet.clusters[0].published
@@ -53,8 +53,8 @@ async def _upgrade(fleet: Fleet, serviced: list[str], key: InstanceKey) -> None:
 )
 def test_roll_upgrades_with_one_switchover_and_no_alarm(flavor: Flavor, policy: str, topology: str) -> None:
     async def script(fleet: Fleet) -> None:
-        cluster, alarms, serviced = fleet.clusters[0], _watch_alarms(fleet), list[str]()
-        assert not await fleet.workstation.roll(cluster.cluster_id, partial(_upgrade, fleet, serviced))
+        cluster, alarms, serviced = fleet.clusters[0], watch_alarms(fleet), list[str]()
+        assert not await fleet.workstation.roll(cluster.cluster_id, partial(upgrade, fleet, serviced))
         await asyncio.sleep(8)
         assert serviced == (["r1.dc2", "r2.dc3", "p.dc1"] if topology == THREE else ["r2.dc3", "r1.dc2", "p.dc1"])
         assert (cluster.epoch, list(cluster.defects()), alarms) == (2, [], [])
@@ -75,7 +75,7 @@ def test_only_one_of_two_simultaneous_drains_gets_the_last_acknowledging_replica
 
 def test_a_blank_server_replaces_the_primary_without_an_alarm() -> None:
     async def script(fleet: Fleet) -> None:
-        cluster, alarms, blank = fleet.clusters[0], _watch_alarms(fleet), fleet.add_server(InstanceSpec("n", "dc1"))
+        cluster, alarms, blank = fleet.clusters[0], watch_alarms(fleet), fleet.add_server(InstanceSpec("n", "dc1"))
         old = cluster.members[0]
         cluster.members.append(blank)
         assert await fleet.workstation.run(f"add {blank.key} --cluster {cluster.cluster_id}")

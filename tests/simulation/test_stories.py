@@ -24,7 +24,6 @@ from services.ctl.views.recoveries import recoveries_lines, result_lines, summar
 from services.ctl.views.status import health_lines
 from services.ctl.views.topology import topology_lines
 from services.recovery.health.sentences import Sentence
-from services.shared.registry.policy import Durability
 from services.shared.topology.convert import snapshot_from_proto
 from services.shared.topology.server import Flavor
 from tests.simulation.commands import why_rejected
@@ -187,7 +186,9 @@ def test_plans_and_recoveries_of_a_large_cluster_fit_on_a_screen(flavor: Flavor)
         reconcile = recovery_pb2.PlanRequest(
             instance=primary, kind=recovery_pb2.RECOVERY_KIND_RECONCILE, durability=Policy.DURABILITY_STRICT
         )
-        screen = on_one_screen(fleet, durability_lines(Durability.STRICT, (await read(RECOVERY, reconcile)).plan))
+        screen = on_one_screen(
+            fleet, durability_lines(Policy(durability=reconcile.durability), (await read(RECOVERY, reconcile)).plan)
+        )
         assert re.search(r"acknowledge commits .* price of strict", screen)
 
         await fail(fleet, fleet.clusters[0].members[0], 10)

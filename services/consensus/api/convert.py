@@ -361,7 +361,7 @@ mapping(ServerEffect, cluster_pb2.ServerEffect, names={"write_ms": "write_time"}
 _cluster_to_proto = mapping(
     ClusterRecord,
     journal_pb2.ClusterRecord,
-    names={"cluster_id": "", "drain": "", "upstreams": "", "planned_work": ""},
+    names={"cluster_id": "", "drain": "", "upstreams": "", "planned_work": "", "degrade_ms": "degrade_time"},
     without=("primary", "upstreams", "planned_work"),
 )[0]
 

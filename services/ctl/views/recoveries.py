@@ -307,6 +307,7 @@ _SUMMARIES: Final = {
     pb.RECOVERY_KIND_UPSTREAM: "upstreams of {failed} matched to its role",
     pb.RECOVERY_KIND_STANDBY: "{failed} moved to the source that its subcluster requires",
     pb.RECOVERY_KIND_STOPPED_REPLICA: "replication of {failed} started again",
+    pb.RECOVERY_KIND_DEGRADE: "{failed} commits without a replica",
     pb.RECOVERY_KIND_RECONCILE: "durability settings applied to {failed} and its replicas",
     pb.RECOVERY_KIND_READ_ONLY_PRIMARY: "{failed} made writable",
     pb.RECOVERY_KIND_RESTARTED_PRIMARY: "{failed} made writable after its restart",

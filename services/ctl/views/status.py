@@ -120,7 +120,9 @@ def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_extra
     story, shortened = cluster.story, partial(_without_domain, [member.endpoint for member in cluster.members])
     body = [line(shortened(sentence)) for sentence in story.why[1:]]
     if story.action:
-        body += to_do_lines(story.advice, full=full)
+        # Only the operator can weigh a longer outage against the writes that have one copy.
+        needs_choice = cluster.HasField("degrade_time") and story.writes == health_pb2.Story.WRITES_FAIL
+        body += to_do_lines(story.advice, full=full or needs_choice)
     elif cluster.verdict != health_pb2.VERDICT_HEALTHY:
         body.append(line(good("Nothing to do.")))
         body += to_do_lines(story.advice, full=True, label="Optional") if full else []

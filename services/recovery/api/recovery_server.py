@@ -48,7 +48,7 @@ from services.shared.runtime.errors import (
     RecordChanged,
 )
 from services.shared.runtime.forwarding import NEVER, Carry, Forwarded
-from services.shared.runtime.mapping import time_to_proto
+from services.shared.runtime.mapping import duration_from_proto, time_to_proto
 from services.shared.runtime.paging import MAX_PAGE_SIZE, Place, page_of
 from services.shared.runtime.status import ErrorRule, ErrorTable, rule_of, transport_message
 from services.shared.runtime.trace_context import trace_metadata
@@ -215,7 +215,8 @@ class RecoveryServicer(pb_grpc.RecoveryServiceServicer):
         failed, kind, successor = given["instance"], given["kind"], given.get("successor")
         if kind is RecoveryKind.RECONCILE:
             durability = values_of(Policy(durability=request.durability)).get("durability")
-            plan = await self._app.requests.plan_durability(failed, durability)
+            delay = duration_from_proto(request.degrade_after) if request.HasField("degrade_after") else None
+            plan = await self._app.requests.plan_durability(failed, durability, delay)
         else:
             plan = await self._app.requests.plan(failed, kind, successor)
         return pb.PlanResponse(plan=convert.plan_to_proto(plan))

@@ -92,7 +92,8 @@ class Decisions:
         self._plans.drop_expired(utc_now())
         self._repair_plans.drop_expired(utc_now())
         changed = (key for key in state.snapshot.clusters if self._settled.get(key) != state.version_of(key))
-        return list(dict.fromkeys((*sorted(findings, key=lambda key: urgency(findings[key][0])), *changed)))
+        stalled = (server.cluster_id for server in map(state.snapshot.at, state.stall_times) if server is not None)
+        return list(dict.fromkeys((*sorted(findings, key=lambda key: urgency(findings[key][0])), *changed, *stalled)))
 
     def basis_of(self, cluster_id: str) -> object:
         """Return a value that stays equal while only time can change the decision; None: it has a finding."""

@@ -24,6 +24,7 @@ from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.procedures.reconcile import outranks_copy, plan_reconcile
+from services.recovery.core.safety.degradation import replicas_in_service
 from services.recovery.core.safety.durability import (
     absent_acknowledgers,
     is_disturbed,
@@ -44,6 +45,8 @@ _COMPARED_PER_TICK: Final = 50
 """A new leader must not compare thousands of clusters in one iteration of the loop that also renews its lease."""
 _ROUTINE_S: Final = 60.0
 """Interval between checks of an enforced durability: discovery does not read persisted variables."""
+_CATCH_UP_S: Final = 2.0
+"""The same while a replica of a degraded cluster catches up: only its position shows when it has."""
 _LONGEST_PAUSE_S: Final = 600.0
 
 
@@ -136,7 +139,8 @@ class DurabilityKeeper:
             )
             for server in situation.servers
         ]
-        return policy.durability, policy.mode, self._state.recovery_events[primary.cluster_id], primary.effects, members
+        recorded = self._state.recovery_events[primary.cluster_id], primary.effects, primary.degrade_time
+        return policy.durability, policy.degrade_after, policy.mode, recorded, members
 
     def _due(self) -> list[str]:
         """Return the clusters to check now, first those with an enforced durability."""
@@ -165,9 +169,14 @@ class DurabilityKeeper:
         except Exception:  # What one server reports must not end the checks of other clusters.
             log.exception("recovery.durability_not_checked", extra={"cluster": cluster_id})
         self._checking.discard(cluster_id)
-        schedule.pause_s = _ROUTINE_S if is_settled else min(1.5 * schedule.pause_s, _ROUTINE_S)
+        schedule.pause_s = _ROUTINE_S if is_settled else min(1.5 * schedule.pause_s, self._max_pause_s(cluster_id))
         if not is_settled or self._node.policies.policy(cluster_id).durability:
             schedule.due_s = min(schedule.due_s, monotonic_s() + schedule.pause_s)
+
+    def _max_pause_s(self, cluster_id: str) -> float:
+        record = self._state.primaries.get(cluster_id)
+        is_catching_up = record and record.degrade_time and replicas_in_service(self._node.situation(record.endpoint))
+        return _CATCH_UP_S if is_catching_up else _ROUTINE_S
 
     async def _check(self, primary: ClusterRecord, schedule: _Schedule) -> bool:
         """Start a reconciliation or store the state, as needed; return whether nothing is left to do."""

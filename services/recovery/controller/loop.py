@@ -119,6 +119,7 @@ class RecoveryApp:
         """Clusters that are decided before the next survey."""
         self._surveyed: dict[str, tuple[object, list[Wait]]] = {}
         """The basis and the waits of the last decision about each unsettled cluster, the oldest first."""
+        self._timers: dict[str, asyncio.TimerHandle] = {}
         self._noted: dict[str, object] = {}
         self._refused: set[InstanceKey] = set()
         """Failed primaries whose failover was refused, until their replicas are read again."""
@@ -252,6 +253,7 @@ class RecoveryApp:
         decision = self.decisions.decision_for(cluster_id)
         if may_act:
             self._carry_out(cluster_id, decision)
+            self._decide_at(cluster_id, decision.deadline)
             if refused := {wait.server for wait in decision.waits if wait.is_refused_failover}:
                 self._refused |= refused
                 self._has_refused.set()
@@ -266,6 +268,13 @@ class RecoveryApp:
             for primary in sorted(refused):
                 await self.node.read_again(self.node.situation(primary))
             await asyncio.sleep(_READ_AGAIN_S)
+
+    def _decide_at(self, cluster_id: str, deadline: datetime | None) -> None:
+        """Replace the timer of a cluster; the next survey may be seconds after its deadline."""
+        if (timer := self._timers.pop(cluster_id, None)) is not None:
+            timer.cancel()
+        if deadline is not None and (delay_s := (deadline - utc_now()).total_seconds()) > 0:
+            self._timers[cluster_id] = asyncio.get_running_loop().call_later(delay_s, self.decide_soon, cluster_id)
 
     def _carry_out(self, cluster_id: str, decision: Decision) -> bool:
         """Start what a decision calls for; return whether work was started."""

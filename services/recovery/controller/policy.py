@@ -107,6 +107,7 @@ class Policies:
             state.changed_times,
             state.previous_readings,
             group_version=state.registry.group_version,
+            stall_times=state.stall_times,
         )
 
     def require(self, cluster_id: str = "", instance: InstanceKey | None = None) -> None:

@@ -329,6 +329,10 @@ class Recoveries:
         member = self._node.state.member_at(recovery.cluster_id, recovery.failed)
         if member is not None and recovery.kind.begins_with_freeze:  # Another server may have its address.
             recovery = replace(recovery, failed_server_uuid=member.server_uuid)
+        record = self._node.state.primaries.get(recovery.cluster_id)
+        if record and recovery.kind.begins_with_freeze and self._node.policies.policy(record.cluster_id).may_degrade:
+            # A requested failover must not rely on an outdated record either: the cluster may be degraded by now.
+            recovery = replace(recovery, expected_version=recovery.expected_version or record.version)
         policy = policy_lines(self._node.policies.policy(recovery.cluster_id))
         runner = self._runner(replace(recovery, fencing_token=guard.token, policy=policy), guard)
         registry = self._node.state.registry

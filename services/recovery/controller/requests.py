@@ -428,12 +428,15 @@ class Requests:
         _, planned = await self._confirmed_dry_run(replace(situation, kind=kind or kind_if_dead(situation)))
         return planned
 
-    async def plan_durability(self, primary: InstanceKey, durability: Durability | None) -> Plan:
-        """Plan the reconciliation of a cluster from new readings; None: for the durability of its policy."""
+    async def plan_durability(
+        self, primary: InstanceKey, durability: Durability | None, degrade_after: timedelta | None = None
+    ) -> Plan:
+        """Plan the reconciliation of a cluster from new readings; None: with that value of its policy."""
         deadline_s = monotonic_s() + _RECONCILIATION_S
         while True:
             known = self._node.situation(self._instance(primary).key, automatic=True)
             policy = replace(known.policy, durability=durability or known.policy.durability)
+            policy = policy if degrade_after is None else replace(policy, degrade_after=degrade_after)
             situation = replace(known.with_policy(policy), kind=RecoveryKind.RECONCILE)
             if not known.primary.reading.has_failed:
                 situation = await with_configuration(situation, self._node.executor)

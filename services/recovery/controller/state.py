@@ -23,6 +23,7 @@ from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.safety.degradation import stall_time
 from services.recovery.core.safety.loss import previous_reading, with_actual_loss
 from services.shared.registry.items import Registry, Scope, holds_at
 from services.shared.runtime.clock import boottime_ns, utc_now
@@ -60,7 +61,7 @@ class NodeState:
         registry: The registry: downtimes, policies and settings; a new object after every change.
         publications: Incremented whenever the directory of primaries changes.
         changed_times: When each server was last changed by a recovery, was claimed, or got another primary.
-        previous_readings: See `Cluster`.
+        previous_readings, stall_times: See `Cluster`.
         recovery_events: How often a recovery has begun or ended since this process started, by cluster.
         renewals: How many readings have had only new times and positions, by cluster.
         unrecorded: The back-offs of servers that are in no record; they end with this process.
@@ -84,6 +85,7 @@ class NodeState:
     judgements: int = 0
     changed_times: dict[InstanceKey, datetime] = field(default_factory=dict)
     previous_readings: dict[InstanceKey, Instance] = field(default_factory=dict)
+    stall_times: dict[InstanceKey, datetime] = field(default_factory=dict)
     recovery_events: Counter[str] = field(default_factory=Counter)
     renewals: Counter[str] = field(default_factory=Counter)
     unrecorded: dict[InstanceKey, MemberRecord] = field(default_factory=dict)
@@ -208,6 +210,7 @@ class NodeState:
                 self.problem_times[cluster_id] = utc_now()
 
     def replace_topology(self, snapshot: TopologySnapshot, *, is_partial: bool = False) -> None:
+        self._note_stalls(snapshot.instances.values())
         self._topology.replace(snapshot)
         self.previous_readings.clear()
         self._versions[_WHOLE] += 1
@@ -234,10 +237,20 @@ class NodeState:
         self._versions.update(touched)
         self._repeated_failures.update(touched - reshaped)
         self._keep_previous_readings(changed)
+        self._note_stalls(changed)
         for key in removed:
             self.previous_readings.pop(key, None)
+            self.stall_times.pop(key, None)
         self._topology.change(changed, removed, revision=revision)
         self._topology.change_clusters(clusters, removed_clusters)
+
+    def _note_stalls(self, newer: Iterable[Instance]) -> None:
+        """Update `stall_times`; call it before these readings replace the known ones."""
+        for server in newer:
+            if server.semi_sync.source_enabled or self.stall_times:
+                kept = self.stall_times.pop(server.key, None)
+                if since := stall_time(kept, self._topology.instance(server.key), server):
+                    self.stall_times[server.key] = since
 
     def _note_return(self, server: Instance) -> None:
         """A server that responds again may end the wait of a failover, and the primary may have returned with it."""
@@ -249,6 +262,7 @@ class NodeState:
         known = ((self._topology.instance(update.key), update) for update in renewals)
         changed = [renewed(instance, newer) for instance, newer in known if instance is not None]
         self._keep_previous_readings(changed)
+        self._note_stalls(changed)
         self._topology.renew(changed)
         self.renewals.update(server.cluster_id for server in changed)
         return changed

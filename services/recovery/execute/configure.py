@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
-from services.recovery.core.servers.positions import applied_all
+from services.recovery.core.servers.positions import applied_all, has_received
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.operations import (
+    EndDegradation,
     InjectEmpty,
     InstallSemiSync,
     Operation,
@@ -22,12 +25,17 @@ from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, describe
 from services.shared.mysql.errors import ServerTimeout
 from services.shared.mysql.privileges import PLUGINS_REMEDY
+from services.shared.registry.durability import never_falls_back
 from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 
 
 def configure(work: AnyWork) -> StepResult:
     """Send the operations of a step without deleting a relay log; return the server as it is afterwards."""
     step = work.command.step
+    for ending in step.operations_of(EndDegradation):  # Commits must not wait while a replica catches up.
+        _await_receipt(work, ending.replicas)
     for index, operation in enumerate(step.operations):
         if risk := _risk_to_relay_log(work, operation) or _risk_to_released_commits(work, operation):
             raise StepFailed(risk, step.operations[index:])
@@ -36,6 +44,8 @@ def configure(work: AnyWork) -> StepResult:
                 _commit_empty_transaction(work)
             elif isinstance(operation, InjectEmpty):
                 _commit_with_gtid(work, operation)
+            elif isinstance(operation, EndDegradation):
+                _confirm_in_sync(work, operation)
             else:
                 work.send_all((operation,), step.operations[index + 1 :])
         except StepFailed as failed:
@@ -51,6 +61,29 @@ def configure(work: AnyWork) -> StepResult:
     if step.operations_of(StartReplica):
         await_replicating(work, work.instance.sources[0], work.limits.connect_wait)
     return work.done(step.purpose, work.session.read_configuration(work.read()))
+
+
+def _confirm_in_sync(work: AnyWork, ending: EndDegradation) -> None:
+    """Return when replicas have every write that did not wait for them, or raise `StepFailed`.
+
+    This session has enabled the wait, and has killed older sessions before, so no delayed statement can end it.
+    """
+    _await_receipt(work, ending.replicas)
+    if ending.replicas and not never_falls_back(work.session.read_semi_sync(work.instance).semi_sync):
+        raise StepFailed("its commits do not wait for replicas")
+
+
+def _await_receipt(work: AnyWork, replicas: Sequence[InstanceKey]) -> None:
+    """Wait until replicas have received the binary log of this server up to its present end, or raise `StepFailed`.
+
+    `gtid_executed` would not do: it lacks the commits that have passed the wait, and are not complete yet.
+    """
+    primary, log_end = work.instance.key, work.session.end_of_log()
+    for replica in replicas:
+        with work.reader(replica) as session:
+            readings = (session.read_server(Instance(replica)) for _ in polls(work.limits.semi_sync))
+            if not any(has_received(reading, primary, log_end) for reading in readings):
+                raise StepFailed(f"{replica} has not received the whole binary log yet")
 
 
 def _commit_empty_transaction(work: AnyWork) -> None:

@@ -55,6 +55,7 @@ from services.recovery.health.verdict import (
     dated,
     despite_harmless_errant,
     fleet_health,
+    with_degradation,
 )
 from services.recovery.messages.convert import (
     closure_to_proto,
@@ -414,6 +415,7 @@ class HealthMonitor:
         analysed = analysed_conditions(state.conditions.get(cluster_id, ()), shared.blindness, earlier, now)
         harmless = [str(server.key) for server in members if is_harmless(server, state.errant_content(server))]
         analysed = [despite_harmless_errant(condition, harmless) for condition in analysed]
+        analysed = [with_degradation(condition, cluster, earlier, now) for condition in analysed]
         self._unadvised.pop(cluster_id, None)
         budget = advice_budget if advice_budget.exceeds() else None  # Asked once, or rejoins might never have a turn.
         analysed = self._with_advice(cluster_id, analysed, earlier, budget)
@@ -431,6 +433,8 @@ class HealthMonitor:
                 health.planned_work.CopyFrom(planned_work)
             if published.closure is not None:
                 health.closure.CopyFrom(closure_to_proto(published.closure))
+            if published.degrade_time is not None:
+                health.degrade_time.FromDatetime(published.degrade_time)
             if published.recovery_id:
                 health.last_promotion.CopyFrom(promotion_to_proto(published, state.records.get(published.recovery_id)))
         if (pause := state.pause_of(cluster_id, now)) is not None:

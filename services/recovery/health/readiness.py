@@ -62,7 +62,7 @@ _EXPECTED_BLOCKERS: Final = frozenset({
 })  # fmt: skip
 _REASONS: Final = {
     Harm.REFUSED: ("failover-refused", "correct that on {server}; `primacy preflight {primary}` has the statements"),
-    Harm.COMMITS_WAIT: ("commits-would-wait", "add a replica that can acknowledge, or lower the durability"),
+    Harm.COMMITS_WAIT: ("commits-would-wait", "add a replica that can acknowledge, or use `--degrade-after`"),
     Harm.REPLICA_LOST: (
         "replica-would-be-lost",
         "correct that on the replica, or accept it with a downtime; `primacy preflight {primary}` has the statements",

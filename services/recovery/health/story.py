@@ -499,6 +499,8 @@ def _name_of(recovery: Recovery) -> str:
 
 
 def _accepted(cause: Condition, facts: ClusterFacts) -> _Problem:
+    if cause.type == Condition.TYPE_DURABLE and facts.cluster.drained:
+        return _Problem([Sentence.ACCEPTED_WEAKNESS(evidence=cause.evidence, how=cause.accepted)])
     if cause.type != Condition.TYPE_FAILOVER_READY:
         return _Problem([Sentence.ACCEPTED(server=cause.instance, how=cause.accepted)])
     if facts.policy.mode is Mode.ACT and facts.cluster.drained:

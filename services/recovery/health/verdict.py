@@ -13,8 +13,10 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, SEVERITY_WARNING, Condition
 from primacy.recovery.v1 import health_pb2 as pb
 
-from services.shared.advice.advice import Advice, WaitUntil, by_hand
+from services.recovery.core.cluster.cluster import Cluster
+from services.shared.advice.advice import NO_ADVICE, Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
+from services.shared.registry.items import moment
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import heading_of
 from services.shared.topology.key import InstanceKey
@@ -161,6 +163,30 @@ def despite_harmless_errant(condition: Condition, replicas: Collection[str]) -> 
     result.affected_instances[:] = condition.affected_instances
     result.transition_time.CopyFrom(condition.transition_time)
     return result
+
+
+def with_degradation(durable: Condition, cluster: Cluster, earlier: Sequence[Condition], now: datetime) -> Condition:
+    """Add to the condition `Durable` what analysis cannot see: that primacy has ended the wait, and why.
+
+    A degraded cluster is never durable, whatever its settings are. It is no alarm during a drain of the only replica.
+    """
+    primary, code = cluster.primary, FindingKind.DURABILITY_REDUCED.code
+    if durable.type != Condition.TYPE_DURABLE or primary is None or not (cluster.is_degraded or durable.reason == code):
+        return durable
+    condition = deepcopy(durable)
+    if cluster.degrade_time is not None:
+        evidence = f"the cluster is degraded, so the writes since {moment(cluster.degrade_time)} may have only one copy"
+        degraded = problem(Condition.TYPE_DURABLE, code, evidence, NO_ADVICE, primary.key)
+        others = (cause for cause in causes_of([durable]) if cause.reason != code)
+        condition = condition_of(Condition.TYPE_DURABLE, [degraded, *others], "")
+    downtimes = [server.downtime for server in cluster.servers if server.key != primary.key]
+    drains = [downtime for downtime in downtimes if downtime is not None and downtime.is_drain]
+    if len(drains) == len(downtimes) == 1 and condition.reason == code and not condition.further_causes:
+        condition.accepted = f"its only replica is drained by {drains[0].owner}"
+    # After that drain, the wait is enabled within seconds. For analysis, the problem is as old as the drain.
+    before = next((known for known in earlier if known.type == durable.type), durable)
+    is_redated = before.accepted or (before.pending and before.transition_time != durable.transition_time)
+    return dated(condition, earlier, now) if cluster.is_degraded or is_redated else condition
 
 
 def causes_of(conditions: Iterable[Condition]) -> list[Condition]:

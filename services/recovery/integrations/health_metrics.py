@@ -62,6 +62,7 @@ def add_health_gauges(
     per_cluster("promotable_replicas", "Replicas that the last rehearsal could promote.", _promotable)
     per_cluster("expected_outage_seconds", "Measured time without writes in the last failover.", _outage_s)
     per_cluster("lossless", "Whether a failover is proven to lose no transaction.", _lossless)
+    per_cluster("degraded_seconds", "Present while new writes may have only one copy: for how long.", _degraded_s)
     gauge("last_failover_age_seconds", "Time since the primary of a cluster was replaced.", lambda: _ages(state))
     description = "Time since the rows of a replica were compared with the primary's, by the result."
     gauge("verification_age_seconds", description, lambda: _verification_ages(clusters()))
@@ -87,6 +88,12 @@ def _outage_s(cluster: pb.ClusterHealth) -> float | None:
 
 def _lossless(cluster: pb.ClusterHealth) -> int | None:
     return int(cluster.rehearsal.loss.state == Loss.STATE_PROVEN_NONE) if cluster.HasField("rehearsal") else None
+
+
+def _degraded_s(cluster: pb.ClusterHealth) -> float | None:
+    if not cluster.HasField("degrade_time"):
+        return None
+    return max(0.0, (utc_now() - cluster.degrade_time.ToDatetime(UTC)).total_seconds())
 
 
 def _ages(state: NodeState) -> Iterator[Observation]:

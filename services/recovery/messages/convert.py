@@ -415,6 +415,7 @@ def primary_from_proto(message: journal_pb2.ClusterRecord) -> ClusterRecord:
         effects=tuple(map(_effect_from_proto, message.effects)),
         pause=_pause_from_proto(message.pause) if message.HasField("pause") else None,
         closure=_closure_from_proto(message.closure) if message.HasField("closure") else None,
+        degrade_time=time_from_proto(message.degrade_time) if message.HasField("degrade_time") else None,
         partner=message.partner,
         merged_into=message.merged_into,
         upstreams=tuple(map(upstream_from_proto, message.upstreams)),

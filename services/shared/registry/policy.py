@@ -86,6 +86,9 @@ class Policy:
 
     mode: Mode = _field(Mode.ACT, "What automatic recovery may do.")
     durability: Durability | None = _field(None, "How commits are protected; recovery configures the servers.")
+    degrade_after: timedelta | None = _field(
+        None, "If strict: commit without a replica after this long; 0 = never.", since=GroupVersion.V0_2
+    )
     loss_rule: LossRule = _field(
         LossRule.AVAILABILITY_FIRST, "How much a failover may lose, unless durability is strict.", "loss"
     )
@@ -132,6 +135,11 @@ class Policy:
         return self.durability is not None and self.durability.is_strict
 
     @property
+    def may_degrade(self) -> bool:
+        """Whether commits may continue without a replica; `degrade_after` has no effect under a lower durability."""
+        return self.is_strict and bool(self.degrade_after)
+
+    @property
     def longest_failure_timeout(self) -> timedelta:
         """The failure timeout without the shorter default of a strict durability."""
         return _FAILURE_TIMEOUT if self.is_strict and "failure_timeout" not in self.sources else self.failure_timeout
@@ -158,7 +166,7 @@ _COMPANIONS: Final = {"loss_rule": "max_lost_transactions", "min_observers": "wi
 """A policy that sets the first field also decides the second: `lossless` must not inherit the limit of `bounded`."""
 _SHORTEST_TIMEOUTS: Final = dict.fromkeys(("failure_timeout", "stall_timeout"), timedelta(seconds=2))
 """Anything shorter would let a single slow probe decide."""
-_MAY_BE_ZERO: Final = ("replica_wait", "rescue_timeout", "client_drain_timeout", "verify_interval")
+_MAY_BE_ZERO: Final = ("replica_wait", "rescue_timeout", "client_drain_timeout", "verify_interval", "degrade_after")
 _LONGEST_CLIENT_DRAIN: Final = timedelta(seconds=5)
 """Applications wait for this long, and the hold of the step that blocks writes must cover it."""
 _MAX_OBSERVERS: Final = 7
@@ -237,6 +245,8 @@ def invalid_fields(stored: pb.Policy) -> Iterator[tuple[str, str]]:
             yield name, "must be longer than 0"
     if stored.client_drain_timeout.ToNanoseconds() / 1e9 > _LONGEST_CLIENT_DRAIN.total_seconds():
         yield "client_drain_timeout", f"is longer than {value_text(_LONGEST_CLIENT_DRAIN)}"
+    if stored.degrade_after.seconds > _LONGEST_TIMEOUT.total_seconds():
+        yield "degrade_after", f"is longer than {value_text(_LONGEST_TIMEOUT)}"
     if stored.HasField("min_observers") and not 1 <= stored.min_observers <= _MAX_OBSERVERS:
         yield "min_observers", f"is not between 1 and {_MAX_OBSERVERS}"
     for pattern in stored.promotion_ignore_hosts:

@@ -235,7 +235,7 @@ async def test_missing_privilege_for_the_plugins_is_named_and_so_is_the_cluster(
 
         async def advises_by_name() -> bool:
             words = (await primacy("status", "--full", node)).out.split()
-            return "policy set shop --durability async" in " ".join(words)
+            return "policy set shop --degrade-after 5s" in " ".join(words)
 
         await cluster.until(advises_by_name)
 

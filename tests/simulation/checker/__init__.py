@@ -85,7 +85,7 @@ class Checker:
         self.coverage = Coverage()
         self.most_records = 1500
         self._world, self._clusters = world, clusters
-        self._applied_index = self._record_count = 0
+        self._applied_index = self.record_count = 0
         self._closed: set[str] = set()
         self._copied: set[Server] = set()
         """Servers that a rebuild has begun to change, until it attaches them."""
@@ -96,7 +96,7 @@ class Checker:
 
     @property
     def is_runaway(self) -> bool:
-        return self._record_count >= self.most_records
+        return self.record_count >= self.most_records
 
     @property
     def lost_count(self) -> int:
@@ -319,9 +319,10 @@ class Checker:
         for cluster in self._clusters:
             if machine.clusters.get(cluster.cluster_id).drain and not machine.journal.open_of(cluster.cluster_id):
                 self.violate(Violation.NOT_DRAINED, f"the drain of {cluster.name} outlives its switchover")
+            self._writers.on_recorded(cluster, is_degraded=bool(machine.clusters.get(cluster.cluster_id).degrade_ms))
             self._on_recorded(cluster, machine.clusters.get(cluster.cluster_id).members)
         for record in machine.journal.changed_since(since):
-            self._record_count += 1
+            self.record_count += 1
             if record.is_open:
                 self.open_recoveries[record.recovery_id] = None
             elif record.recovery_id not in self._closed:

@@ -313,7 +313,7 @@ class Liveness:
         """Return whether commits need no replica, or one of these servers could acknowledge them."""
         policy, sites = self._truth.orders.policies[0], self._truth.world.sites
         is_semi_sync = any(member.option_file.replica_enabled for member in cluster.members)
-        if policy.durability == "async" or not (policy.durability or is_semi_sync):
+        if policy.durability == "async" or policy.may_degrade or not (policy.durability or is_semi_sync):
             return True
         elsewhere = (replica for replica in replicas if sites[replica.host] != sites[primary.host])
         candidates = elsewhere if policy.durability == "strict-cross-site" else replicas
@@ -392,6 +392,8 @@ class Liveness:
             return False
         if by_agent:
             return True
+        if cluster.is_degraded:
+            return False
         acknowledgers = standing.acknowledgers.items()
         if failed.shutdown_s and not any(replica.channel.idle_s > failed.shutdown_s for replica, _ in acknowledgers):
             return False  # The shutdown has acknowledged its waiting commits.

@@ -41,6 +41,7 @@ class Policy:
 
     mode: str = "act"
     durability: str = ""
+    degrade_after: timedelta | None = None
     loss_rule: str = "availability-first"
     max_lost_transactions: int = 0
     fence_required: bool = False
@@ -61,6 +62,10 @@ class Policy:
 
     def ignores(self, host: str) -> bool:
         return any(re.search(pattern, host) for pattern in self.promotion_ignore_hosts)
+
+    @property
+    def may_degrade(self) -> bool:
+        return self.is_strict and bool(self.degrade_after)
 
     @property
     def is_strict(self) -> bool:

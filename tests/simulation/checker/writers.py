@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from typing import Final
 
 from tests.faults.claims import Violation
@@ -30,6 +31,8 @@ class Writers:
         """Owed rows that only forked members have, through no fault of primacy."""
         self._strict_clusters: set[Cluster] = set()
         """Those that have met their strict policy."""
+        self._single_copies: defaultdict[Cluster, list[Write]] = defaultdict(list)
+        """The writes that no replica had when a degraded primary acknowledged them."""
         self._blocked: dict[Server, int] = {}
         """Replaced primaries whose agents have blocked their ports, each with the start of its host."""
 
@@ -79,6 +82,19 @@ class Writers:
                 self._forked_rows |= lacking
         return lacking - self._forked_rows
 
+    def on_recorded(self, cluster: Cluster, *, is_degraded: bool) -> None:
+        """A degradation begins only if the policy allows it, and ends only when a replica has its writes."""
+        truth, was_degraded, cluster.is_degraded = self._truth, cluster.is_degraded, is_degraded
+        if is_degraded == was_degraded:
+            return
+        truth.world.note(f"  {cluster.name} is {'degraded' if is_degraded else 'no longer degraded'}")
+        if is_degraded and not any(policy.may_degrade for policy in truth.orders.policies):
+            truth.tally.violate(Violation.POLICY_IGNORED, f"{cluster.name} is degraded without `--degrade-after`")
+        for write in self._single_copies.pop(cluster, ()):
+            holders = [member for member in cluster.members if member.data.has_received(write.transaction)]
+            if holders == [cluster.published] and all(policy.is_strict for policy in truth.orders.policies):
+                truth.tally.violate(Violation.NOT_DURABLE, f"the degradation ends, but only {holders[0]} has a write")
+
     def lacks_semi_sync(self, cluster: Cluster) -> bool:
         """Return whether a primary with a replica is without the durability that it had, or that was ordered."""
         primary, durability = cluster.rightful, self._truth.orders.policies[-1].durability
@@ -88,7 +104,7 @@ class Writers:
             member.channel.receives_from(primary) and not member.channel.is_held_up for member in cluster.members
         )
         is_expected = cluster in self._strict_clusters or is_configured
-        return is_expected and has_replica and not primary.variables.source_enabled
+        return is_expected and has_replica and (cluster.is_degraded or not primary.variables.source_enabled)
 
     def _judge_reaction(self, cluster: Cluster, write: Write, lacking_count: int) -> None:
         truth, server = self._truth, write.server
@@ -125,6 +141,8 @@ class Writers:
         is_excused = write.is_after_restart or write.is_in_shutdown or write.origin is Origin.PERSON
         if cluster in self._strict_clusters and not is_excused:
             truth.tally.count(Check.STRICT_COMMIT)
-            if not is_durable:
+            if not is_durable and cluster.is_degraded:
+                self._single_copies[cluster].append(write)
+            elif not is_durable:
                 evidence = f"{server} acknowledges a write that no replica has, as {min(durabilities)} requires"
                 truth.tally.violate(Violation.NOT_DURABLE, evidence)

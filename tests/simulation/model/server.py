@@ -438,6 +438,8 @@ class Server:
             if self.variables.source_enabled:
                 self.data.prepared |= {transaction} if self.variables.wait_point == "AFTER_SYNC" else set()
                 await self._await_replicas(len(self.data.history), session)
+            if session is not None and session.engine_commit_s:
+                await asyncio.sleep(session.engine_commit_s)
             self.data.prepared.discard(transaction)
             self.data.executed.add(transaction)
             return transaction

@@ -59,6 +59,7 @@ class Session:
         has_seen_shutdown: The server has ended it with error 1053.
         activity: Number of statements that it has received; `is_executing` while one runs.
         is_cloning: It runs a clone, so it stays with its lock even after its client has left.
+        engine_commit_s: Time from the end of the wait for replicas until a transaction shows as executed.
     """
 
     server: Server
@@ -78,6 +79,7 @@ class Session:
     activity: int = 0
     is_executing: bool = False
     is_cloning: bool = False
+    engine_commit_s: float = 0.0
 
     def __post_init__(self) -> None:
         self.id = next(self.server.connection_ids)

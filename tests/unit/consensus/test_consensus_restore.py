@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 from primacy.recovery.v1 import recovery_pb2
 
 from services.consensus.core.errors import RecoveriesDisabled
-from services.consensus.core.state.commands import PublishPrimary, RegisterRecovery
+from services.consensus.core.state.commands import Origin, PublishPrimary, PutItem, RegisterRecovery
 from services.consensus.core.state.directory import FormerPrimary, PublishedPrimary
 from services.consensus.core.state.machine import Machine
+from services.consensus.core.state.registry import POLICY, cluster_key
 from services.consensus.core.state.restore import restored
+from services.shared.registry.policy import Durability, stored_policy
 from tests.support.machine_script import GRANT, Script
 
 NOW_MS = 1_800_000_000_000
@@ -87,3 +91,16 @@ def test_open_recovery_is_not_continued_and_no_automatic_one_starts() -> None:
     assert recovery_pb2.Recovery.FromString(record.data).state == recovery_pb2.Recovery.STATE_FAILED
     automatic = RegisterRecovery("r2", new.machine.newest_token(), "c1", "db1:3306", b"", 0, automatic=True)
     assert isinstance(new.apply(automatic), RecoveriesDisabled)
+
+
+def test_only_a_cluster_that_may_degrade_counts_as_degraded() -> None:
+    old = group_with_primary()
+    publish(old, "db9", cluster_id="c2")
+    policy = stored_policy(durability=Durability.STRICT, degrade_after=timedelta(seconds=5))
+    policy.cluster_id = "c1"
+    old.apply(PutItem(Origin(), POLICY, cluster_key("c1"), policy.SerializeToString()))
+
+    new = restore(old)
+    publish(new, "db1")
+
+    assert [record.degrade_ms for record in new.machine.clusters.all()] == [NOW_MS, None]

@@ -84,6 +84,12 @@ NO_GTIDS: dict[str, Any] = {"gtid_mode": "OFF", "executed_gtid_set": ""}
 BLANK = primary(reading=READ, server_uuid=uuid(77), executed_gtid_set="", **RESTARTED)
 REUSED: dict[str, Any] = {"drift": (Drift(Cause.REUSED_GTIDS),)}
 FENCE = RecoveryKind.FENCE
+DEGRADING: dict[str, Any] = {"durability": Durability.STRICT, "degrade_after": timedelta(seconds=5)}
+BLOCKED = replace(
+    UP,
+    semi_sync=replace(SEMI_SYNC, timeout=FOREVER, clients=0),
+    reading=replace(READ, last_seen_time=utc_now() - timedelta(minutes=1)),
+)
 
 
 def node_with(*servers: Instance, record: ClusterRecord | None, mode: Mode = Mode.ACT, **policy: Any) -> Node:
@@ -668,6 +674,7 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (replace(UP, setback=Setback(NOW, f"{uuid(1)}:101", process=PROCESS)), A),
         {"record": recorded(p={"position": gtids(101)})}, Row.BINARY_LOG_WAS_RESET, {"p": Role.PRIMARY},
     ),
+    "no replica acknowledges": ((BLOCKED, A), DEGRADING, Row.NO_REPLICA_ACKNOWLEDGES, RecoveryKind.DEGRADE),
     "a fence may still arrive": ((UP, A), {"record": OWED}, Row.FENCE_IN_FLIGHT, RecoveryKind.READ_ONLY_PRIMARY),
     "the same, in a cluster that is only watched": (
         (UP, A), {"record": OWED, "mode": Mode.OBSERVE}, Row.ROLLBACK_IS_NEEDLESS, {"p": Role.PRIMARY},
@@ -867,6 +874,11 @@ NEAR_MISSES: dict[Row, dict[str, tuple[tuple[Instance, ...], dict[str, Any]]]] =
         "its read_only was not read": ((replace(UP, read_only=None), A), {"record": OWED}),
     },
     Row.FENCE_IN_FLIGHT: {"its read_only was not read": ((replace(UP, read_only=None), A), {"record": OWED})},
+    Row.NO_REPLICA_ACKNOWLEDGES: {
+        "the policy has no time": ((BLOCKED, A), {"durability": Durability.STRICT}),
+        "the durability was lowered": ((BLOCKED, A), DEGRADING | {"durability": Durability.SEMI_SYNC}),
+        "the replica has been promoted": ((BLOCKED, BY_HAND), DEGRADING),
+    },
     Row.ROLLBACK_IS_NEEDLESS: {
         "it is read-only": ((READ_ONLY, A), {"record": OWED, **WATCHED}),
         "none has failed": ((UP, A), WATCHED),

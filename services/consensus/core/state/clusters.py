@@ -8,7 +8,7 @@ names another one. A record is never deleted.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec import UNSET, Struct
@@ -25,6 +25,7 @@ from services.consensus.core.state.commands import (
     UpdateCluster,
 )
 from services.consensus.core.state.rows import CLUSTERS, Change, ChangeIndex, Row, RowsOf, put
+from services.shared.group_version import GroupVersion
 
 MAX_FORGOTTEN: Final = 100
 MAX_OTHER_EFFECTS: Final = 100
@@ -82,6 +83,8 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
         planned_work: A serialized `PlannedWork`, which no rule of consensus reads.
         merged_into: The cluster that has taken its members as a standby, until it is published again; empty = none.
         closure: None = its writes are open. A new primary does not end it.
+        degrade_ms: Since when the primary may have acknowledged writes that no replica has; None = it is not degraded.
+            Only the effect `IN_SYNC` ends it, not a new primary, a restore or forgetting the cluster.
     """
 
     cluster_id: str
@@ -96,6 +99,7 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
     effects: tuple[ServerEffect, ...] = ()
     merged_into: str = ""
     closure: Closure | None = None
+    degrade_ms: Annotated[int | None, GroupVersion.V0_2] = None
 
     @property
     def primary_uuid(self) -> str:
@@ -109,6 +113,10 @@ class ClusterRecord(Struct, frozen=True, array_like=True):
 
     def to_row(self) -> Row:
         return self.cluster_id, msgspec.msgpack.encode(without_unused_fields(self))
+
+    def degraded(self, now_ms: int) -> ClusterRecord:
+        """Return the record as degraded; an earlier start is kept."""
+        return replace(self, degrade_ms=now_ms) if self.degrade_ms is None else self
 
     def restored(self) -> ClusterRecord:
         """Return what remains of the record in an outdated copy of the state."""
@@ -168,6 +176,10 @@ class ClusterRecords:
         new = dict.fromkeys((step.instance, kind) for step in steps for kind in step.effects)
         if not new or (record := self._records.get(cluster_id)) is None:
             return ()
+        for endpoint, kind in list(new):
+            if kind in (EffectKind.DEGRADED, EffectKind.IN_SYNC):  # These describe the whole cluster.
+                record = record.degraded(now_ms) if kind is EffectKind.DEGRADED else replace(record, degrade_ms=None)
+                del new[endpoint, kind]
         effects = [effect for effect in record.effects if (effect.endpoint, effect.kind) not in new]
         endpoints = {member.endpoint for member in record.members}
         dropped = set([effect for effect in effects if effect.endpoint not in endpoints][:-MAX_OTHER_EFFECTS])

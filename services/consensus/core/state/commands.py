@@ -164,6 +164,8 @@ class EffectKind(IntEnum):
     ACKNOWLEDGES = 1
     REASSIGNED = 2
     WAIT_IN_DOUBT = 3
+    DEGRADED = 4
+    IN_SYNC = 5
 
 
 class StepWrite(Struct, frozen=True):

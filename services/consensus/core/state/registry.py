@@ -31,7 +31,8 @@ from services.consensus.core.errors import (
 from services.consensus.core.state.commands import ItemMask, PutItem, RegisterRecovery, RegistryCommand, RemoveItem
 from services.consensus.core.state.encoded_fields import fields_by_number
 from services.consensus.core.state.rows import ITEMS, REVISIONS, Change, ChangeIndex, Row, RowsOf, delete, put
-from services.shared.registry.policy import values_of
+from services.shared.registry.items import Scope
+from services.shared.registry.policy import DEFAULT_POLICY, Policy, effective_policy, values_of
 from services.shared.runtime.errors import DomainError
 from services.shared.runtime.mapping import milliseconds_to_time
 
@@ -251,6 +252,11 @@ class Registry:
     def items(self) -> dict[ItemKey, Item]:
         return {(kind, key): item for kind, items in self._items.items() for key, item in items.items()}
 
+    def policy_of(self, cluster_id: str, pending: Item | None = None) -> Policy:
+        """Return the effective policy of a cluster (empty: the fleet), as if a `pending` policy were stored."""
+        items = filter(None, (self.get(POLICY, FLEET), self.get(POLICY, cluster_key(cluster_id)), pending))
+        return effective_policy({Scope.of(item.value): item.value for item in items}, DEFAULT_POLICY, cluster_id)
+
     def cluster_named(self, alias: str) -> str | None:
         """Return the id of the cluster that has exactly this alias."""
         return next((item.key for item in self._items["cluster_name"].values() if item.value.alias == alias), None)
@@ -321,9 +327,15 @@ class Registry:
         if isinstance(command, RemoveItem):
             return self.get(command.kind, command.key) or ItemUnknown(command.kind, command.key)
         item = _written_item(index, now_ms, command)
+        sets_degrade_after = isinstance(item, Item) and item.kind == POLICY and item.value.degrade_after.ByteSize()
         if isinstance(item, Item) and command.mask is not UNSET:
             item = _updated_item(held, item, command.mask)
-        return item if isinstance(item, DomainError) else self._refusal(item) or item
+        if isinstance(item, DomainError):
+            return item
+        # A stored value does not keep an operator from lowering the durability in an emergency.
+        if sets_degrade_after and not (item.value.instance or self.policy_of(item.value.cluster_id, item).is_strict):
+            return Contradiction("degrade_after", "needs a strict durability: also set the durability `strict`")
+        return self._refusal(item) or item
 
     def _refusal(self, item: Item) -> DomainError | None:
         rule, others = RULES.get(item.kind), self._items[item.kind]

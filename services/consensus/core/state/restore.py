@@ -16,10 +16,12 @@ from msgspec.structs import replace
 from primacy.consensus.v1 import registry_pb2
 from primacy.recovery.v1 import recovery_pb2
 
+from services.consensus.core.state.clusters import ClusterRecord
 from services.consensus.core.state.commands import CloseRecovery, Origin, PutItem, RemoveItem
 from services.consensus.core.state.directory import Restore
 from services.consensus.core.state.machine import Machine
 from services.consensus.core.state.recovery_record import RecoveryRecord
+from services.consensus.core.state.registry import Registry
 from services.consensus.core.state.rows import CLUSTERS, REQUESTS, RESTORES
 
 _RECOVERIES_OFF: Final = PutItem(
@@ -50,10 +52,16 @@ def restored(copy: Machine, term: int, now_ms: int) -> Machine:
     tables = {
         **copy.tables(),
         RESTORES: (Restore(index, first_epoch=max(copy.directory.next_epoch(), now_ms // 1000)).to_row(1),),
-        CLUSTERS: [record.restored().to_row() for record in copy.clusters.all()],
+        CLUSTERS: [_restored_record(record, copy.registry, now_ms).to_row() for record in copy.clusters.all()],
         REQUESTS: (),  # A primary is published under a derived request id, which would return the entry of the copy.
     }
     return Machine(copy.mark, tables)
+
+
+def _restored_record(record: ClusterRecord, registry: Registry, now_ms: int) -> ClusterRecord:
+    """Return what remains of a record. If its policy allows that, the lost group may have degraded the cluster."""
+    may_degrade = registry.policy_of(record.cluster_id).may_degrade
+    return record.restored().degraded(now_ms) if may_degrade else record.restored()
 
 
 def _abandonment(record: RecoveryRecord, now_ms: int) -> CloseRecovery:

@@ -22,8 +22,8 @@ _STRICT: Final = "without one, no commit completes; a failover that could lose a
 _PRICES: Final = {
     Durability.ASYNC: "a failover may lose acknowledged writes; commits that wait now are acknowledged",
     Durability.SEMI_SYNC: "each commit takes a round trip to a replica; after a timeout, writes are unprotected",
-    Durability.STRICT: f"each commit takes a round trip to a replica; {_STRICT}",
-    Durability.STRICT_CROSS_SITE: f"each commit takes a round trip to a replica in another site; {_STRICT}",
+    Durability.STRICT: "each commit takes a round trip to a replica",
+    Durability.STRICT_CROSS_SITE: "each commit takes a round trip to a replica in another site",
 }
 _LONGEST_S: Final = 60.0
 _POLL_S: Final = 0.5
@@ -36,13 +36,27 @@ async def plan_durability(session: CommandSession[Any], policy: registry_pb2.Pol
     request = recovery_pb2.PlanRequest(
         instance=primary.endpoint, kind=recovery_pb2.RECOVERY_KIND_RECONCILE, durability=policy.durability
     )
+    if policy.HasField("degrade_after"):
+        request.degrade_after.CopyFrom(policy.degrade_after)
     return (await session.suite.first(RECOVERY.call(lambda stub: stub.Plan, request))).plan
 
 
-def durability_lines(durability: Durability, plan: recovery_pb2.Plan, *, full: bool = False) -> list[Line]:
+def degradation_price(policy: registry_pb2.Policy) -> str:
+    """Return what `degrade_after` of a stored policy costs; empty if it is off."""
+    if not (delay := policy.degrade_after.ToTimedelta()):
+        return ""
+    return (
+        f"commits continue after {value_text(delay)} without a replica; until one has caught up, new writes have only"
+        " one copy, and a failover needs the primary's agent"
+    )
+
+
+def durability_lines(policy: registry_pb2.Policy, plan: recovery_pb2.Plan, *, full: bool = False) -> list[Line]:
     """Return the steps, the price, and what a single failure would lead to; `full` adds the statements."""
     lines = [line(f"no server is changed now: {plan.refusal_reason}")] if plan.refusal else []
-    price = [line(strong(f"price of {value_text(durability)}"), f": {_PRICES[durability]}"), *warning_lines(plan)]
+    durability = values_of(policy)["durability"]
+    cost = _PRICES[durability] + (f"; {degradation_price(policy) or _STRICT}" if durability.is_strict else "")
+    price = [line(strong(f"price of {value_text(durability)}"), f": {cost}"), *warning_lines(plan)]
     if not full:
         steps = [step for step in plan.steps if step.statements]
         by_hand = [content for step in plan.steps if not step.statements for content in _statement_lines(step)]
@@ -101,6 +115,8 @@ async def _why_pending(session: CommandSession[Any], policy: registry_pb2.Policy
         return plan.refusal_reason
     request = health_pb2.GetHealthRequest(cluster=policy.cluster_id)
     health = await session.suite.first(HEALTH.call(lambda stub: stub.GetHealth, request))
+    if any(cluster.HasField("degrade_time") for cluster in health.clusters):  # Only a replica can end that.
+        return ""
     conditions = (condition for cluster in health.clusters for condition in cluster.conditions)
     durable = next((condition for condition in conditions if condition.type == Condition.TYPE_DURABLE), Condition())
     is_confirmed = durable.status == Condition.STATUS_TRUE and value_text(durability) in durable.evidence.split()

@@ -14,7 +14,12 @@ from primacy.recovery.v1 import policy_pb2, recovery_pb2
 
 from services.ctl.arguments import FullPlanOption, names_instance, parse_endpoint, parse_optional_span
 from services.ctl.client import RECOVERY, REGISTRY
-from services.ctl.commands.registry.durability import await_durability, durability_lines, plan_durability
+from services.ctl.commands.registry.durability import (
+    await_durability,
+    degradation_price,
+    durability_lines,
+    plan_durability,
+)
 from services.ctl.commands.registry.requests import (
     Author,
     ExpiryOption,
@@ -125,11 +130,14 @@ async def set_policy(
     await set_subject(session.suite, request, scope)
     if "durability" in values:
         await _set_durability(session, request, scope, values["durability"], only_plan=plan, full=full)
-    elif plan:
+        return
+    if plan:
         policy = await _validate(session, request)
         session.show(lambda: wrapped([planned_policy_line(policy, scope)]), {"policy": policy})
     else:
         await _store(session, request, scope)
+    if price := degradation_price(request.policy):
+        session.show_progress(line(f"price: {price}"))
 
 
 async def _store(session: CommandSession[PolicyOrPlan], request: pb.SetPolicyRequest, scope: str) -> None:
@@ -157,7 +165,7 @@ async def _set_durability(
     if request.policy.instance:
         problem = "durability is set for a cluster or the fleet, not for one server"
         raise CtlError(f"{problem}; name the cluster as `primacy cluster primaries` lists it", Exit.USAGE)
-    await _validate(session, request)
+    resulting = await _validate(session, request)
     is_checked = bool(request.policy.cluster_id) and (only_plan or not request.force)
     plan = await plan_durability(session, request.policy) if is_checked else recovery_pb2.Plan()
     is_held = plan.refusal == recovery_pb2.PLAN_REFUSAL_NOT_ENABLED
@@ -170,7 +178,7 @@ async def _set_durability(
     is_text = session.output is not OutputFormat.JSON
     if only_plan or is_text:
         needs_operator = not only_plan and any(step.remaining_statements for step in plan.steps)  # Never cut short.
-        session.show(lambda: durability_lines(durability, plan, full=full or needs_operator), {"plan": plan})
+        session.show(lambda: durability_lines(resulting, plan, full=full or needs_operator), {"plan": plan})
     if only_plan:
         return
     await _store(session, request, scope)

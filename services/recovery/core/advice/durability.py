@@ -14,6 +14,7 @@ from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
+from services.recovery.core.safety.degradation import replicas_in_service
 from services.recovery.core.safety.durability import awaited_servers, why_unattainable
 from services.recovery.core.servers.positions import by_position
 from services.shared.advice.advice import (
@@ -29,6 +30,12 @@ from services.shared.topology.role import Role
 
 
 def of_waiting_commits(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:
+    """Return how commits get an acknowledging replica, or continue without one."""
+    lowering = Advice.of(rehearsed.without_durability(known), *rehearsed.restoring(known, "durability"))
+    return _of_missing_replica(problem, primary, known) | (rehearsed.degradation(known) or lowering)
+
+
+def _of_missing_replica(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:
     """Return the ways to get a replica that acknowledges, and the way to do without one."""
     awaited = awaited_servers(known.situation(primary.key)) if known.open is None else []
     roles = {known.cluster.role_of(server.key) for server in awaited}
@@ -40,8 +47,7 @@ def of_waiting_commits(problem: Problem, primary: Instance, known: DecisionInput
     repair = rejoin.attachment(known, awaited[0].key) if is_unusable or is_indirect else problem.manual
     if known.open is not None and known.open.kind is RecoveryKind.REBUILD:
         repair = Advice.of(WaitUntil(f"the rebuild of {known.open.failed} has ended"))
-    lowering = Advice.of(rehearsed.without_durability(known), *rehearsed.restoring(known, "durability"))
-    return rejoin.start_of_members(known) | repair | lowering
+    return rejoin.start_of_members(known) | repair
 
 
 def of_durability(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:
@@ -53,6 +59,11 @@ def of_durability(problem: Problem, primary: Instance, known: DecisionInput) -> 
         return problem.manual | Advice.of(rehearsed.policy_change(known, durability=present), when="that is intended")
     if state.lacks_replicas:
         return of_waiting_commits(problem, primary, known)
+    if known.cluster.is_degraded and known.cluster.policy.is_strict:
+        if not (replicas := replicas_in_service(known.situation(primary.key))):
+            return _of_missing_replica(problem, primary, known) or by_hand("repair, undrain or add a replica")
+        gate = rehearsed.gate_before(known, RecoveryKind.RECONCILE, primary.key)
+        return gate or Advice.of(WaitUntil(f"{replicas[0].key} has caught up"))
     return problem.manual or _until_reconciled(primary, known)
 
 

@@ -28,6 +28,7 @@ from services.shared.advice.advice import (
     by_hand,
 )
 from services.shared.advice.replication import stopped_thread_remedy
+from services.shared.registry.items import moment
 from services.shared.registry.policy import Durability, LossRule
 from services.shared.topology.key import InstanceKey
 
@@ -106,6 +107,8 @@ def of_rehearsal(situation: Situation, plan: Plan) -> Advice:
         return by_hand("start or add a replica outside the standby")
     if not _why_loss_refused(plan):
         return _of_no_candidate(situation.failed)
+    if situation.cluster.is_degraded:
+        return by_hand("bring a replica back into service, and let it catch up")
     if situation.policy.is_strict or situation.primary.semi_sync.source_enabled:
         if any(server.reading.has_failed for server in situation.servers):
             return by_hand("start the replicas that are down; one that has just started counts after a few seconds")
@@ -166,7 +169,9 @@ def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey, *promotion: A
     if not values:
         return []
     check = [_fence_by_hand(failed)] if "fence_required" in values else []
-    lowering = rehearsed.policy_change(known, **values).that(gives_up="what no replica has")
+    since = known.cluster.degrade_time
+    loss = f"the writes since {moment(since)} that no replica has" if since else "what no replica has"
+    lowering = rehearsed.policy_change(known, **values).that(gives_up=loss)
     if policy.is_strict and not check:  # It implies its loss rule, which would otherwise outlast it.
         values.pop("loss_rule", None)
     return [*check, lowering, *promotion, *rehearsed.restoring(known, *values, "max_lost_transactions")]

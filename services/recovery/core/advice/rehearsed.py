@@ -24,6 +24,7 @@ from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
+from services.recovery.core.safety.durability import RECOMMENDED_DEGRADE_AFTER, enforced
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
@@ -34,6 +35,7 @@ from services.shared.advice.advice import (
     WaitUntil,
     by_hand,
 )
+from services.shared.group_version import GroupVersion
 from services.shared.registry.durability import NO_FALLBACK
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Durability, Mode
@@ -68,6 +70,22 @@ def policy_change(known: DecisionInput, **values: object) -> Request:
 def without_durability(known: DecisionInput) -> Request:
     request = policy_change(known, durability=Durability.ASYNC)
     return request.that(gives_up="the protection of new writes", cost=Cost.PROTECTION)
+
+
+def degradation(known: DecisionInput) -> Advice:
+    """Return how a strict primary comes to commit without a replica; nothing if the cluster cannot be degraded."""
+    cluster, primary = known.cluster, known.cluster.primary
+    if primary is None or primary.has_restarted or cluster.contenders or cluster.group_version < GroupVersion.V0_2:
+        return NO_ADVICE
+    if not (cluster.policy.is_strict and enforced(known.situation(primary.key))):
+        return NO_ADVICE
+    if (delay := cluster.policy.degrade_after) and delay <= RECOMMENDED_DEGRADE_AFTER:
+        gate = gate_before(known, RecoveryKind.DEGRADE, primary.key)
+        return gate or Advice.of(WaitUntil("primacy lets commits continue without a replica"))
+    request = policy_change(known, degrade_after=RECOMMENDED_DEGRADE_AFTER)
+    return Advice.of(
+        request.that(gives_up="the second copy of writes while no replica is in sync", cost=Cost.PROTECTION)
+    )
 
 
 def present_durability(known: DecisionInput) -> Durability:

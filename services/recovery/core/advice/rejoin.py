@@ -100,7 +100,9 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
         durability = rehearsed.present_durability(known)
         restore = [] if durability is Durability.ASYNC else [rehearsed.policy_change(known, durability=durability)]
         further_replica = advice.after(ByHand("add a replica that acknowledges")).when("you have a spare server")
-        advice = advice.after(rehearsed.without_durability(known)).then(*restore) | further_replica
+        lowered = advice.after(rehearsed.without_durability(known)).then(*restore)
+        degradation = rehearsed.degradation(known)
+        advice = (advice.after(*degradation.steps) if degradation else lowered) | further_replica
     is_by_hook = plan.refusal is PlanRefusal.NO_DONOR and _only_hook_copies(known, server, primary)
     if is_by_hook:
         advice = advice.after(rehearsed.policy_change(known, rebuild_by_hook=True).that("copies across versions"))

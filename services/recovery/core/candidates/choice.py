@@ -237,7 +237,7 @@ def _cost(replica_set: ReplicaSet, result: Outcome, least: _Cost) -> _Cost:
     return least._replace(
         behind=result.behind,
         may_lack_rows=(least.may_lack_rows[0], handling_of(result.drift).hides_loss),
-        commits_wait=bool(result.why_commits_wait),
+        commits_wait=bool(result.why_commits_wait) or result.degrades,
         is_alone=bool(lost_count) and not result.sources and not has_own_replicas,
         lost_count=lost_count,
         is_slow=result.is_slow,
@@ -304,6 +304,7 @@ def _why_best(choice: Choice, chosen: Outcome, lacking: _Lacking) -> str:
     replica_set, candidate = choice.replica_set, chosen.candidate
     why = "it is preferred" if candidate.promotion_rule in PREFERRED else "first in order"
     waits = f"; commits wait afterwards: {chosen.why_commits_wait}" if chosen.why_commits_wait else ""
+    waits += "; no replica would acknowledge afterwards, so the cluster is degraded" if chosen.degrades else ""
     return f"{_describe(replica_set, candidate, lacking)}; {why}{waits}"
 
 

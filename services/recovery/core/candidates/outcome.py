@@ -236,6 +236,7 @@ class Outcome:
         sources: The new source of each replica that can follow: the candidate, or else the donor.
         lost: The other replicas, with the reason.
         why_commits_wait: Why no commit would complete afterwards; empty if they would.
+        degrades: Commits would complete only because the policy lets them continue without a replica.
         is_slow: It or its donor needs more than `reasonable_maintenance_lag` to apply its relay log.
     """
 
@@ -247,6 +248,7 @@ class Outcome:
     sources: Mapping[InstanceKey, InstanceKey]
     lost: Mapping[InstanceKey, str]
     why_commits_wait: str
+    degrades: bool
     is_slow: bool
 
 
@@ -275,8 +277,11 @@ def outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
         donor is not None and donor.key in sources and replica_set.is_slow(donor)
     )
     why_commits_wait = _why_commits_wait(replica_set, candidate, sources)
+    degrades = bool(why_commits_wait) and replica_set.policy.may_degrade and not candidate.fails_writes
     drift = () if donor is None else fetched_drift(donor, candidate, replica_set.cluster)
-    return Outcome(candidate, donor, drift, has, behind, sources, lost, why_commits_wait, is_slow)
+    return Outcome(
+        candidate, donor, drift, has, behind, sources, lost, "" if degrades else why_commits_wait, degrades, is_slow
+    )
 
 
 # Transactions that the candidate gets.

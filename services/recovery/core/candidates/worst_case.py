@@ -83,7 +83,7 @@ def _weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
             elif may_acknowledge(replica):
                 yield Weakness(Harm.WRITE_LOST, replica.key, f"{case}, that is lost, although it has acknowledged it")
 
-    if _has_no_spare_acknowledger(replica_set, receiving):
+    if _has_no_spare_acknowledger(replica_set, receiving) and not policy.may_degrade:
         text = f"no commit on {primary.key} would complete after the failure of one acknowledging replica"
         yield Weakness(Harm.COMMITS_WAIT, primary.key, text)
 

@@ -51,6 +51,7 @@ class Cluster:
         previous_readings: Of each semi-synchronous MariaDB source, the last reading before its present position, or
             before the commits that still wait.
         group_version: The active `GroupVersion`; no plan or note may use a feature of a newer one.
+        stall_times: Since when each strict source has lacked acknowledgements; see `degradation.stall_time`.
         chosen_standby, adopted, leaving: What a plan assumes instead of the record; see the last three methods.
     """
 
@@ -63,6 +64,7 @@ class Cluster:
     changed_times: Mapping[InstanceKey, datetime] = field(default_factory=dict)
     previous_readings: Mapping[InstanceKey, Instance] = field(default_factory=dict)
     group_version: int = MAX_GROUP_VERSION
+    stall_times: Mapping[InstanceKey, datetime] = field(default_factory=dict)
     chosen_standby: str = ""
     adopted: InstanceKey | None = None
     leaving: frozenset[InstanceKey] = frozenset()
@@ -348,6 +350,15 @@ class Cluster:
         return Peers(self.servers)
 
     # Durability: what the registry remembers, and what recoveries have done since.
+
+    @property
+    def degrade_time(self) -> datetime | None:
+        """See `ClusterRecord.degrade_time`."""
+        return None if self.record is None else self.record.degrade_time
+
+    @property
+    def is_degraded(self) -> bool:
+        return self.degrade_time is not None
 
     @cached_property
     def acknowledgers(self) -> frozenset[InstanceKey]:

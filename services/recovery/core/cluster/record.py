@@ -145,6 +145,8 @@ class EffectKind(enum.Enum):
     ACKNOWLEDGES = "acknowledges"
     REASSIGNED = "reassigned"
     WAIT_IN_DOUBT = "wait_in_doubt"
+    DEGRADED = "degraded"
+    IN_SYNC = "in_sync"
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,6 +212,7 @@ class ClusterRecord:
         forgotten: Server UUIDs whose membership an operator has ended. A note makes such a server a member again.
         merged_into: The cluster of which this one has become a standby; empty = none.
         closure: None = its writes are open.
+        degrade_time: Since when the primary may have acknowledged writes that no replica has; None = not degraded.
     """
 
     cluster_id: str
@@ -232,6 +235,7 @@ class ClusterRecord:
     effects: tuple[ServerEffect, ...] = ()
     merged_into: str = ""
     closure: Closure | None = None
+    degrade_time: datetime | None = None
 
     def member(self, server_uuid: str) -> MemberRecord | None:
         return next((member for member in self.members if member.server_uuid == server_uuid), None)

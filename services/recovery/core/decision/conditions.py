@@ -15,6 +15,7 @@ from services.recovery.core.decision.dispatch import refusal_of
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.safety.degradation import why_degrade
 from services.recovery.core.safety.durability import before_writes
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
@@ -487,7 +488,8 @@ def has_lost_wait(primary: Member, known: DecisionInput) -> bool:
     semi_sync = primary.reading.semi_sync
     is_lost = semi_sync.source_enabled is False or (semi_sync.timeout is not None and semi_sync.timeout < NO_FALLBACK)
     may_reopen = known.policy_of(primary.key).reopen_restarted_primary
-    return is_lost and may_reopen and bool(before_writes(known.situation(primary.key), primary.reading))
+    waits = before_writes(known.situation(primary.key), primary.reading) if is_lost and may_reopen else ()
+    return any(wait.source for wait in waits)
 
 
 def _has_restored_channel(primary: Member, known: DecisionInput) -> bool:
@@ -497,6 +499,11 @@ def _has_restored_channel(primary: Member, known: DecisionInput) -> bool:
     strays = set(filter(known.cluster.is_stray_source, sources))
     members = (member for member in known.cluster.others if member.key in strays)
     return any(primary.record.owes_writes or was_primary(member, known) for member in members)
+
+
+def must_degrade(primary: Member, known: DecisionInput) -> bool:
+    """Its policy has `degrade_after`, and its acknowledgements are overdue or come only from a drained replica."""
+    return known.cluster.policy.may_degrade and bool(why_degrade(known.situation(primary.key)))
 
 
 def is_owed_writes(primary: Member, _: DecisionInput) -> bool:

@@ -19,6 +19,7 @@ from services.recovery.core.decision.standbys import standby_calls
 from services.recovery.core.decision.upstreams import upstream_calls, upstreams_to_record
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.rebuild import rebuild_order
+from services.recovery.core.safety.degradation import degrade_deadline
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 
@@ -51,6 +52,7 @@ def decide(stored: DecisionInput) -> Decision:
         pairs = zip(stored.cluster.members, with_drift(stored).cluster.members, strict=True)
         decision.notes = [now.record for old, now in pairs if now.record != old.record and now.key != known.open.failed]
     is_empty = not (calls or decision.notes or decision.upstreams is not None) and known is stored
+    decision.deadline = degrade_deadline(known.cluster, known.primary.key)
     decision.is_settled = is_empty and _is_whole(known.cluster)
     return decision
 

@@ -44,6 +44,7 @@ class Row(enum.Enum):
     WRITES_ARE_CLOSED = enum.auto()
     UNFINISHED_ROLLBACK = enum.auto()
     FENCE_IN_FLIGHT = enum.auto()
+    NO_REPLICA_ACKNOWLEDGES = enum.auto()
     OTHER_FINDING = enum.auto()
 
     SPLIT_BRAIN = enum.auto()
@@ -113,6 +114,7 @@ _FINDINGS: Final = {
     RecoveryKind.REJOIN: FindingKind.CAN_REJOIN,
     RecoveryKind.REBUILD: FindingKind.NEEDS_REBUILD,
     RecoveryKind.RECONCILE: FindingKind.DURABILITY_REDUCED,
+    RecoveryKind.DEGRADE: FindingKind.LOCKED_SEMI_SYNC_PRIMARY,
     RecoveryKind.UPSTREAM: FindingKind.UPSTREAM_NOT_RUNNING,
     RecoveryKind.STANDBY: FindingKind.STANDBY_MISPLACED,
     RecoveryKind.STOPPED_REPLICA: FindingKind.REPLICA_STOPPED,
@@ -272,7 +274,9 @@ class Decision:
         cancels_changes: Servers with a finding for which an open topology change is cancelled.
         cancels_repairs: Servers for which any preemptible open procedure is cancelled.
         upstreams: The upstreams to record; None = unchanged.
-        is_settled: The decision stays empty until the record, the registry or more than a position changes.
+        is_settled: The decision stays empty until its deadline, or until the record, the registry or more than a
+            position changes.
+        deadline: When time alone changes the decision, and commits wait for that; None = no such time.
     """
 
     rows: set[Row] = field(default_factory=set)
@@ -285,4 +289,5 @@ class Decision:
     cancels_repairs: list[InstanceKey] = field(default_factory=list)
     waits: list[Wait] = field(default_factory=list)
     is_settled: bool = False
+    deadline: datetime | None = None
     upstreams: tuple[Upstream, ...] | None = None

@@ -22,6 +22,7 @@ from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.durability import awaited_servers, has_other_acknowledger
+from services.recovery.core.steps.operations import Degrade
 from services.shared.registry.policy import Mode
 
 _LASTING: Final = (BlockerKind.ANTI_FLAPPING, BlockerKind.PAUSED, BlockerKind.DOWNTIME, BlockerKind.RECOVERIES_DISABLED)
@@ -101,7 +102,8 @@ def _suspends_needlessly(running: Recovery, known: DecisionInput) -> bool:
     if running.kind is not RecoveryKind.REBUILD or running.suspended is None:
         return False
     situation = known.situation(running.suspended)
-    return not situation.policy.is_strict or has_other_acknowledger(situation, running.failed)
+    may_degrade = situation.policy.may_degrade and not known.cluster.contenders
+    return may_degrade or not situation.policy.is_strict or has_other_acknowledger(situation, running.failed)
 
 
 def _is_more_urgent(action: Action, running: Recovery, known: DecisionInput) -> bool:
@@ -112,6 +114,8 @@ def _is_more_urgent(action: Action, running: Recovery, known: DecisionInput) -> 
     if action.kind is RecoveryKind.REJOIN and running.kind is RecoveryKind.REBUILD and primary is not None:
         awaited = awaited_servers(known.situation(primary.key))
         return action.server != running.failed and any(server.key == action.server for server in awaited)
+    if action.kind is RecoveryKind.DEGRADE:  # A rebuild may have ended the wait itself, after the last reading.
+        return not (running.kind is RecoveryKind.REBUILD and any(step.operations_of(Degrade) for step in running.steps))
     if action.kind is None or action.kind.counts_as_promotion:
         return action.kind is not None
     if primary is None or action.server != primary.key or (running.change and running.failed == action.server):

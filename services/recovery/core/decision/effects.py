@@ -15,6 +15,7 @@ from services.recovery.core.decision import evidence
 from services.recovery.core.decision.conditions import rejoin_of
 from services.recovery.core.decision.decision import Action, DecisionInput, Row, Wait
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.safety.degradation import why_degrade
 from services.shared.topology.drift import Cause, Drift
 from services.shared.topology.role import Role
 
@@ -134,6 +135,11 @@ def reopen(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
         yield known.action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, reason)
     else:
         yield known.action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, "it has restarted read-only")
+
+
+def degrade(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
+    """Record that the cluster is degraded, then end its wait for replicas."""
+    yield known.action(row, RecoveryKind.DEGRADE, primary.key, why_degrade(known.situation(primary.key)))
 
 
 def rewind(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:

@@ -50,6 +50,7 @@ UNTIL_ACKNOWLEDGED: Final = datetime(2900, 1, 1, tzinfo=UTC)
 _PAUSES: Final = {
     RecoveryKind.FENCE: (timedelta(seconds=1), timedelta(seconds=30)),
     RecoveryKind.RESTARTED_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
+    RecoveryKind.DEGRADE: (timedelta(seconds=1), timedelta(seconds=30)),
     RecoveryKind.REJOIN: (timedelta(seconds=1), timedelta(hours=1)),
     RecoveryKind.UPSTREAM: (timedelta(seconds=1), timedelta(minutes=5)),
     RecoveryKind.STANDBY: (timedelta(seconds=1), timedelta(minutes=5)),

@@ -127,6 +127,10 @@ OF_PRIMARY: Final = Table[Call](
     Rule(Row.FENCE_IN_FLIGHT,
          "It works, but a delayed statement of a failed recovery could still fence it, so that session is killed.",
          PRIMARY, SAME, [it.is_owed_writes, it.is_ready], do.reopen),
+    Rule(Row.NO_REPLICA_ACKNOWLEDGES,
+         "With `--degrade-after`, it commits without a replica once none has acknowledged for that long, or the last"
+         " one is drained.",
+         PRIMARY, SAME + UNCONFIRMED, [it.must_degrade, it.is_uncontested], do.degrade),
     Rule(Row.OTHER_FINDING,
          "Any other finding, such as a dead intermediate primary, gets its recovery if the policy allows that.",
          PRIMARY, ANY, [], do.follow_findings),

@@ -30,6 +30,7 @@ from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepState
 from services.recovery.core.procedures.changes.procedure import change_topology
+from services.recovery.core.procedures.degrade import degrade
 from services.recovery.core.procedures.failover import failover
 from services.recovery.core.procedures.fence import fence_former_primary
 from services.recovery.core.procedures.late_fences import LateFences
@@ -72,6 +73,7 @@ PROCEDURES: Final[Mapping[RecoveryKind, Callable[[Run], Procedure[None]]]] = {
     RecoveryKind.READ_ONLY_PRIMARY: reopen,
     RecoveryKind.RESTARTED_PRIMARY: reopen,
     RecoveryKind.RECONCILE: reconcile,
+    RecoveryKind.DEGRADE: degrade,
     RecoveryKind.UPSTREAM: reconcile_upstreams,
     RecoveryKind.STANDBY: move_for_standby,
     RecoveryKind.STOPPED_REPLICA: start_stopped_replica,
@@ -80,6 +82,7 @@ PROCEDURES: Final[Mapping[RecoveryKind, Callable[[Run], Procedure[None]]]] = {
 }
 _CANCELLABLE: Final = (
     reconcile,
+    degrade,
     reconcile_upstreams,
     move_for_standby,
     start_stopped_replica,

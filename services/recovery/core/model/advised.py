@@ -6,6 +6,7 @@ A test runs each command, and compares what it sends with the request. An effect
 from __future__ import annotations
 
 import enum
+from datetime import timedelta
 from typing import Final
 
 from services.shared.advice.advice import Cost, Request
@@ -204,6 +205,8 @@ def set_policy(scope: Scope, name: str, **values: object) -> Request:
 def _policy_option(field: str, value: object) -> tuple[str, ...]:
     if isinstance(value, bool):
         return (f"--{'' if value else 'no-'}{option_name(field)}",)
+    if isinstance(value, timedelta):
+        return f"--{option_name(field)}", f"{value.total_seconds():g}s"
     assert isinstance(value, enum.Enum | int)
     return f"--{option_name(field)}", value_text(value)
 

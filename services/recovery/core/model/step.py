@@ -177,6 +177,7 @@ class RecoveryKind(enum.Enum):
     DEAD_GROUP_MEMBER = "dead_group_member"
     TOPOLOGY_CHANGE = "topology_change"
     RECONCILE = "reconcile"
+    DEGRADE = "degrade"
     UPSTREAM = "upstream"
     STANDBY = "standby"
     STOPPED_REPLICA = "stopped_replica"
@@ -206,6 +207,7 @@ class RecoveryKind(enum.Enum):
         """Whether it gives servers their desired state; it is safe to cancel at any step."""
         return self in (
             RecoveryKind.RECONCILE,
+            RecoveryKind.DEGRADE,
             RecoveryKind.UPSTREAM,
             RecoveryKind.STANDBY,
             RecoveryKind.STOPPED_REPLICA,
@@ -217,6 +219,7 @@ class RecoveryKind(enum.Enum):
             RecoveryKind.FENCE,
             RecoveryKind.READ_ONLY_PRIMARY,
             RecoveryKind.RECONCILE,
+            RecoveryKind.DEGRADE,
             RecoveryKind.UPSTREAM,
             RecoveryKind.STANDBY,
             RecoveryKind.STOPPED_REPLICA,

@@ -8,6 +8,7 @@ from typing import Final
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.procedures.degrade import plan_degrade
 from services.recovery.core.procedures.failover import other_of_pair, plan_co_primary, plan_failover, plan_forced
 from services.recovery.core.procedures.rebuild import plan_rebuild
 from services.recovery.core.procedures.reconcile import plan_reconcile
@@ -26,6 +27,7 @@ _PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], Plan]]] = {
     RecoveryKind.DEAD_INTERMEDIATE: plan_intermediate,
     RecoveryKind.DEAD_GROUP_MEMBER: plan_group_member,
     RecoveryKind.RECONCILE: plan_reconcile,
+    RecoveryKind.DEGRADE: plan_degrade,
     RecoveryKind.UPSTREAM: plan_upstreams,
     RecoveryKind.STANDBY: plan_standby_move,
     RecoveryKind.STOPPED_REPLICA: plan_stopped_replica,

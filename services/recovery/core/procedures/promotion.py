@@ -15,6 +15,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step,
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.recovery.core.safety.closed_writes import keeping_closed
+from services.recovery.core.safety.degradation import may_degrade
 from services.recovery.core.safety.durability import before_writes, desired, enforced
 from services.recovery.core.safety.loss import why_crash_may_lose
 from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
@@ -27,6 +28,7 @@ from services.recovery.core.steps.configure import how_to_protect, waits_for, wh
 from services.recovery.core.steps.detach import detach_step
 from services.recovery.core.steps.fence import final_fence_step, is_held_up_by_own_commits
 from services.recovery.core.steps.operations import (
+    Degrade,
     EnableEvent,
     Operations,
     RefuseAllWrites,
@@ -187,7 +189,7 @@ def as_replica(run: Run, step: Step) -> Step:
 
 def require_acknowledgers(run: Run) -> None:
     """Abort if no commit could complete on the chosen replica under strict durability."""
-    if before_writes(run.situation(), run.successor) and not _acknowledging_count(run):
+    if before_writes(run.situation(), run.successor) and not (run.policy.may_degrade or _acknowledging_count(run)):
         problem = f"no replica would acknowledge the commits of {run.successor.key}, and durability is strict"
         raise Abort(problem, PlanRefusal.VETO)
 
@@ -309,8 +311,10 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[timed
         if isinstance(published, PublishResult):
             run.update(epoch=published.epoch)
 
+    yield from _degrade_if_alone(run)
     yield from _repoint(run, first, beside, promoted.reading if promoted is not None else None)
     yield from _repoint(run, last)
+    yield from _degrade_if_alone(run)  # A re-point may have failed.
 
     yield from _settle(run, list(_remaining_settings(run, promoted)))
     if promoted is not None or run.cluster.may_import(run.successor):
@@ -339,6 +343,13 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[timed
     if not (verified.done or (isinstance(verified, DifferenceResult) and verified.can_commit)):
         return None
     return verified.transfer_time if isinstance(verified, VerifyResult) else timedelta()
+
+
+def _degrade_if_alone(run: Run) -> Procedure[None]:
+    """End the wait of a published primary if no replica will acknowledge its commits, and policy allows that."""
+    is_done = any(step.state is StepState.DONE and step.operations_of(Degrade) for step in run.recovery.steps)
+    if may_degrade(run.situation()) and not (is_done or _acknowledging_count(run)):
+        yield from execute(step_on(run.successor, StepKind.SEMI_SYNC, [Degrade()]))
 
 
 def _late_transfer(run: Run) -> Transfer | None:

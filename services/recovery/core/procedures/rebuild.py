@@ -19,6 +19,7 @@ from services.recovery.core.procedures.reconcile import outranks_copy
 from services.recovery.core.procedures.refusals import RefusedPlan, refused
 from services.recovery.core.procedures.rejoin import attach, why_not_attach
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
+from services.recovery.core.safety.degradation import may_degrade
 from services.recovery.core.safety.durability import before_writes, has_other_acknowledger
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.servers.copies import (
@@ -28,6 +29,7 @@ from services.recovery.core.servers.copies import (
 from services.recovery.core.servers.inventory import Inventory, why_not_cloned
 from services.recovery.core.servers.replicate_from import configured_delay, has_filters
 from services.recovery.core.steps import sequences
+from services.recovery.core.steps.configure import degrade_step
 from services.recovery.core.steps.operations import InstallPlugin, dialect_of
 from services.recovery.core.steps.rebuild import (
     CompareCommand,
@@ -58,6 +60,7 @@ from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
 
 _SHORT_WAIT: Final = timedelta(minutes=1)
+_WITHOUT_REPLICA: Final = "set `--degrade-after` in a strict policy, or lower the durability until the rebuild ends"
 _FIRST_CLONE: Final = (8, 0, 17)
 _CLONES_WITHIN_SERIES: Final = (8, 0, 37)
 """Older versions clone only from exactly the same version."""
@@ -114,6 +117,8 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
         step, record = Step(0, StepKind.EXPORT, run.recovery.failed), run.cluster.record_at(run.recovery.failed)
         yield from require(ExportCommand(step, rewound=rewound(record), rewind_id=record.rewind_id) if record else step)
 
+    for step in (step for step in preparations if step.kind is StepKind.CONFIGURE):
+        yield from require(step)
     yield from _detach(run)
     yield from fence(run)
     yield from require(verify_step(run.recovery.successor))
@@ -198,11 +203,13 @@ def plan_rebuild(situation: Situation) -> Plan:
         )
         return refused(situation, (), PlanRefusal.NO_DONOR, reason)
 
-    suspension = [suspend_step(primary)] if donor is primary and _commits_wait(primary, situation) else []
-    if suspension and not _may_suspend(server, primary, situation):
+    unblocking = [suspend_step(primary)] if donor is primary and _commits_wait(primary, situation) else []
+    if _may_degrade(primary, situation) and (unblocking or _is_awaited(server, primary, situation)):
+        unblocking = [degrade_step(primary)]
+    elif unblocking and not _may_suspend(server, primary, situation):
         reason = (
             f"{primary.key} is the only donor, and no copy completes while its commits wait for a replica: start"
-            f" another replica, or lower the durability until the rebuild ends"
+            f" another replica, {_WITHOUT_REPLICA}"
         )
         return refused(situation, (), PlanRefusal.NO_DONOR, reason)
 
@@ -210,14 +217,14 @@ def plan_rebuild(situation: Situation) -> Plan:
         steps = [
             step_on(server, StepKind.PREPARE, [InstallPlugin("clone")], source=donor.key),
             step_on(donor, StepKind.PREPARE, [InstallPlugin("clone")]),
-            *suspension,
+            *unblocking,
             step_on(server, StepKind.COPY, clone_operations(donor.key), source=donor.key),
         ]
     else:
         by_agents = BY_AGENTS if agent_donors else ""
         steps = [
             step_on(server, StepKind.PREPARE, source=donor.key, subject=by_agents),
-            *suspension,
+            *unblocking,
             step_on(server, StepKind.COPY, source=donor.key, subject=by_agents or situation.rebuild_hook),
         ]
     return situation.plan(primary.key, steps, NO_PROMOTION, followers=(server.key,))
@@ -267,10 +274,10 @@ def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Re
         return PlanRefusal.VETO, f"{server.key} is a primary, and a primary is never rebuilt"
     if server.cluster_id != primary.cluster_id and (replicas or set(server.sources) - {primary.key}):
         return PlanRefusal.VETO, f"{server.key} belongs to another cluster than {primary.key}"
-    if _is_awaited(server, primary, situation):
+    if _is_awaited(server, primary, situation) and not _may_degrade(primary, situation):
         return PlanRefusal.VETO, (
             f"commits on {primary.key} would wait for {server.key} during the copy:"
-            f" add a replica that acknowledges, or lower the durability until the rebuild ends"
+            f" add a replica that acknowledges, {_WITHOUT_REPLICA}"
         )
     return None
 
@@ -279,7 +286,13 @@ def commits_prevent_copy(server: Instance, primary: Instance, situation: Situati
     """Return whether a rebuild is refused for as long as the commits of the primary wait for replicas."""
     is_only_donor = len(_donors(server, primary, situation)) == 1
     is_stuck = is_only_donor and _commits_wait(primary, situation) and not _may_suspend(server, primary, situation)
-    return is_stuck or _is_awaited(server, primary, situation)
+    return (is_stuck or _is_awaited(server, primary, situation)) and not _may_degrade(primary, situation)
+
+
+def _may_degrade(primary: Instance, situation: Situation) -> bool:
+    """Return whether commits may continue without a replica during the copy; a second writer forbids that."""
+    is_contested = any(member.key != situation.failed for member in situation.cluster.contenders)
+    return may_degrade(replace(situation, failed=primary.key)) and not is_contested
 
 
 def _may_suspend(server: Instance, primary: Instance, situation: Situation) -> bool:

@@ -16,6 +16,7 @@ from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
+from services.recovery.core.safety.degradation import is_still_degraded, nearly_in_sync
 from services.recovery.core.safety.durability import (
     acknowledges,
     desired,
@@ -26,6 +27,7 @@ from services.recovery.core.safety.durability import (
 )
 from services.recovery.core.steps.configure import release_step, restore_flushing_step
 from services.recovery.core.steps.operations import (
+    EndDegradation,
     InstallSemiSync,
     Operation,
     Operations,
@@ -157,7 +159,9 @@ def _steps(situation: Situation) -> Iterator[Step]:
     # Commits start to wait only if they can complete, unless strict durability was in force before.
     must_wait = situation.policy.is_strict and situation.cluster.remembered.strict
     is_relaxed = durability is not None and not durability.is_strict and primary.semi_sync.source_enabled
-    if primary.semi_sync.source_enabled is not None and (has_enough or must_wait or is_relaxed):
+    is_degraded = is_still_degraded(situation)
+    stays_released = is_degraded and situation.policy.may_degrade
+    if primary.semi_sync.source_enabled is not None and (has_enough or must_wait or is_relaxed) and not stays_released:
         yield _wait_step(primary, own)
     if durability not in (None, Durability.ASYNC):
         yield from (_plugin_step(server) for server, _ in goals)
@@ -167,6 +171,8 @@ def _steps(situation: Situation) -> Iterator[Step]:
             yield _replica_step(server, goal)
     if durability is not None:
         yield from (timers_step(server) for server, _ in replicas)
+    if is_degraded:
+        yield from _end_of_degradation(situation, own)
     has_reconnected = any(step.operations_of(StopReplica) for step in situation.steps)
     if has_enough and primary.semi_sync.source_enabled and has_reconnected and primary.writable:
         yield release_step(primary)
@@ -189,6 +195,19 @@ def _wait_step(primary: Instance, goal: SetSemiSync) -> Step:
     if state.source_enabled and goal.timeout and state.timeout and goal.timeout < NO_FALLBACK <= state.timeout:
         operations.insert(0, SetSemiSync(source=False))  # Commits that already wait would keep the old timeout.
     return _step(primary, "wait for acknowledgements" if goal.source else "do not wait for replicas", *operations)
+
+
+def _end_of_degradation(situation: Situation, wait: SetSemiSync) -> Iterator[Step]:
+    """Yield the step that makes commits wait again, once enough replicas have nearly caught up.
+
+    It sends the settings even if the primary has them, because that kills a session that could still end the wait.
+    """
+    primary, count = situation.primary, wait.replica_count or 1
+    if not situation.policy.is_strict:
+        yield _step(primary, "end the degradation, because durability is not strict", EndDegradation())
+    elif wait.source and len(replicas := nearly_in_sync(situation)) >= count:
+        ending = EndDegradation(tuple(replica.key for replica in replicas[:count]))
+        yield _step(primary, "wait for acknowledgements again, which ends the degradation", wait, ending)
 
 
 def _plugin_step(server: Instance) -> Step:

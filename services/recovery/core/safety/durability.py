@@ -13,12 +13,12 @@ from typing import Final
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.core.candidates.outcome import ReplicaSet, why_no_acknowledger
-from services.recovery.core.candidates.worst_case import levelled, weaknesses
+from services.recovery.core.candidates.worst_case import Harm, levelled, weaknesses
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.servers.positions import by_position, executed, received, without
-from services.recovery.core.steps.operations import SetSemiSync
+from services.recovery.core.steps.operations import Degrade, SetSemiSync
 from services.shared.registry.durability import (
     AFTER_SYNC,
     NO_FALLBACK,
@@ -31,11 +31,17 @@ from services.shared.topology.convert import channel_from_proto, channel_to_prot
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import may_have_started_after, started_after
+from services.shared.topology.role import Role
 from services.shared.topology.server import SemiSync
 from services.shared.topology.value import altered
 
 FOREVER: Final = timedelta(days=3650)
-_STOCK_TIMEOUT: Final = timedelta(seconds=10)
+STOCK_TIMEOUT: Final = timedelta(seconds=10)
+RECOMMENDED_DEGRADE_AFTER: Final = timedelta(seconds=5)
+_RECOMMENDATION: Final = (
+    f"with a strict durability and `--degrade-after {RECOMMENDED_DEGRADE_AFTER.seconds}s`, a failover loses nothing and"
+    " commits continue without a replica, but such writes have only one copy"
+)
 
 
 def enforced(situation: Situation) -> Durability | None:
@@ -74,7 +80,8 @@ def why_unattainable(situation: Situation) -> str:
     for replica in running:
         if by_position(replica, primary.key):
             return f"{replica.key} replicates without GTIDs, so no failover could be proven lossless"
-    return _why_none_acknowledges(situation, running)
+    needs_no_replica = situation.policy.may_degrade and situation.cluster.remembered.strict
+    return "" if needs_no_replica else _why_none_acknowledges(situation, running)
 
 
 def failover_warnings(situation: Situation) -> tuple[str, ...]:
@@ -87,10 +94,10 @@ def failover_warnings(situation: Situation) -> tuple[str, ...]:
         if () < server.version_numbers < (8, 0)
     )
     if not situation.policy.is_strict:
-        return untested
+        return (_RECOMMENDATION,) if len(situation.servers) == 2 and not untested else untested
     situation = levelled(situation)
     primary, replicas = situation.primary, situation.direct_replicas
-    acknowledgers = [str(server.key) for server in replicas if _should_acknowledge(situation, primary, server)]
+    acknowledgers = [str(server.key) for server in replicas if should_acknowledge(situation, primary, server)]
     record = situation.cluster.record
     state = DurabilityState(strict=True, acknowledgers=acknowledgers, record_version=record.version if record else 0)
     in_force = replace(
@@ -101,10 +108,13 @@ def failover_warnings(situation: Situation) -> tuple[str, ...]:
     unset = [
         altered(replica, semi_sync=SemiSync(priority=replica.semi_sync.priority)) for replica in replica_set.replicas
     ]
-    return (*untested, *(weakness.text for weakness in weaknesses(replace(replica_set, replicas=unset))))
+    harms = weaknesses(replace(replica_set, replicas=unset))
+    remedy = [_RECOMMENDATION] if any(weakness.harm is Harm.COMMITS_WAIT for weakness in harms) else []
+    return (*untested, *(weakness.text for weakness in harms), *remedy)
 
 
-def _should_acknowledge(situation: Situation, primary: Instance, replica: Instance) -> bool:
+def should_acknowledge(situation: Situation, primary: Instance, replica: Instance) -> bool:
+    """Return whether a server is meant to acknowledge commits as a direct replica of a primary."""
     siblings = situation.snapshot.direct_replicas(situation.failed)
     return not why_no_acknowledger(replica, primary, siblings, situation.cluster)
 
@@ -113,7 +123,7 @@ def _why_none_acknowledges(situation: Situation, replicas: Iterable[Instance]) -
     primary, durability = situation.primary, situation.policy.durability
     if durability is Durability.STRICT_CROSS_SITE and not primary.data_center:
         return f"the site of {primary.key} is unknown, and each server needs one"
-    if not any(_should_acknowledge(situation, primary, replica) for replica in replicas):
+    if not any(should_acknowledge(situation, primary, replica) for replica in replicas):
         where = f" outside {primary.data_center}" if durability is Durability.STRICT_CROSS_SITE else ""
         return f"{primary.key} has no running replica{where} that can acknowledge, so no commit would complete"
     return ""
@@ -129,17 +139,19 @@ def desired(situation: Situation, primary: Instance, server: Instance, *, direct
     if durability is None:
         return None if why_unsupported(situation) else _as_remembered(situation, primary, server, direct=direct)
     if server.key != primary.key:  # With the source side, its applier would wait for replicas of its own.
-        is_wanted = _should_acknowledge(situation, primary, server) and not _is_spared(situation, primary, server)
+        is_wanted = should_acknowledge(situation, primary, server) and not _is_spared(situation, primary, server)
         return SetSemiSync(source=False, replica=direct and is_wanted)
-    if durability is Durability.ASYNC:
+    if durability is Durability.ASYNC or (
+        durability is Durability.SEMI_SYNC and is_only_replica_drained(situation, primary)
+    ):
         return SetSemiSync(source=False)
 
     before = situation.primary.semi_sync
     others = (replica for replica in situation.direct_replicas if replica.key != primary.key)
-    suitable = [replica for replica in others if _should_acknowledge(situation, primary, replica)]
+    suitable = [replica for replica in others if should_acknowledge(situation, primary, replica)]
     kept = min(before.wait_for_replica_count or 1, len(suitable))
     restored = min(_count_to_restore(situation), sum(map(acknowledges, suitable)))
-    timeout = before.timeout if before.timeout and before.timeout < NO_FALLBACK else _STOCK_TIMEOUT
+    timeout = before.timeout if before.timeout and before.timeout < NO_FALLBACK else STOCK_TIMEOUT
     return SetSemiSync(
         source=True,
         replica_count=max(1, kept, restored),
@@ -149,6 +161,15 @@ def desired(situation: Situation, primary: Instance, server: Instance, *, direct
     )
 
 
+def is_only_replica_drained(situation: Situation, primary: Instance) -> bool:
+    """Return whether exactly one server could acknowledge the commits of a primary, and is drained."""
+    if not (drained := situation.cluster.drained):
+        return False
+    others = (server for server in situation.servers if server.key != primary.key)
+    suitable = {server.key for server in others if should_acknowledge(situation, primary, server)}
+    return len(suitable) == 1 and suitable <= drained
+
+
 def _is_spared(situation: Situation, primary: Instance, server: Instance) -> bool:
     """Return whether a server is drained, and enough others acknowledge. It does so again if commits need it."""
     cluster = situation.cluster
@@ -156,7 +177,7 @@ def _is_spared(situation: Situation, primary: Instance, server: Instance) -> boo
         return False
     others = (replica for replica in situation.servers if replica.key not in (*cluster.drained, primary.key))
     direct = (replica for replica in others if not {primary.key, situation.failed}.isdisjoint(replica.sources))
-    count = sum(acknowledges(replica) and _should_acknowledge(situation, primary, replica) for replica in direct)
+    count = sum(acknowledges(replica) and should_acknowledge(situation, primary, replica) for replica in direct)
     return count >= max(situation.primary.semi_sync.wait_for_replica_count or 1, cluster.remembered.wait_count)
 
 
@@ -182,9 +203,13 @@ def _as_remembered(situation: Situation, primary: Instance, server: Instance, *,
 def before_writes(situation: Situation, primary: Instance) -> tuple[SetSemiSync, ...]:
     """Return what must precede the first write on a primary: under strict durability, the wait for replicas.
 
-    Only a reconciliation establishes that wait for the first time, because it checks that commits can complete.
+    Only a reconciliation establishes that wait for the first time, because it checks that commits can complete. The
+    primary of a degraded cluster instead ends the wait that its start has enabled. A new primary always waits until it
+    is published.
     """
     cluster, settings = situation.cluster, desired(situation, primary, primary)
+    if cluster.is_degraded and cluster.policy.may_degrade and cluster.role_of(primary.key) is Role.PRIMARY:
+        return (Degrade(),)
     return (settings,) if cluster.policy.is_strict and cluster.remembered.strict and settings else ()
 
 
@@ -215,15 +240,14 @@ def awaited_servers(situation: Situation) -> list[Instance]:
         server
         for server in situation.servers
         if server.key != primary.key and server.reading.last_check_valid and server.read_only
-        if not (primary.key in server.sources and server.replicating)
-        and _should_acknowledge(situation, primary, server)
+        if not (primary.key in server.sources and server.replicating) and should_acknowledge(situation, primary, server)
     ]
 
 
 def has_other_acknowledger(situation: Situation, copied: InstanceKey) -> bool:
     """Return whether a member besides a server that is copied responds, and may come to acknowledge without a copy."""
     return any(
-        _should_acknowledge(situation, situation.primary, member.instance)
+        should_acknowledge(situation, situation.primary, member.instance)
         for member in situation.cluster.others
         if member.key != copied and not (member.record.needs_rebuild or member.is_absent)
         if member.instance is not None
@@ -237,9 +261,9 @@ def is_disturbed(situation: Situation, server: Instance) -> bool:
 
 
 def is_confirmed_strict(situation: Situation) -> bool:
-    """Return whether strict durability is set, and was seen in force on this primary."""
-    state = situation.cluster.remembered
-    return situation.policy.is_strict and state.strict and key_from_proto(state.primary) == situation.failed
+    """Return whether strict durability is set, and was seen in force on this primary, which is not degraded."""
+    state, is_required = situation.cluster.remembered, situation.policy.is_strict and not situation.cluster.is_degraded
+    return is_required and state.strict and key_from_proto(state.primary) == situation.failed
 
 
 def remembered_channel(state: DurabilityState) -> ReplicationChannel | None:
@@ -255,6 +279,8 @@ def state_to_remember(situation: Situation, read_time: datetime, record_version:
     primary, cluster, durability = situation.primary, situation.cluster, enforced(situation)
     if cluster.primary is not None and cluster.primary.has_restarted:
         return None  # It may still be fenced, and the wait that a fence ends must not count as an operator's choice.
+    if cluster.is_degraded:
+        return None
     state, waits = DurabilityState(), primary.semi_sync
     state.CopyFrom(cluster.remembered)
     replicas = {replica.key: replica for replica in situation.direct_replicas if replica.reading.last_check_valid}
@@ -272,7 +298,7 @@ def state_to_remember(situation: Situation, read_time: datetime, record_version:
 
     if durability is not None or waits.acknowledgement_count:
         state.wait_count = max(count, _count_to_restore(situation)) if durability and count else count
-        state.timeout.FromTimedelta(min(waits.timeout or _STOCK_TIMEOUT, FOREVER))
+        state.timeout.FromTimedelta(min(waits.timeout or STOCK_TIMEOUT, FOREVER))
         state.wait_point = waits.wait_point
     state.cluster_id, state.strict = situation.cluster_id, bool(durability and durability.is_strict)
     state.primary = str(primary.key)

@@ -58,6 +58,7 @@ from services.shared.registry.durability import (
     never_falls_back,
     outside_acknowledger_count,
 )
+from services.shared.registry.items import moment
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.drift import drift_text, why_loss_hidden
 from services.shared.topology.instance import Instance
@@ -242,6 +243,10 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
         bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(situation.fenced), found_time=now)
         return bound, "the failed primary was made read-only and read afterwards"
 
+    if (degrade_time := situation.cluster.degrade_time) is not None:  # The last reading may still show the wait.
+        evidence = f"the cluster is degraded, so only {primary.key} may have the writes since {moment(degrade_time)}"
+        return AcknowledgedTransactions(AcknowledgedState.AT_ONCE, found_time=now), evidence
+
     at_once = primary.semi_sync.source_enabled is False
     unknown = AcknowledgedTransactions(
         AcknowledgedState.AT_ONCE if at_once else AcknowledgedState.UNKNOWN, found_time=now
@@ -353,7 +358,9 @@ def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> boo
     all_read = all(instance_of(situation.snapshot, key).reading.last_check_valid for key in holders)
     is_compared = situation.fenced is not None and loss.acknowledged.state is AcknowledgedState.BOUNDED
     is_partial = situation.cluster.handling_of(successor).hides_loss
-    return all_read and (is_compared or is_absent(situation.primary)) and not (is_partial or loss.gtid_set)
+    # The disk of a degraded primary has the only copy of its writes, so only an operator can declare it lost.
+    is_gone = is_absent(situation.primary) and not (situation.cluster.is_degraded and situation.automatic)
+    return all_read and (is_compared or is_gone) and not (is_partial or loss.gtid_set)
 
 
 def is_unacknowledged(loss: Loss) -> bool:

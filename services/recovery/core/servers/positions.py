@@ -145,6 +145,14 @@ def received_position(instance: Instance, source: InstanceKey) -> BinlogPosition
     return channel.read_position
 
 
+def has_received(instance: Instance, source: InstanceKey, position: BinlogPosition | None) -> bool:
+    """Return whether an instance is known to have received the binary log of a source up to a position."""
+    reached = received_position(instance, source)
+    if reached is None or position is None or reached.base_name != position.base_name:
+        return False
+    return not position.follows(reached)
+
+
 def applied_all(instance: Instance, source: InstanceKey) -> bool | None:
     """Return whether an instance has applied its relay log from a source; None = unknown."""
     channel = channel_from(instance, source)

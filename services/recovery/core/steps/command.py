@@ -17,7 +17,7 @@ from services.recovery.core.model.hooks import HookCall, HookPoint
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
-from services.recovery.core.steps.operations import Operations, SetSemiSync, dialect_of
+from services.recovery.core.steps.operations import Degrade, EndDegradation, Operations, SetSemiSync, dialect_of
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -213,3 +213,7 @@ class Command:
         """Yield what the record must show of a step's server; its intent lists a server before it acknowledges."""
         if step.is_first_entry and any(switch.replica for switch in step.operations_of(SetSemiSync)):
             yield EffectKind.ACKNOWLEDGES
+        if step.is_first_entry and step.operations_of(Degrade):
+            yield EffectKind.DEGRADED
+        if step.state is StepState.DONE and step.operations_of(EndDegradation):
+            yield EffectKind.IN_SYNC

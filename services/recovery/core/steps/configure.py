@@ -9,6 +9,7 @@ from services.recovery.core.model.recovery import SemiSyncSource
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.steps.command import Command, DryRun, StepResult
 from services.recovery.core.steps.operations import (
+    Degrade,
     Operations,
     RelaxFlushing,
     ReleaseCommits,
@@ -44,6 +45,11 @@ def relax_flushing_step(replica: Instance, saved: SavedFlushing) -> Step:
 def restore_flushing_step(server: Instance, saved: SavedFlushing) -> Step:
     restore = RestoreFlushing(saved.sync_binlog, saved.flush_log, saved.relay_log_purge)
     return step_on(server, StepKind.CONFIGURE, [restore], purpose="restore the flush settings, and flush the logs")
+
+
+def degrade_step(primary: Instance) -> Step:
+    """Return the step after which a strict primary acknowledges commits that no replica has."""
+    return step_on(primary, StepKind.CONFIGURE, [Degrade()], purpose="commit without a replica")
 
 
 class SemiSyncCommand(Command):

@@ -263,6 +263,22 @@ def _value(value: object) -> str:
     return "ON" if value is True else "OFF" if value is False else str(value)
 
 
+class Degrade(SetSemiSync, frozen=True, tag="Degrade"):
+    """Ends the wait of a strict primary. The intent of its step first marks the cluster as degraded."""
+
+    source: bool | None = False
+
+
+class EndDegradation(Operation, frozen=True, tag="EndDegradation"):
+    """Waits until replicas have received the whole binary log. The success of its step marks the cluster as in sync.
+
+    Attributes:
+        replicas: Empty: the durability is no longer strict, so no replica is required.
+    """
+
+    replicas: tuple[InstanceKey, ...] = ()
+
+
 class InstallSemiSync(Operation, frozen=True, tag="InstallSemiSync"):
     """MySQL: installs the plugin of the source side or of the replica side; `super_read_only` must be off."""
 

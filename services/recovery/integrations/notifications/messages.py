@@ -356,6 +356,7 @@ _DONE: Final = {
     RecoveryKind.UPSTREAM: "the upstreams of {failed} were matched to its role",
     RecoveryKind.STANDBY: "{failed} was moved to the source that its subcluster requires",
     RecoveryKind.STOPPED_REPLICA: "the replication of {failed} had stopped, and was started again",
+    RecoveryKind.DEGRADE: "{failed} commits without a replica, so new writes have only one copy",
     RecoveryKind.RECONCILE: "the durability settings were applied to {failed} and its replicas",
     RecoveryKind.READ_ONLY_PRIMARY: "the primary {failed} was read-only and accepts writes again",
     RecoveryKind.RESTARTED_PRIMARY: "the primary {failed} has restarted and accepts writes again",

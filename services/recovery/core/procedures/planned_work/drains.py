@@ -35,13 +35,24 @@ from services.recovery.core.procedures.planned_work.moves import (
 )
 from services.recovery.core.procedures.planned_work.upgrades import login_warnings, require_logins
 from services.recovery.core.procedures.switchover import plan_switchover
-from services.recovery.core.safety.durability import acknowledges, desired, enforced
+from services.recovery.core.safety.degradation import replicas_in_service
+from services.recovery.core.safety.durability import (
+    RECOMMENDED_DEGRADE_AFTER,
+    STOCK_TIMEOUT,
+    acknowledges,
+    desired,
+    enforced,
+    is_only_replica_drained,
+)
 from services.recovery.core.servers.positions import executed, lag_of, received, without
 from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.auth_plugins import PLUGIN_NOT_LOADED
-from services.shared.registry.policy import Durability
+from services.shared.registry.durability import why_not_in_force
+from services.shared.registry.items import Scope
+from services.shared.registry.policy import Durability, value_text
 from services.shared.topology.channel import BINLOG_UNAVAILABLE, ReplicationChannel, ThreadState
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -83,7 +94,9 @@ def drain(place: Workplace, endpoints: Sequence[InstanceKey], terms: DrainTerms)
         plan_drain(place, [server.key for server in new], terms.successor)
         entries = (_entry(place, server, endpoints, terms) for server in new)
         effects = tuple(text for server in new for text in (f"{server.key} is being drained", *_errant(place, server)))
-        return Store(place.work.with_drained(*entries), effects)
+        return Store(
+            place.work.with_drained(*entries), (*effects, *_single_copy(place, [server.key for server in new]))
+        )
 
     drains = [entry for server in servers if (entry := place.drain_of(server.key))]
     if short := [replace(entry, end_time=end_time) for entry in drains if entry.end_time + _LEAST_EXTENSION < end_time]:
@@ -121,7 +134,19 @@ def plan_drain(place: Workplace, keys: Collection[InstanceKey], successor: Insta
             raise WorkRefused(f"{server.key} cannot be drained: {shortage}")
         effects += (f"{replica.key} gets another source" for replica in _served_by(place, server, keys))
         effects += (f"{server.key} is out of service", *_errant(place, server))
-    return effects
+    return [*effects, *_single_copy(place, keys)]
+
+
+def _single_copy(place: Workplace, keys: Collection[InstanceKey]) -> tuple[str, ...]:
+    """Warn if commits wait for a replica now, and no replica would acknowledge them without these servers."""
+    leaving, waits = {*place.cluster.drained, *keys}, place.primary.semi_sync
+    copies = {place.primary.key, *(replica.key for replica in replicas_in_service(place.situation))}
+    if not waits.source_enabled or len(copies - leaving) > 1:
+        return ()
+    warning = f"warning: until {', '.join(map(str, keys))} is back in service, new writes may have only one copy"
+    if enforced(place.situation) is None:
+        warning += f"; when it stops, commits wait once for the semi-sync timeout of {value_text(waits.timeout)}"
+    return (warning,)
 
 
 def _errant(place: Workplace, server: Instance) -> tuple[str, ...]:
@@ -194,13 +219,31 @@ def _shortage(place: Workplace, primary: Instance, leaving: Collection[InstanceK
             able = [replica for replica in replicas if replica.reading.last_check_valid and replica.replicating]
         able = [replica for replica in able if not why_no_acknowledger(replica, primary, replicas, situation.cluster)]
     staying = sum(replica.key != primary.key and replica.key not in leaving for replica in able)
-    if staying >= needed:
+    if staying >= needed or _commits_alone(place, primary, leaving):
         return ""
     drained = ", ".join(map(str, sorted(situation.cluster.drained - {place.primary.key})))
-    remedy = (
-        f"undrain {drained} first" if drained else "add a replica, or accept a possible loss with the durability async"
-    )
+    remedy = f"undrain {drained} first" if drained else f"add a replica, or {_how_to_commit_alone(place)}"
     return f"commits on {primary.key} wait for {needed} of its replicas, and {staying} would acknowledge; {remedy}"
+
+
+def _commits_alone(place: Workplace, primary: Instance, leaving: Collection[InstanceKey]) -> bool:
+    """Return whether the durability lets a primary commit while its last acknowledging replica is drained."""
+    situation = replace(place.situation, cluster=place.cluster.with_drained(leaving))
+    if (durability := enforced(situation)) is None:  # Its settings are the operator's, so only its timeout helps.
+        timeout = place.primary.semi_sync.timeout
+        return is_only_replica_drained(situation, primary) and timeout is not None and timeout <= STOCK_TIMEOUT
+    is_allowed = situation.policy.may_degrade if durability.is_strict else is_only_replica_drained(situation, primary)
+    return is_allowed and place.is_reconciled
+
+
+def _how_to_commit_alone(place: Workplace) -> str:
+    if not place.is_reconciled:
+        return "end the pause, the downtime or the mode that keeps primacy from ending that wait"
+    policy, cluster_id = place.situation.policy, place.record.cluster_id
+    values = {} if policy.is_strict else {"durability": Durability.STRICT}
+    name = place.discovered.scope_argument(cluster_id)
+    request = advised.set_policy(Scope(cluster_id), name, **values, degrade_after=RECOMMENDED_DEGRADE_AFTER)
+    return f"let commits continue without one: {request.text}"
 
 
 def _in_use(place: Workplace, drains: Sequence[DrainedServer]) -> Iterator[Waiting]:
@@ -214,12 +257,20 @@ def _in_use(place: Workplace, drains: Sequence[DrainedServer]) -> Iterator[Waiti
             if shortage := _shortage(place, primary, situation.cluster.drained):
                 yield Waiting(f"{server.key} is needed: {shortage}")
             is_listed = situation.policy.is_strict and server.key in situation.cluster.acknowledgers
-            if enforced(situation) and _is_reconciled(place, server) and (acknowledges(server) or is_listed):
+            is_awaited = (acknowledges(server) or is_listed) and not _is_released(place)
+            if enforced(situation) and _is_reconciled(place, server) and is_awaited:
                 yield Waiting(f"{server.key} still acknowledges commits")
         since = max(entry.begin_time, place.record.publish_time or entry.begin_time)
         known = place.discovered.at(server.key)
         if (known is not None and known.downtime is None) or place.now < since + _READERS_LEAVE:
             yield Waiting(f"readers are leaving {server.key}")
+
+
+def _is_released(place: Workplace) -> bool:
+    """Return whether the primary waits for no replica on purpose. Its replicas then keep their settings."""
+    goal = desired(place.situation, place.primary, place.primary)
+    is_intended = place.cluster.is_degraded or (goal is not None and goal.source is False)
+    return is_intended and not place.primary.semi_sync.source_enabled
 
 
 def _close(place: Workplace, entry: DrainedServer) -> Move | None:
@@ -360,7 +411,22 @@ def unprotected(place: Workplace) -> Waiting | None:
         is_running = replica.reading.last_check_valid and replica.replicating
         if is_due and is_running and _is_reconciled(place, replica) and not acknowledges(replica):
             return Waiting(f"{replica.key} does not acknowledge commits yet")
-    return None
+    return _await_protection(place)
+
+
+def _await_protection(place: Workplace) -> Waiting | None:
+    """Return a wait until a primary that has committed alone waits for a replica again, and analysis shows that."""
+    primary, durability = place.primary, enforced(place.situation)
+    if len(replicas_in_service(place.situation)) < (primary.semi_sync.wait_for_replica_count or 1):
+        return None
+    if durability and place.is_reconciled and (place.cluster.is_degraded or not primary.semi_sync.source_enabled):
+        return Waiting(f"commits on {primary.key} do not wait for a replica yet")
+    is_reported = any(cause.reason == FindingKind.DURABILITY_REDUCED.code for cause in place.conditions)
+    if durability is None:
+        is_in_force = (primary.semi_sync.acknowledgement_count or 0) >= max(1, place.cluster.remembered.wait_count)
+    else:
+        is_in_force = not why_not_in_force(durability, primary, place.situation.servers)
+    return Waiting(f"{primary.key} is being read", primary.key) if is_reported and is_in_force else None
 
 
 # Joining and leaving.

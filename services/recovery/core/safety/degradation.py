@@ -1,0 +1,101 @@
+"""When the primary of a strict cluster stops waiting for replicas, and when it waits again. Pure.
+
+Invariant: unless the record of the cluster is degraded, a replica has every acknowledged write. Two orders keep it:
+
+    in sync -> degraded:  commit the fact -> end the wait                                        (operation `Degrade`)
+    degraded -> in sync:  kill older sessions -> enable the wait -> read the end of the binary log
+                          -> replicas receive that far -> commit the fact                 (operation `EndDegradation`)
+
+The fact changes with the journal entry of such a step. A cluster has one open recovery, so no failover runs meanwhile.
+"""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta
+from typing import Final
+
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model.step import StepState
+from services.recovery.core.safety.durability import acknowledges, enforced, should_acknowledge
+from services.recovery.core.servers.positions import has_received
+from services.recovery.core.steps.operations import EndDegradation
+from services.shared.registry.durability import never_falls_back
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+_PROBE_INTERVAL: Final = timedelta(seconds=1)
+"""`wait_start_time` is that of the probe before the oldest wait began, so it is early by up to this much."""
+
+
+def may_degrade(situation: Situation) -> bool:
+    """Return whether the policy lets the primary commit without a replica, and applies to this cluster."""
+    return situation.policy.may_degrade and enforced(situation) is not None
+
+
+def is_still_degraded(situation: Situation) -> bool:
+    """Return whether the cluster was degraded when its recovery began, and no step of that recovery has ended this."""
+    has_ended = any(step.state is StepState.DONE and step.operations_of(EndDegradation) for step in situation.steps)
+    return situation.cluster.is_degraded and not has_ended
+
+
+def stall_time(kept: datetime | None, before: Instance | None, source: Instance) -> datetime | None:
+    """Return since when a writable source has lacked acknowledgements; None: it gets them, or needs none.
+
+    A replica that hangs stays connected, so its evidence is a commit that waits at two successive readings.
+
+    Args:
+        kept: The result for the previous reading, `before`.
+    """
+    waits, seen_time = source.semi_sync, source.reading.last_seen_time
+    if seen_time is None or not (source.writable and never_falls_back(waits)):
+        return None
+    # The first reading with evidence can be seconds late: on MariaDB, waiting commits make one probe time out.
+    wait_start = waits.wait_start_time + _PROBE_INTERVAL if waits.wait_start_time else seen_time
+    if waits.lacks_replicas:
+        return kept or min(seen_time, wait_start)
+    if before is None or waits.read_time == before.semi_sync.read_time:
+        return kept
+    if waits.wait_start_time != before.semi_sync.wait_start_time:  # On MariaDB, a client can also kill its commit.
+        return kept if waits.unacknowledged_count != before.semi_sync.unacknowledged_count else None
+    return kept or wait_start
+
+
+def degrade_deadline(cluster: Cluster, primary: InstanceKey) -> datetime | None:
+    """Return when a primary has waited long enough for an acknowledgement; None: it is not waiting, or has no limit."""
+    since, delay = cluster.stall_times.get(primary), cluster.policy.degrade_after
+    if since is None or delay is None or not cluster.policy.may_degrade:
+        return None
+    return since if cluster.is_degraded else since + delay
+
+
+def why_degrade(situation: Situation) -> str:
+    """Return why the primary should stop waiting for replicas now; empty if it should not."""
+    primary, cluster, waits = situation.primary, situation.cluster, situation.primary.semi_sync
+    if not (may_degrade(situation) and waits.source_enabled and cluster.is_in_place(primary)):
+        return ""
+    count, drained = waits.wait_for_replica_count or 1, cluster.drained - {primary.key}
+    connected = {replica.key for replica in situation.direct_replicas if acknowledges(replica)}
+    if (leaving := drained & (connected | cluster.acknowledgers)) and len(replicas_in_service(situation)) < count:
+        return f"{min(leaving)} is drained, and no other replica could acknowledge commits"
+    if (deadline := degrade_deadline(cluster, primary.key)) is None or situation.now < deadline:
+        return ""
+    # The server's count of waiting sessions can stay too high, so that an idle primary seems to wait.
+    is_confirmed = waits.lacks_replicas or primary.commit_wait is not None or len(nearly_in_sync(situation)) < count
+    return "too few replicas acknowledge its commits" if is_confirmed else ""
+
+
+def replicas_in_service(situation: Situation) -> list[Instance]:
+    """Return the connected replicas that are meant to acknowledge, and are not drained."""
+    return [
+        replica
+        for replica in situation.direct_replicas
+        if replica.key not in situation.cluster.drained and should_acknowledge(situation, situation.primary, replica)
+        if acknowledges(replica) or (replica.reading.last_check_valid and replica.replicating)
+    ]
+
+
+def nearly_in_sync(situation: Situation) -> list[Instance]:
+    """Return the acknowledging replicas in service that have received what the primary had logged at its last probe."""
+    primary, replicas = situation.primary, filter(acknowledges, replicas_in_service(situation))
+    return [replica for replica in replicas if has_received(replica, primary.key, primary.binlog_position)]

@@ -1,0 +1,261 @@
+"""A strict pair with `--degrade-after` on real servers: no failover loses a write, and no failure blocks commits."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from dataclasses import dataclass
+from itertools import pairwise
+from pathlib import Path
+
+import grpc
+import pymysql
+import pytest
+from primacy.recovery.v1 import health_pb2
+from primacy.recovery.v1 import recovery_pb2 as pb
+
+from lab import Flavor, Fleet, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.agent import agent_of
+from lab.nodes.operator import Operator, named_shop, suite_of
+from lab.nodes.outcome import ended_recovery, is_writable
+from lab.nodes.suite import Suite
+from lab.sites import Layout, OptionFile, deploy, subnet
+from lab.supervised import supervised
+from lab.writer import Writer
+from services.shared.runtime.nodes import Service
+
+pytestmark = [
+    pytest.mark.timeout(400),
+    pytest.mark.parametrize(
+        "flavor", [pytest.param(flavor, marks=getattr(pytest.mark, flavor.value)) for flavor in Flavor]
+    ),
+]
+POLICY = "--durability strict --degrade-after 5s"
+
+
+@dataclass
+class Pair:
+    fleet: Fleet
+    suite: Suite
+    operator: Operator
+
+    async def until(self, condition: Callable[[], Awaitable[object] | object]) -> None:
+        recovery, errors = self.suite.node(1).processes[Service.RECOVERY], (pymysql.MySQLError, grpc.aio.AioRpcError)
+        await eventually(condition, within=60, retry_on=errors, message=lambda: recovery.log[-6000:])
+
+    async def health(self) -> health_pb2.ClusterHealth:
+        return (await self.suite.node(1).health()).clusters[0]
+
+    async def is_degraded(self) -> bool:
+        return (await self.health()).HasField("degrade_time")
+
+    async def is_in_sync(self) -> bool:
+        health = await self.health()
+        assert health.rehearsal.loss.state == pb.Loss.STATE_PROVEN_NONE, health.story
+        return not health.HasField("degrade_time")
+
+    async def states(self, text: str) -> bool:
+        story = (await self.health()).story
+        assert text in " ".join(story.why), story
+        return True
+
+    async def commits(self, writer: Writer) -> None:
+        count = writer.count
+        await self.until(lambda: writer.count > count + 5)
+
+    @contextlib.contextmanager
+    def writing(self, timeout_s: float = 60) -> Iterator[Writer]:
+        """Yield one of three writers: on MariaDB, a second waiting commit locks the binary log."""
+        with contextlib.ExitStack() as stack:
+            writers = [
+                Writer(tuple(self.fleet), first_id=number * 10**6, answer_timeout_s=timeout_s, pause_s=0.05)
+                for number in (1, 2, 3)
+            ]
+            for writer in writers:
+                stack.enter_context(writer)
+            yield writers[0]
+
+
+@contextlib.asynccontextmanager
+async def pair_of(lab: Lab, directory: Path, flavor: Flavor, policy: str = POLICY) -> AsyncIterator[Pair]:
+    options = ("--read-only=ON", "--sync-binlog=1", "--innodb-flush-log-at-trx-commit=1")
+    fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=True, options=options)
+    await fleet["p"].execute("SET GLOBAL read_only = OFF")
+    if flavor is Flavor.MYSQL:
+        grants = ("CLONE_ADMIN, BACKUP_ADMIN ON *.*", "INSERT ON mysql.plugin")
+        await fleet["p"].execute(*(f"GRANT {grant} TO {fleet.credentials.management.user}" for grant in grants))
+    async with suite_of(fleet, directory) as suite:
+        pair = Pair(fleet, suite, await named_shop(suite, fleet))
+        await pair.operator.run(f"policy set shop {policy} --reason test", within_s=90)
+        await pair.until(pair.is_in_sync)
+        yield pair
+
+
+def pauses_s(writer: Writer) -> list[float]:
+    return [(later.time_ns - earlier.time_ns) / 1e9 for earlier, later in pairwise(writer.acknowledged)]
+
+
+async def waits_for_replica(primary: LabInstance) -> bool:
+    side = "master" if primary.flavor is Flavor.MARIADB else "source"
+    return await primary.status(f"Rpl_semi_sync_{side}_status") == "ON"
+
+
+async def test_commits_pause_without_an_error_if_the_replica_hangs_or_dies(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    async with pair_of(lab, tmp_path, flavor) as pair:
+        primary, replica = pair.fleet
+        with pair.writing() as writer:
+            await pair.commits(writer)
+            replica.stop()
+            await pair.until(pair.is_degraded)
+            await pair.commits(writer)
+            await pair.until(lambda: pair.states("only one copy"))
+
+            with primary.connect(account=pair.fleet.credentials.management) as paused_leader:
+                paused_leader.cursor().execute("DO GET_LOCK('primacy', 30)")
+                replica.resume()
+                await pair.until(pair.is_in_sync)
+                with pytest.raises(pymysql.OperationalError):  # It could otherwise still end the wait.
+                    paused_leader.cursor().execute("DO 1")
+            assert await waits_for_replica(primary)
+
+            replica.kill()
+            await pair.until(pair.is_degraded)
+            await pair.commits(writer)
+        assert writer.offered == writer.count
+        assert sorted(pauses_s(writer))[-2] > 4
+
+        await replica.start()  # No further write shows how far it has received.
+        await pair.until(pair.is_in_sync)
+
+
+async def test_commits_do_not_wait_for_a_replica_that_catches_up(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    async with pair_of(lab, tmp_path, flavor) as pair:
+        primary, replica = pair.fleet
+        await primary.execute("CREATE TABLE shop.backlog (id SERIAL, payload LONGBLOB)")
+        replica.kill()
+        await pair.until(pair.is_degraded)  # Also without a commit that waits.
+        await primary.execute(*["INSERT shop.backlog (payload) VALUES (REPEAT('x', 1e5))"] * 30, timeout_s=30)
+
+        # A lock holds up its applier, and the limit then keeps it from receiving, although it is connected.
+        await replica.start("--skip-slave-start", "--relay-log-space-limit=500000")
+        with pair.writing() as writer, replica.connect() as report:
+            report.cursor().execute("LOCK TABLES shop.backlog READ")
+            await replica.execute("START REPLICA")
+
+            async def is_awaited() -> bool:
+                advice = [condition.advice.text for condition in (await pair.health()).conditions]
+                return any(f"{replica.endpoint} has caught up" in text for text in advice)
+
+            await pair.until(is_awaited)
+            for _ in range(10):
+                await pair.commits(writer)
+                assert not await waits_for_replica(primary)
+            report.cursor().execute("UNLOCK TABLES")
+            await pair.until(pair.is_in_sync)
+
+
+@pytest.mark.parametrize("vanishes", [False, True], ids=["killed", "vanished"])
+async def test_failover_loses_nothing_and_the_pair_heals(
+    lab: Lab, tmp_path: Path, flavor: Flavor, vanishes: bool
+) -> None:
+    async with pair_of(lab, tmp_path, flavor) as pair, agent_of(pair.suite, tmp_path, *pair.fleet) as agent:
+        primary, replica = pair.fleet
+        with pair.writing(timeout_s=1) as writer:
+            await pair.commits(writer)
+            agent.reboot()
+            if vanishes:
+                primary.vanish()
+            primary.kill()
+            failover = await ended_recovery(pair.suite, primary)
+            assert (failover.state, failover.loss.state) == (pb.Recovery.STATE_SUCCEEDED, pb.Loss.STATE_PROVEN_NONE)
+            assert not await waits_for_replica(replica)
+            await pair.commits(writer)
+            await pair.until(pair.is_degraded)
+
+            if vanishes:
+                primary.reappear()
+            if flavor is Flavor.MARIADB:
+                agent.start()
+                await agent.before_start(primary.port)
+            await primary.start()
+            async with supervised(primary):
+                await pair.until(pair.is_in_sync)
+        assert not await writer.lost_ids(replica)
+
+
+async def test_stale_replica_is_promoted_only_after_a_rescue(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    async with pair_of(lab, tmp_path, flavor) as pair:
+        primary, replica = pair.fleet
+        with pair.writing(timeout_s=1) as writer:
+            await pair.commits(writer)
+            replica.stop()
+            await pair.until(pair.is_degraded)
+            replica.kill()
+            await pair.commits(writer)
+            primary.kill()
+            await replica.start()
+            await pair.until(lambda: pair.states("waits, because a loss of transactions cannot be excluded"))
+            status = " ".join((await pair.operator.run("status shop", code=None)).split())
+            assert all(part in status for part in ("degraded", "To do: start", "gives up the writes since")), status
+            assert not await is_writable(replica)
+
+            replica.kill()
+            await primary.start()
+            await pair.commits(writer)
+            async with agent_of(pair.suite, tmp_path, primary):
+                primary.kill()
+                await replica.start()
+                await pair.until(lambda: writer.endpoint == replica.endpoint)
+        assert not await writer.lost_ids(replica)
+
+
+@pytest.mark.parametrize(
+    "policy", ["--durability strict --degrade-after 1h", "--durability semi-sync"], ids=["strict", "semi-sync"]
+)
+async def test_planned_work_ends_the_wait_beforehand(lab: Lab, tmp_path: Path, flavor: Flavor, policy: str) -> None:
+    async with pair_of(lab, tmp_path, flavor, policy) as pair:
+        (primary, replica), operator = pair.fleet, pair.operator
+        with pair.writing() as writer:
+            assert "only one copy" in " ".join((await operator.run("drain {r}")).split())
+            assert not await waits_for_replica(primary)
+            await replica.restart()
+            await operator.run("undrain {r}", within_s=90)
+            await operator.run("roll shop -- true", within_s=150)
+            assert await waits_for_replica(replica)
+            if "strict" in policy and flavor is Flavor.MYSQL:
+                async with supervised(primary):
+                    await operator.run("server rebuild {p}", within_s=120)
+            await pair.until(pair.is_in_sync)
+        assert not await writer.lost_ids(replica)
+
+
+async def test_smallest_installation_is_degraded_or_fails_over_but_never_both(flavor: Flavor) -> None:
+    layout = Layout("pair", "p@dc1 -> r@dc2", flavor, option_file=OptionFile.ALL_READ_ONLY)
+    async with deploy(layout) as sites:
+        primary, replica = sites.servers
+
+        async def is_in_sync() -> bool:
+            status = " ".join((await sites.command("status shop")).out.split())
+            assert "and lose nothing" in status, status
+            return True
+
+        async def writers_from_now() -> set[str]:
+            start_time = time.time()
+            return {write.server for write in await eventually(lambda: sites.ledger.since(start_time), within=90)}
+
+        await sites.require(f"policy set shop {POLICY} --reason 'two servers'")
+        await eventually(is_in_sync, within=90)
+        with sites.network.cut_between(primary.host.address, replica.host.address):
+            assert await writers_from_now() == {primary.endpoint}
+        await eventually(is_in_sync, within=90)
+        assert await sites.primary() is primary
+
+        with sites.network.cut_off(subnet("dc1")):
+            sites.down.add(sites.nodes[0])
+            assert await writers_from_now() == {replica.endpoint}
+            acknowledged = {write.row for write in sites.ledger.writes}
+            assert acknowledged <= await replica.rows()
