@@ -24,6 +24,9 @@ from services.ctl.views.recoveries import recoveries_lines, result_lines, summar
 from services.ctl.views.status import health_lines
 from services.ctl.views.topology import topology_lines
 from services.recovery.health.sentences import Sentence
+from services.recovery.health.story import ClusterFacts, story_of
+from services.recovery.health.verdict import problem
+from services.shared.runtime.clock import utc_now
 from services.shared.topology.convert import snapshot_from_proto
 from services.shared.topology.server import Flavor
 from tests.simulation.commands import why_rejected
@@ -393,3 +396,30 @@ def test_stopped_replica_is_first_waited_for_and_then_started() -> None:
 )
 def test_wrong_command_in_a_remedy_is_noticed(command: str) -> None:
     assert why_rejected(command)
+
+
+@pytest.mark.parametrize("is_planned", [False, True])
+def test_roles_from_before_a_promotion_are_not_told_as_a_second_writer(is_planned: bool) -> None:
+    async def script(fleet: Fleet) -> None:
+        former = fleet.clusters[0].members[0]
+        if is_planned:
+            await fleet.workstation.insist(f"switchover {former.key} --choose")
+        else:
+            await fail(fleet, former, wait_s=2)
+        assert fleet.nodes[0].recovery is not None
+        node, health = fleet.nodes[0].recovery.app.node, health_pb2.ClusterHealth()
+        health.CopyFrom(health_of(fleet))
+        cluster, history = (
+            node.policies.cluster(health.cluster_id, node.policies.topology()),
+            node.state.history_of(health.cluster_id),
+        )
+        facts = ClusterFacts(cluster, cluster.policy, history, (), utc_now())
+        (writable,) = (cause for cause in health.conditions if cause.type == cause.TYPE_WRITABLE)
+        assert cluster.record is not None
+        for server in cluster.servers:
+            writable.CopyFrom(problem(writable.type, "unpublished-writer", "it is writable", "check it", server.key))
+            writable.pending = True
+            is_involved = server.key in (former.key, cluster.record.endpoint)
+            assert story_of(health, facts).now == ("writes are resuming." if is_involved else "writes are not safe.")
+
+    run(script, THREE, node_count=1)

@@ -158,7 +158,7 @@ def _open(view: ClusterView) -> Iterator[Gap]:
             text = f"commits on {writer.key} wait for a replica, and none is seen to receive"
             yield Gap(writer.key, text, ACKNOWLEDGING_REPLICA, timedelta(seconds=10), is_critical=True)
         if writer.commit_wait is not None:
-            yield Gap(writer.key, *why_commits_wait(writer.key, writer.commit_wait))
+            yield Gap(writer.key, *why_commits_wait(writer.key, writer.commit_wait, view.context.now))
 
 
 def _is_receiving(replica: Instance) -> bool:

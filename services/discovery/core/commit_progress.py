@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
 from services.discovery.core.observe import by_name
 from services.discovery.core.replica_reports import Rows
 from services.shared.topology.instance import Instance
-from services.shared.topology.server import CommitWait, WaitCause
+from services.shared.topology.server import BlockingSession, CommitWait, WaitCause
 from services.shared.topology.value import altered
 
 _IDLE_DISK: Final = timedelta(milliseconds=800)
@@ -37,7 +38,7 @@ class CommitProgress:
 
         Args:
             cause: See `wait_cause`.
-            activity: The row of `select_disk_activity`; empty = not read.
+            activity: The row of `select_disk_activity`, or for a lock that of `select_blocker`; empty = not read.
             status: The rows of `SELECT_STATUS`; empty = not read.
         """
         # Commits are acknowledged in order. While one waits, clients that try again only make the binary log grow.
@@ -51,8 +52,12 @@ class CommitProgress:
             cause = self._by_disk_activity(cause, activity, now)
         if cause is None:
             return instance if instance.commit_wait is None else altered(instance, commit_wait=None)
-        wait = before.commit_wait
-        return altered(instance, commit_wait=wait if wait and wait.cause is cause else CommitWait(now, cause))
+        wait = (
+            before.commit_wait if before.commit_wait and before.commit_wait.cause is cause else CommitWait(now, cause)
+        )
+        if cause is WaitCause.LOCK:
+            wait = replace(wait, blocker=_blocker(activity, wait.blocker, now))
+        return altered(instance, commit_wait=wait)
 
     def _by_disk_activity(self, cause: WaitCause, activity: Rows, now: datetime) -> WaitCause | None:
         """Return the cause of a long commit (`STORAGE`) or of a long change of rows (`UNKNOWN`).
@@ -71,6 +76,16 @@ class CommitProgress:
         if self._written is None or self._written[0] != written:
             self._written = written, now
         return now - self._written[1] >= _IDLE_DISK + int(activity[0]["row_count"] or 0) * _TIME_PER_ROW
+
+
+def _blocker(rows: Rows, known: BlockingSession | None, now: datetime) -> BlockingSession | None:
+    """Return the session of a row. A known one keeps its time, so that the reading does not change with each probe."""
+    if not rows or (connection_id := rows[0].get("id")) is None:
+        return None
+    if known is not None and known.connection_id == int(connection_id):
+        return known
+    age = timedelta(seconds=int(rows[0]["age_s"] or 0))
+    return BlockingSession(int(connection_id), str(rows[0]["user"]), now - age)
 
 
 def _position(instance: Instance) -> object:

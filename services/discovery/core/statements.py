@@ -121,6 +121,7 @@ _PERFORMANCE_SCHEMA: Final = frozenset(
         "group_members",
         "dump_uuids",
         "commit_waits",
+        "blocker",
     }
 )
 

@@ -34,7 +34,7 @@ from services.discovery.core.statements import (
 )
 from services.discovery.ports import Clock
 from services.discovery.probe_calls import not_understood
-from services.shared.mysql.commit_waits import active, select_disk_activity, select_sessions, wait_cause
+from services.shared.mysql.commit_waits import active, select_blocker, select_disk_activity, select_sessions, wait_cause
 from services.shared.mysql.connect import AnswerPending, ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect, parse_version
 from services.shared.mysql.errors import (
@@ -333,10 +333,13 @@ class Session:
         cause = wait_cause(rows.get("commit_waits", ()), log_locked=bool(self._hanging))
         if cause in (WaitCause.STORAGE, WaitCause.UNKNOWN):
             asked["disk_activity"] = select_disk_activity(dialect, rows["commit_waits"])
+        if cause is WaitCause.LOCK and (select := select_blocker(dialect, rows["commit_waits"])):
+            asked["blocker"] = select
         further, now = (self._run(connection, asked), self._clock.utc_now()) if asked else ({}, now)
         events = further.pop("binlog_events", ())
         first_events = further.pop("first_events", ()) if "first_events" in asked else None
         activity = further.pop("disk_activity", _NO_DISK_ACTIVITY if self._status_hangs else ())
+        activity = further.pop("blocker", activity)
         if further:
             rows |= further
             seen = self._observed(dialect, rows, now)

@@ -38,6 +38,23 @@ _SELECT_THREADS: Final = (
     " FROM performance_schema.threads WHERE PROCESSLIST_ID <> CONNECTION_ID()"
     " AND PROCESSLIST_COMMAND IN ('Query', 'Execute', 'Killed') AND NOT PROCESSLIST_STATE <=> 'Waiting for backup lock'"
 )
+_BLOCKER_IN_MYSQL: Final = (
+    "SELECT PROCESSLIST_ID AS id, PROCESSLIST_USER AS user, PROCESSLIST_TIME AS age_s"
+    " FROM performance_schema.metadata_locks JOIN performance_schema.threads ON THREAD_ID = OWNER_THREAD_ID"
+    " WHERE LOCK_STATUS = 'GRANTED' AND PROCESSLIST_USER IS NOT NULL"
+    " AND IFNULL(PROCESSLIST_STATE, '') NOT REGEXP '^Waiting for (table|global|commit)'"
+    " AND {holds} ORDER BY {first} DESC, age_s DESC LIMIT 1"
+)
+_HAS_OPEN_TABLE: Final = (
+    "OBJECT_TYPE = 'TABLE' AND OBJECT_SCHEMA <> 'performance_schema'"
+    " AND (PROCESSLIST_COMMAND <> 'Sleep' OR LOCK_TYPE IN ('SHARED_READ_ONLY', 'SHARED_NO_READ_WRITE'))"
+)
+"""An idle transaction keeps its metadata locks, but only `LOCK TABLES` keeps a table open."""
+_IS_AWAITED_TABLE: Final = (
+    "(OBJECT_SCHEMA, OBJECT_NAME) IN (SELECT OBJECT_SCHEMA, OBJECT_NAME FROM performance_schema.metadata_locks"  # noqa: S608
+    f" JOIN performance_schema.threads ON THREAD_ID = OWNER_THREAD_ID WHERE PROCESSLIST_STATE = '{_TABLE_FLUSH}')"
+)
+_LOCK_REQUEST: Final = re.compile(r"\s*(FLUSH|BACKUP|SET GLOBAL read_only)\b", re.IGNORECASE)
 
 
 def select_sessions(dialect: Dialect) -> str:
@@ -76,6 +93,24 @@ def wait_cause(sessions: Sequence[Row], *, log_locked: bool) -> WaitCause | None
     causes = [cause for cause in _STATES if _waiting(slow, cause)]
     blocks_commits = log_locked or WaitCause.STORAGE in causes
     return next((cause for cause in causes if cause is not WaitCause.DISK_FULL or blocks_commits), None)
+
+
+def select_blocker(dialect: Dialect, sessions: Sequence[Row]) -> str:
+    """Return the statement for the session at the head of a `LOCK` wait: at most one row of `id`, `user` and `age_s`.
+
+    While a flush waits for a long statement, that statement is the blocker. On MySQL, writes to its tables keep waiting
+    even after the flush was killed. MariaDB lists no metadata locks, so the holder of a granted lock is not known, and
+    the statement is then empty.
+    """
+    if not dialect.mariadb:
+        if any(session["State"] == _TABLE_FLUSH for session in sessions):
+            return _BLOCKER_IN_MYSQL.format(holds=_HAS_OPEN_TABLE, first=_IS_AWAITED_TABLE)
+        return _BLOCKER_IN_MYSQL.format(holds="OBJECT_TYPE = 'GLOBAL'", first="LOCK_TYPE = 'SHARED'")
+    if not any(_LOCK_REQUEST.match(str(session["Info"])) for session in _waiting(sessions, WaitCause.LOCK)):
+        return ""
+    ids = ", ".join(str(int(session["Id"])) for session in _waiting(_slow(sessions), WaitCause.UNKNOWN))
+    select = "SELECT ID AS id, USER AS user, TIME AS age_s FROM information_schema.processlist"
+    return f"{select} WHERE ID IN ({ids}) ORDER BY TIME DESC LIMIT 1" if ids else ""
 
 
 def select_disk_activity(dialect: Dialect, sessions: Sequence[Row]) -> str:

@@ -191,11 +191,21 @@ class WaitCause(enum.Enum):
 
 
 @dataclass(frozen=True, slots=True)
+class BlockingSession:
+    """The session that commits wait for. The fields are those of `topology.proto`."""
+
+    connection_id: int
+    user: str
+    begin_time: datetime
+
+
+@dataclass(frozen=True, slots=True)
 class CommitWait:
     """Sessions wait to commit, and the position of the server does not advance."""
 
     begin_time: datetime
     cause: WaitCause = WaitCause.UNKNOWN
+    blocker: BlockingSession | None = None
 
 
 class WriteProbeState(enum.Enum):

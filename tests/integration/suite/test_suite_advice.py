@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
+from collections.abc import Awaitable
 from functools import partial
 from pathlib import Path
 
@@ -140,3 +142,66 @@ async def test_advised_start_of_a_failed_applier_ends_the_outage(lab: Lab, flavo
         await operator.run(commands(status)[0])
         await operator.await_roles("shop", {"p": "deposed", "a": "primary"})
         assert await a.query("SELECT app.gross(id) FROM app.writes WHERE id = 1")
+
+
+_REPORT = "SELECT SLEEP(200) FROM app.writes WHERE id = 1"
+_BATCH = "UPDATE app.writes SET id = id + SLEEP(200) WHERE id = 1"
+_READ_LOCK = "FLUSH TABLES WITH READ LOCK"
+_QUEUES = {
+    Flavor.MYSQL: [(_REPORT, "FLUSH LOCAL TABLES"), (_REPORT, _READ_LOCK), (_BATCH, _READ_LOCK), (_READ_LOCK, "DO 0")],
+    Flavor.MARIADB: [(_BATCH, _READ_LOCK)],  # Its flush waits for no reader.
+}
+"""The statement of a blocking session, and that of a backup which follows it."""
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+async def test_status_names_the_session_at_the_head_of_the_queue(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
+    p, _ = fleet = await lab.deploy("p -> a", flavor=flavor)
+
+    async def begin(statement: str, work: Awaitable[object]) -> asyncio.Future[object]:
+        async def has_begun() -> bool:
+            return task.done() or any(row["Info"] == statement for row in await p.query("SHOW PROCESSLIST"))
+
+        task = asyncio.ensure_future(work)
+        await eventually(has_begun, within=30)
+        return task
+
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await insert(p, 1)
+        bystander = await begin("DO SLEEP(250)", p.execute("DO SLEEP(250)", timeout_s=250))
+        for row_id, (statement, flush) in enumerate(_QUEUES[flavor], 2):
+            with p.connect(timeout_s=200) as blocker:
+                blocking = await begin(statement, asyncio.to_thread(blocker.query, statement))
+                backup = await begin(flush, p.execute(flush, timeout_s=200))
+                write = f"INSERT INTO app.writes (id) VALUES ({row_id})"
+                writing = await begin(write, p.execute(write, timeout_s=200))
+
+                kill = f"KILL {blocker.thread_id()}"
+                await status_with(operator, "writes FAIL", f"session {blocker.thread_id()} of root, age", kill)
+                await p.execute(kill)
+                await asyncio.gather(blocking, backup, return_exceptions=True)
+                await writing
+    p.kill()
+    await asyncio.gather(bystander, return_exceptions=True)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+async def test_start_of_the_old_primary_precedes_work_on_the_last_replica(
+    lab: Lab, flavor: Flavor, tmp_path: Path
+) -> None:
+    p, _, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await operator.run("policy set shop --durability strict --reason test", within_s=90)
+        await operator.run("pause shop --reason test")
+        p.kill()
+        assert "last resort" not in await status_with(operator, "writes FAIL", options="--full")
+        await operator.run("failover shop --to {a}", code=None)
+        await operator.run("resume shop")
+
+        unlock, lock = ([f"SET GLOBAL super_read_only = {value}"] * (flavor is Flavor.MYSQL) for value in ("OFF", "ON"))
+        await b.execute(*unlock, "INSERT INTO app.writes (id) VALUES (5)", *lock)
+        await status_with(operator, "data is at risk", f"To do: start mysqld at {p.endpoint}")
+        b.kill()
+        await status_with(operator, "writes FAIL", "To do: start mysqld at")

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import LostDataCenter
@@ -22,6 +22,7 @@ from services.shared.advice.advice import (
     Advice,
     ByHand,
     Request,
+    RunSql,
     StartServer,
     StopClients,
     WaitUntil,
@@ -121,8 +122,12 @@ def _commits_wait(primary: Instance, view: ClusterView) -> bool:
     return _lacks_acknowledgers(primary, view)
 
 
-def why_commits_wait(primary: InstanceKey, wait: CommitWait) -> tuple[str, Advice]:
+def why_commits_wait(primary: InstanceKey, wait: CommitWait, now: datetime) -> tuple[str, Advice]:
     """Return the cause of waiting commits, and the advice."""
+    if (blocker := wait.blocker) is not None:
+        session = f"session {blocker.connection_id} of {blocker.user}, age {_span(now - blocker.begin_time)}"
+        kill = RunSql(primary, (f"KILL {blocker.connection_id}",), "end that session, and roll back its transaction")
+        return f"commits on {primary} wait for {session}, which holds a global lock or delays a flush", Advice.of(kill)
     unblock = by_hand(f"end the session that blocks the commits; SHOW PROCESSLIST on {primary} shows it")
     advice = ACKNOWLEDGING_REPLICA if wait.cause is WaitCause.SEMI_SYNC else unblock
     return f"commits on {primary} wait ({wait.cause.text})", advice
@@ -149,7 +154,7 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, Advice]:
     if _lacks_acknowledgers(first, view):
         return f"commits on {first.key} wait for acknowledgements that no replica sends", ACKNOWLEDGING_REPLICA
     if first.commit_wait is not None and _commits_wait(first, view):
-        return why_commits_wait(first.key, first.commit_wait)
+        return why_commits_wait(first.key, first.commit_wait, view.context.now)
     if first.is_outside_group:
         return f"{first.key} runs outside its group", _return_to_group(first)
     if first.sources and (first.role is Role.PRIMARY or not all(view.sources.values())):

@@ -135,8 +135,8 @@ def _is_written_after_copy(server: Instance, known: DecisionInput) -> bool:
 def _by_hand_only(server: Instance) -> Advice:
     """Return the advice for a server that neither a rejoin nor a rebuild can compare with a primary."""
     cause = "without gtid_mode = ON it cannot be compared" if server.allows_anonymous else "no primary is published"
-    restore = by_hand(f"{cause}: save what only it has, restore a backup of the primary there and attach it by hand")
-    return restore | Advice.of(advised.forget(server.key))
+    restore = f"{cause}: save what only it has, restore a backup of the primary there and attach it by hand"
+    return Advice.of(ByHand(restore, cost=Cost.TIME)) | Advice.of(advised.forget(server.key))
 
 
 def _preparations(
@@ -177,12 +177,13 @@ def _instead(known: DecisionInput, server: Instance, primary: Instance, plan: Pl
         return by_hand(f"give {key} the version and the settings that a replica of {primary.key} needs")
     if plan.kind is RecoveryKind.REJOIN:
         return NO_ADVICE
-    restore = ByHand(f"restore a backup of {primary.key} on {key}, and start its replication by SQL")
+    restore = ByHand(f"restore a backup of {primary.key} on {key}, and start its replication by SQL", cost=Cost.TIME)
     advice = Advice.of(*_start(server), ByHand(f"back up {key}"), restore)
     if not _lacks_hook(known, server) or agent_obstacle(server, primary, known.situation(key)) is not None:
         return advice
     agents = " or agents that allow copies" if may_use_agents(server, known.cluster.policy) else ""
-    return advice | by_hand(f"configure a `rebuild` hook{agents}, with which primacy can copy it")
+    setup = ByHand(f"configure a `rebuild` hook{agents}, with which primacy can copy it", cost=Cost.TIME)
+    return advice | Advice.of(setup)
 
 
 def _start(server: Instance) -> list[StartServer]:
