@@ -75,6 +75,7 @@ nav:
           - how-to/rotate-passwords.md
           - how-to/replace-node.md
           - how-to/backup.md
+          - how-to/remove.md
           - how-to/consensus.md
   - Concepts:
       - concepts/architecture.md

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from typing import Annotated, Any, Final
 
 import typer
@@ -21,8 +22,9 @@ from services.ctl.arguments import (
 from services.ctl.client import CLUSTERS, RECOVERY, expected_epoch
 from services.ctl.commands.recoveries import Progress, follow, outcome
 from services.ctl.failure import CtlError, Exit
+from services.ctl.prompt import can_ask, confirm
 from services.ctl.session import CommandSession, command, continues, requester
-from services.ctl.text import line, strong
+from services.ctl.text import indent, line, strong
 from services.ctl.views.cluster import declaration_lines, standbys_lines
 
 _RECOVERY_OPEN: Final = "RECOVERY_OPEN"
@@ -32,6 +34,13 @@ RecordSession = CommandSession[pb.Declaration]
 ClusterArgument = Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, exact alias, or any member.")]
 AcceptLossOption = Annotated[
     bool, typer.Option("--accept-loss", help="Give up transactions that the new primary lacks; --plan lists them.")
+]
+UndoSettingsOption = Annotated[
+    bool | None,
+    typer.Option(
+        "--undo-settings/--keep-settings",
+        help="Undo the settings that depend on primacy, such as starting read-only. Default: ask; in a script, keep.",
+    ),
 ]
 
 partner = typer.Typer(help="Declare that two servers of a cluster are meant to be co-primaries.", no_args_is_help=True)
@@ -310,28 +319,51 @@ async def show_standbys(
     session.show(lambda: standbys_lines(cluster, response), response)
 
 
+def offer_undoing(session: CommandSession[Any], effects: Sequence[str]) -> bool:
+    """Show the dry run of a request that forgets servers; return whether a person wants their settings undone."""
+    session.show_progress(line("plan; nothing was changed yet:"), *indent([line(effect) for effect in effects]))
+    return confirm("Undo these settings?")
+
+
+async def _forget(session: RecordSession, request: pb.ForgetMembersRequest, *, undo_settings: bool | None) -> None:
+    if undo_settings is None and not request.validate_only and can_ask(session.output):
+        request.validate_only = True
+        dry_run = await session.suite.leader(CLUSTERS.call(lambda stub: stub.ForgetMembers, request))
+        request.validate_only = False
+        undo_settings = dry_run.settings_remain and offer_undoing(session, dry_run.declaration.effects)
+    request.owner, request.undo_settings = requester(), bool(undo_settings)
+    await _declare(session, request)
+
+
 @command(timeout="30s")
 async def forget_server(
     session: RecordSession,
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT")],
+    undo_settings: UndoSettingsOption = None,
     reason: ReasonOption = "",
     plan: PlanOption = False,
 ) -> None:
     """End the membership of a server, and stop monitoring it, even if it is a seed.
 
-    The server itself is not changed. `primacy discover` adds it again. Exit code 1 if it still replicates from its
-    cluster, or is the primary.
+    It lists the settings of primacy that the server keeps. `primacy discover` adds it again. Exit code 1 if it still
+    replicates from its cluster, or is the primary.
     """
     request = pb.ForgetMembersRequest(instance=parse_endpoint(instance), reason=reason, validate_only=plan)
-    await _declare(session, request)
+    await _forget(session, request, undo_settings=undo_settings)
 
 
 @command(timeout="30s")
 async def forget_cluster(
-    session: RecordSession, cluster: ClusterArgument, reason: ReasonOption = "", plan: PlanOption = False
+    session: RecordSession,
+    cluster: ClusterArgument,
+    undo_settings: UndoSettingsOption = None,
+    reason: ReasonOption = "",
+    plan: PlanOption = False,
 ) -> None:
     """Stop monitoring all servers of a cluster, even its seeds.
 
-    No server is changed. `primacy discover` adds them again.
+    It lists the settings of primacy that they keep. Unless these are undone, the primary may be read-only after its
+    next restart. `primacy discover` adds the servers again.
     """
-    await _declare(session, pb.ForgetMembersRequest(cluster=cluster, reason=reason, validate_only=plan))
+    request = pb.ForgetMembersRequest(cluster=cluster, reason=reason, validate_only=plan)
+    await _forget(session, request, undo_settings=undo_settings)

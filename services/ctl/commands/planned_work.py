@@ -26,8 +26,10 @@ from services.ctl.arguments import (
     password_of,
 )
 from services.ctl.client import PLANNED_WORK
+from services.ctl.commands.cluster import UndoSettingsOption, offer_undoing
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat
+from services.ctl.prompt import can_ask
 from services.ctl.session import CommandSession, command, continues, requester
 from services.ctl.text import dim, good, line, strong
 from services.shared.runtime.clock import monotonic_s
@@ -298,6 +300,7 @@ async def retire(
     session: WorkSession,
     instance: Annotated[str, typer.Argument(metavar="HOST:PORT", help="A member of a cluster; it may be dead.")],
     successor: SuccessorOption = "",
+    undo_settings: UndoSettingsOption = None,
     reason: ReasonOption = "",
     plan: PlanOption = False,
     wait_timeout: WaitTimeoutOption = "10m",
@@ -314,6 +317,12 @@ async def retire(
         reason=reason,
         validate_only=plan,
     )
+    if undo_settings is None and not plan and can_ask(session.output):
+        request.validate_only = True
+        dry_run = await session.suite.leader(PLANNED_WORK.call(lambda stub: stub.RetireServer, request))
+        request.validate_only = False
+        undo_settings = dry_run.settings_remain and offer_undoing(session, dry_run.progress.effects)
+    request.undo_settings = bool(undo_settings)
     await _Work(session, wait_timeout).complete(request, f"{request.instance} is retired, and may be switched off")
 
 

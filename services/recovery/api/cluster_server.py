@@ -9,7 +9,7 @@ from google.protobuf.duration_pb2 import Duration
 from primacy.recovery.v1 import cluster_pb2 as pb
 from primacy.recovery.v1 import cluster_pb2_grpc
 
-from services.recovery.controller.declarations import Declarations, Outcome
+from services.recovery.controller.declarations import Declarations, Outcome, ReleaseTerms
 from services.recovery.core.cluster.record import Pause
 from services.recovery.messages.convert import roles_to_proto, standby_to_proto
 from services.recovery.messages.convert_requests import fields_from_request
@@ -129,13 +129,14 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
         )
 
     async def ForgetMembers(self, request: pb.ForgetMembersRequest, context: Any) -> pb.ForgetMembersResponse:
+        terms = ReleaseTerms(_owner(request.owner), request.undo_settings)
         if request.cluster:
             fields_from_request(request)
-            outcome = await self._declarations.forget_cluster(request.cluster, dry_run=request.validate_only)
+            outcome = await self._declarations.forget_cluster(request.cluster, terms, dry_run=request.validate_only)
         else:
             instance = fields_from_request(request, "instance")["instance"]
-            outcome = await self._declarations.forget(instance, dry_run=request.validate_only)
-        return pb.ForgetMembersResponse(declaration=_to_proto(outcome))
+            outcome = await self._declarations.forget(instance, terms, dry_run=request.validate_only)
+        return pb.ForgetMembersResponse(declaration=_to_proto(outcome), settings_remain=outcome.settings_remain)
 
 
 def _duration(duration: Duration) -> timedelta:

@@ -82,8 +82,10 @@ class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
 
     async def RetireServer(self, request: pb.RetireServerRequest, context: Any) -> pb.RetireServerResponse:
         instance, terms = fields_from_request(request, "instance")["instance"], _terms(request, "it is being retired")
-        progress = await self._work.retire(instance, terms, _wait(request), dry_run=request.validate_only)
-        return pb.RetireServerResponse(progress=_to_proto(progress))
+        progress = await self._work.retire(
+            instance, terms, _wait(request), undo_settings=request.undo_settings, dry_run=request.validate_only
+        )
+        return pb.RetireServerResponse(progress=_to_proto(progress), settings_remain=progress.settings_remain)
 
     async def SetDrill(self, request: pb.SetDrillRequest, context: Any) -> pb.SetDrillResponse:
         given, drill = fields_from_request(request, "cluster"), None

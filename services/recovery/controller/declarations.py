@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import timedelta
-from typing import Final
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.new_recoveries import adoption
@@ -20,7 +21,9 @@ from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, LossNotAccepted, RecoveryOpen
 from services.recovery.core.model.recovery import AUTOMATIC
+from services.recovery.core.procedures.changes.release import remaining_settings, undoing
 from services.recovery.ports import ClusterStore, JournalRefused, JournalUnavailable, Monitoring
+from services.shared.group_version import GroupVersion
 from services.shared.registry.items import moment
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
@@ -40,6 +43,9 @@ from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.upstreams import channel_of
 
 _AGAIN_S: Final = 0.05
+T = TypeVar("T")
+
+_RELEASE_PAUSE: Final = timedelta(minutes=1)
 _PATIENCE: Final = timedelta(seconds=5)
 """How long a request is repeated while the controller changes the same cluster; fences and rejoins are quicker."""
 _ATTACHMENT: Final = timedelta(seconds=15)
@@ -52,6 +58,7 @@ class Outcome:
     Attributes:
         standby: The name of the standby that was set.
         to_rebuild: Its member that is to be copied next.
+        settings_remain: A forgotten server keeps settings that depend on primacy.
     """
 
     cluster_id: str
@@ -59,6 +66,25 @@ class Outcome:
     record: ClusterRecord | None = None
     standby: str = ""
     to_rebuild: InstanceKey | None = None
+    settings_remain: bool = False
+
+
+class ReleaseTerms(NamedTuple):
+    """The options of a request that forgets servers; fields as in `ForgetMembersRequest`."""
+
+    owner: str
+    undo_settings: bool = False
+
+
+class Released(NamedTuple):
+    """What became of the settings that depend on primacy."""
+
+    effects: Sequence[str]
+    settings_remain: bool
+
+    def added_to(self, outcome: Outcome) -> Outcome:
+        declaration = replace(outcome.declaration, effects=(*outcome.declaration.effects, *self.effects))
+        return replace(outcome, declaration=declaration, settings_remain=self.settings_remain)
 
 
 class Declarations:
@@ -431,31 +457,39 @@ class Declarations:
         removed = (upstream for upstream in record.upstreams if upstream.state is UpstreamState.REMOVED)
         return primary is not None and any(channel_of(primary, upstream) for upstream in removed)
 
-    async def forget(self, endpoint: InstanceKey, *, dry_run: bool) -> Outcome:
+    async def forget(self, endpoint: InstanceKey, terms: ReleaseTerms, *, dry_run: bool) -> Outcome:
         """End the membership of a server, if it has one, and stop monitoring it."""
+        self.require_release(terms)
         key, monitored = self._state.snapshot.known_as(endpoint), self._state.snapshot.at(endpoint)
         cluster_id = self._cluster_of_member(key) or (monitored.cluster_id if monitored is not None else "")
 
+        released: Released | None = None  # A repeated attempt may no longer find the server.
+
         async def attempt() -> Outcome:
-            record = self._state.primaries.get(cluster_id)
+            nonlocal released
+            record, declaration = self._state.primaries.get(cluster_id), Declaration((f"{key} is no longer monitored",))
+            if (server := self._state.snapshot.at(key)) is not None and not server.reading.has_failed:
+                server = await self._node.executor.read(server)
+            if record is not None:
+                others = [other for other in self._state.snapshot.members(cluster_id) if other.key != key]
+                declaration = declarations.forgetting(self._idle(record), [*others, server] if server else others, key)
+            released = released or await self.release({key: bool(server and server.sources)}, terms, dry_run=dry_run)
             if record is None:
                 if not (monitored is not None if dry_run else await self._monitoring.forget(key)):
                     raise InstanceUnknown(str(endpoint))
-                return Outcome("", Declaration((f"{key} is no longer monitored",)))
-            self._idle(record)
-            servers = [server for server in self._state.snapshot.members(cluster_id) if server.key != key]
-            if (server := self._state.snapshot.at(key)) is not None:
-                servers.append(server if server.reading.has_failed else await self._node.executor.read(server))
-            declaration = declarations.forgetting(record, servers, key)
+                return released.added_to(Outcome("", declaration))
             if not dry_run:
                 await self._monitoring.forget(key)
                 await self._until_unmonitored({key})
-            return await self._apply(record, declaration, dry_run=dry_run)
+            return released.added_to(await self._apply(record, declaration, dry_run=dry_run))
 
         return await self._repeating(attempt)
 
-    async def forget_cluster(self, cluster: str, *, dry_run: bool) -> Outcome:
+    async def forget_cluster(self, cluster: str, terms: ReleaseTerms, *, dry_run: bool) -> Outcome:
+        """End the membership of all servers of a cluster, and stop monitoring them."""
+        self.require_release(terms)
         cluster_id = self._cluster_id(cluster)
+        released = await self._repeating(partial(self._release_cluster, cluster_id, terms, dry_run=dry_run))
 
         async def attempt() -> Outcome:
             record = self._state.primaries.get(cluster_id)
@@ -469,7 +503,55 @@ class Declarations:
                 return Outcome("", Declaration(tuple(f"{key} is no longer monitored" for key in keys)))
             return await self._apply(record, declarations.dissolution(record), dry_run=dry_run)
 
-        return await self._repeating(attempt)
+        return released.added_to(await self._repeating(attempt))
+
+    async def _release_cluster(self, cluster_id: str, terms: ReleaseTerms, *, dry_run: bool) -> Released:
+        """Release the members of a cluster. Only its writers stop starting read-only.
+
+        A short pause keeps the reconciliation from restoring the settings. If the request is interrupted, the pause
+        expires, and the cluster gets its durability back.
+        """
+        record, snapshot = self._state.primaries.get(cluster_id), self._state.snapshot
+        primary = snapshot.known_as(record.endpoint) if record and record.closure is None else None
+        members = sorted(snapshot.members(cluster_id), key=lambda server: server.key != primary)
+        if record is not None and terms.undo_settings and not dry_run:
+            for server in members:
+                self._node.policies.require(cluster_id, server.key)
+            if not self._idle(record).is_paused(end_time := utc_now() + _RELEASE_PAUSE):
+                pause = Pause(terms.owner, "the cluster is being forgotten", end_time)
+                await self._apply(record, Declaration((), RecordUpdate(pause=pause)), dry_run=False)
+        stays_read_only = {server.key: server.key != primary and not server.leads for server in members}
+        return await self.release(stays_read_only, terms, dry_run=dry_run)
+
+    def require_release(self, terms: ReleaseTerms) -> None:
+        """Raise `UpgradeUnfinished` if a node could not read the record of the undoing."""
+        if terms.undo_settings:
+            GroupVersion.V0_2.require(self._state.registry.group_version, "--undo-settings")
+
+    async def release(
+        self, stays_read_only: Mapping[InstanceKey, bool], terms: ReleaseTerms, *, dry_run: bool
+    ) -> Released:
+        """List the settings of servers that depend on primacy, and undo them if the terms say so.
+
+        Args:
+            stays_read_only: The servers, and whether each must still start read-only.
+
+        Raises:
+            ObserveOnly, ChangeRefused, DeclarationRefused: A server that responds was not changed.
+        """
+        effects, have_settings = list[str](), False
+        for key, read_only in stays_read_only.items():
+            server = instance_of(self._state.snapshot, key)
+            if key in self._state.snapshot.instances and not server.reading.has_failed:
+                server = await self._node.executor.read(server, settings=True)
+            if undoing(server, stays_read_only=read_only):
+                have_settings = True
+                if terms.undo_settings and not dry_run:
+                    await self._change(
+                        ChangeRequest(ChangeKind.RELEASE_SERVER, key, read_only=read_only, owner=terms.owner)
+                    )
+            effects += remaining_settings(server, stays_read_only=read_only, is_undone=terms.undo_settings)
+        return Released(effects, have_settings and not terms.undo_settings)
 
     async def _until_unmonitored(self, keys: set[InstanceKey]) -> None:
         """Wait until this node has dropped servers; the controller would otherwise record them again."""
@@ -478,7 +560,7 @@ class Declarations:
                 while not keys.isdisjoint(self._state.snapshot.instances):  # noqa: ASYNC110  The feed has no event.
                     await asyncio.sleep(_AGAIN_S)
 
-    async def _repeating(self, attempt: Callable[[], Awaitable[Outcome]]) -> Outcome:
+    async def _repeating(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Repeat an attempt, with new readings, while automatic work changes the record."""
         deadline = utc_now() + _PATIENCE
         while True:

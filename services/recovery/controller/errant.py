@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from dataclasses import replace
 from typing import Final, NoReturn
 
 from services.recovery.controller.loop import RecoveryApp
@@ -72,7 +73,10 @@ class ErrantTransactions:
         primary = situation.cluster.primary.reading if situation.cluster.primary is not None else None
         if primary is None or not takes_injection(situation.cluster):
             return False
-        return not any(map(node.policies.why_not_reconciled, (primary, situation.subject)))
+        subject = situation.subject
+        if subject.downtime is not None and subject.downtime.is_drain:  # Its undrain waits for the injection.
+            subject = replace(subject, downtime=None)
+        return not any(map(node.policies.why_not_reconciled, (primary, subject)))
 
     async def _inject(self, request: ChangeRequest) -> None:
         """Its plan reads the servers and the transactions again."""

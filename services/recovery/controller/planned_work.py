@@ -17,7 +17,7 @@ from typing import Final
 
 from primacy.recovery.v1.health_pb2 import ClusterHealth
 
-from services.recovery.controller.declarations import Declarations
+from services.recovery.controller.declarations import Declarations, ReleaseTerms
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.cluster.record import ClusterRecord, RecordUpdate
 from services.recovery.core.model import advised
@@ -88,6 +88,7 @@ class Progress:
 
     effects: list[str] = field(default_factory=list)
     waits_for: str = ""
+    settings_remain: bool = False
 
 
 @dataclass(slots=True)
@@ -170,13 +171,15 @@ class PlannedWorkRequests:
         """Return the progress with the recorded roll. If it waits for nothing, its current server is ready."""
         job = _Job(self._record(cluster).cluster_id, partial(roll.roll, terms=terms))
         self._node.policies.require(job.cluster_id)
+        progress = Progress()
         if dry_run or terms.begin:
             place = await self._workplace(job)
             planned = roll.begin(place, terms)
             await self._require_writer(place, planned.work.roll.remaining if planned.work.roll else (), terms.drain)
+            progress.effects += roll.restart_warnings(await self._node.executor.uncloned_tables(place.primary))
             if dry_run:
-                return Progress(list(planned.effects)), planned.work.roll
-        progress = await self._advance([job], wait)
+                return Progress([*progress.effects, *planned.effects]), planned.work.roll
+        progress = await self._advance([job], wait, progress)
         record = self._state.primaries.get(job.cluster_id)  # The progress is returned even without the lease.
         state = None if record is None else record.planned_work.roll
         return progress, state if state is not None and state.client_id == terms.client_id else None
@@ -269,17 +272,24 @@ class PlannedWorkRequests:
         except (JournalUnavailable, JournalRefused, StaleFencingToken) as error:
             raise DependencyUnavailable("consensus", str(error)) from None
 
-    async def retire(self, endpoint: InstanceKey, terms: DrainTerms, wait: timedelta, *, dry_run: bool) -> Progress:
-        scope = Scope(endpoint)
+    async def retire(
+        self, endpoint: InstanceKey, terms: DrainTerms, wait: timedelta, *, undo_settings: bool, dry_run: bool
+    ) -> Progress:
+        scope, release = Scope(endpoint), ReleaseTerms(terms.owner, undo_settings)
         ((cluster_id, (key,)),) = self._servers(scope).items()
         self._record(cluster_id)
+        self._declarations.require_release(release)
         if dry_run:
             progress = await self.drain(scope, terms, wait, dry_run=True)
-            return Progress([*progress.effects, f"{key} no longer replicates, and is forgotten; its data is kept"])
+            progress.effects.append(f"{key} no longer replicates, and is forgotten; its data is kept")
+            released = await self._declarations.release({key: False}, release, dry_run=True)
+            return Progress([*progress.effects, *released.effects], settings_remain=released.settings_remain)
         progress = await self._advance([_Job(cluster_id, partial(drains.detach, endpoint=key, terms=terms))], wait)
         if not progress.waits_for:
             with _keeping_effects(progress):
-                progress.effects += (await self._declarations.forget(key, dry_run=False)).declaration.effects
+                outcome = await self._declarations.forget(key, release, dry_run=False)
+                progress.effects += outcome.declaration.effects
+                progress.settings_remain = outcome.settings_remain
         return progress
 
     async def set_drill(self, cluster: str, drill: Drill | None) -> Progress:
@@ -487,6 +497,7 @@ class PlannedWorkRequests:
             self._recovery,
             str(new_uuid()),
             dict(job.software),
+            self._state.errant_content,
         )
 
     def _recovery(self, recovery_id: str) -> Recovery | None:

@@ -191,4 +191,7 @@ def changes_data(server: InstanceKey, gtid_set: str, connection: ConnectionSetti
 
 
 def _changes_nothing(event: Event) -> bool:
-    return Query.parse(event).changes_nothing if event.kind == Kind.QUERY else event.kind in WITHOUT_CHANGES
+    if event.kind != Kind.QUERY:
+        return event.kind in WITHOUT_CHANGES
+    query = Query.parse(event)
+    return query.changes_nothing or query.reports_emptied_table

@@ -12,14 +12,16 @@ import pymysql
 import pytest
 from primacy.recovery.v1.recovery_pb2 import RECOVERY_KIND_SWITCHOVER
 
-from lab import Lab
+from lab import Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import is_read_only, named_shop, suite_of
+from lab.nodes.outcome import assert_conditions
 from lab.replication import is_replicating
 from lab.supervised import supervised
 from lab.writer import Writer
 from services.shared.runtime.nodes import Service
 from services.shared.topology.server import Flavor
+from tests.integration.suite.test_suite_upgrades import command_for
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 
@@ -232,3 +234,25 @@ async def test_transaction_that_outlasts_the_drain_of_a_replica_is_closed(lab: L
             assert "by force" in await operator.run("drain {a}", within_s=90)
             with pytest.raises(pymysql.OperationalError):
                 forgotten.commit()
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+async def test_roll_warns_of_a_memory_table_and_completes(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    fleet = await lab.deploy("p -> a", flavor=flavor)
+    await fleet["p"].execute("CREATE TABLE app.cache (id INT PRIMARY KEY) ENGINE=MEMORY", "INSERT app.cache VALUES (1)")
+
+    async def restart(server: LabInstance) -> None:
+        await server.shutdown()
+        await server.start("--read-only=ON")
+        if flavor is Flavor.MYSQL:  # There, the table may even be used before the server is back in service.
+            await server.query("SELECT id FROM app.cache")
+
+    async with suite_of(fleet, tmp_path) as suite, command_for(fleet, tmp_path, restart) as command:
+        operator = await named_shop(suite, fleet)
+        assert "empties the MEMORY tables app.cache" in await operator.run("roll shop --plan")
+        output = await operator.run(f"roll shop -- {command}", within_s=200)
+        assert output.index("app.cache") < output.index("is being drained")
+        for server in fleet:
+            assert not await server.query("SELECT id FROM app.cache")
+        await suite.caught_up()
+        await assert_conditions(suite.node(1), set())

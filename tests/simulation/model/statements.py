@@ -34,6 +34,9 @@ async def apply(session: Session, operation: op.Operation) -> None:
         case op.PersistReadOnly():
             await server.set_read_only(session, read_only=True)
             server.data.persisted["super_read_only"] = "ON"
+        case op.ResetPersisted(names=names):
+            for name in names:
+                server.data.persisted.pop(name, None)
         case op.SetOfflineMode(offline=offline):
             variables.offline_mode = offline
             for client in list(server.sessions) if offline else ():

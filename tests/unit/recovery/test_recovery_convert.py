@@ -157,5 +157,9 @@ def test_every_kind_of_change_has_a_request() -> None:
         for name in {"instance", "source"} & set(request.DESCRIPTOR.fields_by_name):
             setattr(request, name, "db1:3306")
     kinds = [change_request_from_proto(request).kind for request in requests]
-    assert set(ChangeKind) - set(kinds) == {ChangeKind.ENABLE_CLUSTER_GTID, ChangeKind.DRAIN_CLIENTS}
+    assert set(ChangeKind) - set(kinds) == {
+        ChangeKind.ENABLE_CLUSTER_GTID,
+        ChangeKind.DRAIN_CLIENTS,
+        ChangeKind.RELEASE_SERVER,
+    }
     assert kinds[-1] is ChangeKind.ENABLE_GTID

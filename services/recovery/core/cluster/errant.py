@@ -45,6 +45,12 @@ def is_harmless(replica: Instance, content: ErrantContent | None) -> bool:
     return not MysqlGtidSet.parse(replica.errant_gtid_set).without_uuids([replica.server_uuid])
 
 
+def may_be_harmless(replica: Instance, content: ErrantContent | None) -> bool:
+    """Return whether the errant transactions of a replica are harmless, or have not been read yet."""
+    is_unread = content in (None, ErrantContent.BEING_READ) and is_worth_reading(replica)
+    return is_unread or is_harmless(replica, content)
+
+
 def takes_injection(cluster: Cluster) -> bool:
     """Return whether the primary is undisputed, has lost nothing, and would complete a commit."""
     primary = cluster.primary.reading if cluster.primary is not None else None

@@ -376,7 +376,8 @@ def forgetting(record: ClusterRecord, servers: Sequence[Instance], endpoint: Ins
 
 def dissolution(record: ClusterRecord) -> Declaration:
     effects = (f"{member.endpoint} is no longer a member" for member in record.members)
-    return Declaration(tuple(effects), RecordUpdate(forgotten=tuple(member.server_uuid for member in record.members)))
+    forgotten = tuple(member.server_uuid for member in record.members)
+    return Declaration(tuple(effects), RecordUpdate(forgotten=forgotten, resume=record.pause is not None))
 
 
 def _require_own_data(record: ClusterRecord, server: Instance) -> None:

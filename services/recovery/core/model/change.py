@@ -41,6 +41,7 @@ class ChangeKind(enum.Enum):
     KILL_QUERY = "kill_query"
     DRAIN_CLIENTS = "drain_clients"
     CONFIGURE_SERVERS = "configure_servers"
+    RELEASE_SERVER = "release_server"
 
 
 class ChangeRefusal(enum.Enum):
@@ -109,6 +110,7 @@ class ChangeRequest:
     Attributes:
         instance: The instance to change. RELOCATE_REPLICAS, REGROUP_REPLICAS: the source whose replicas move.
             ENABLE_CLUSTER_GTID: the primary.
+        read_only: RELEASE_SERVER: it must still start read-only.
     """
 
     kind: ChangeKind

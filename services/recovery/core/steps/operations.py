@@ -301,6 +301,15 @@ class PersistOptions(Operation, frozen=True, tag="PersistOptions"):
         return tuple(f"SET PERSIST_ONLY {name} = {value}" for name, value in self.options.items())
 
 
+class ResetPersisted(Operation, frozen=True, tag="ResetPersisted"):
+    """MySQL: lets the option file decide about variables at the next start; the running server is not changed."""
+
+    names: tuple[str, ...]
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return tuple(f"RESET PERSIST IF EXISTS {name}" for name in self.names)
+
+
 class PersistVariable(Operation, frozen=True, tag="PersistVariable"):
     """MySQL: sets a variable now, and for the next start."""
 

@@ -27,6 +27,7 @@ from services.recovery.core.procedures.changes.context import GtidReadiness, Que
 from services.recovery.core.steps.operations import StartReplica, Threads
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.mysql.connection import SqlSession
+from services.recovery.execute.mysql.tables import open_memory_tables
 from services.recovery.execute.session import (
     CLONE_PLUGIN,
     LOCK_WAIT_TIMEOUT,
@@ -860,11 +861,14 @@ def auth_plugins(session: SqlSession) -> tuple[AuthPlugin, ...]:
 
 def read_software(session: SqlSession) -> Software:
     variables, *options = session.query(*filter(None, ("SHOW GLOBAL VARIABLES", select_options(session.dialect))))
-    return Software(
+    software = Software(
         auth_plugins(session),
         {str(row["Variable_name"]).lower(): str(row["Value"]) for row in variables},
         frozenset(str(row["name"]).lower() for rows in options for row in rows),
     )
+    if session.dialect.mariadb and parse_switch(software.variables.get("read_only")):
+        open_memory_tables(session)  # A drained replica is inspected before readers return to it.
+    return software
 
 
 def active_plugins(session: SqlSession) -> set[str]:

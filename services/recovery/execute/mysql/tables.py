@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.servers.inventory import Table
 from services.recovery.execute.mysql.connection import SqlSession
 from services.shared.mysql.dialect import SYSTEM_DATABASES, identifier, literal
-from services.shared.mysql.errors import MysqlError
+from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
 from services.shared.mysql.results import MOST_ROWS, Row
 
 _TIMEOUT: Final = timedelta(minutes=1)
@@ -52,3 +53,15 @@ def have_rows(session: SqlSession, tables: Sequence[Table]) -> dict[Table, bool]
     probes = [f"SELECT 1 FROM {'.'.join(map(identifier, table))} LIMIT 1" for table in tables]  # noqa: S608
     answers = zip(tables, session.answers(probes, _TIMEOUT), strict=True)
     return {table: bool(rows) for table, rows in answers if not isinstance(rows, MysqlError)}
+
+
+def open_memory_tables(session: SqlSession) -> None:
+    """Open the `MEMORY` tables of a MariaDB replica without logging; this session then stays unlogged.
+
+    The first session that opens one after a start logs a TRUNCATE. On a replica, that is an errant transaction, which
+    MariaDB cannot inject. MySQL logs it even with `sql_log_bin = 0`.
+    """
+    with suppress(PrivilegeMissing, StatementFailed):
+        if tables := [Table(str(row["db"]), str(row["name"])) for row in _rows(session, "AND ENGINE = 'MEMORY'")]:
+            session.query("SET SESSION sql_log_bin = 0")
+            have_rows(session, tables)

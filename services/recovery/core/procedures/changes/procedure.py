@@ -14,7 +14,14 @@ from typing import Final
 
 from services.recovery.core.model.change import ChangeKind, ChangePlan, Refused
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
-from services.recovery.core.procedures.changes import configure, enable_gtid, new_source, replication, server_changes
+from services.recovery.core.procedures.changes import (
+    configure,
+    enable_gtid,
+    new_source,
+    release,
+    replication,
+    server_changes,
+)
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 
@@ -48,6 +55,7 @@ _PLANNERS: Final[Mapping[ChangeKind, Callable[[ChangeContext], ChangePlan]]] = {
     ChangeKind.KILL_QUERY: server_changes.plan_kill,
     ChangeKind.DRAIN_CLIENTS: server_changes.plan_drain_clients,
     ChangeKind.CONFIGURE_SERVERS: configure.plan_configure,
+    ChangeKind.RELEASE_SERVER: release.plan_release,
 }
 
 

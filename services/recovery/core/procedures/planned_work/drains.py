@@ -344,9 +344,12 @@ def _return(place: Workplace, entry: DrainedServer, owner: str, *, await_restart
         request = ChangeRequest(ChangeKind.RELOCATE, replica.key, server.key, owner=owner, reason=entry.reason)
         return Change(request, f"{replica.key} replicates from {server.key} again", rest)
 
+    if wait := place.injection_wait(server):
+        return wait
     for condition in place.conditions:
         if condition.status != Condition.STATUS_TRUE and condition.instance == str(server.key):
-            if condition.type == Condition.TYPE_CONSISTENT and condition.status == Condition.STATUS_FALSE:
+            is_damage = condition.type == Condition.TYPE_CONSISTENT and condition.status == Condition.STATUS_FALSE
+            if is_damage and not condition.pending:
                 raise WorkRefused(f"{server.key} stays drained: {condition.evidence}; {condition.advice.text}")
             return Waiting(condition.evidence, server.key)
     return None

@@ -10,12 +10,15 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import ClusterHealth
 
 from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.errant import ErrantContent, may_be_harmless
 from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.planned_work import DrainedServer, PlannedWork
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.software import Software
+from services.recovery.core.servers.positions import executed
+from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -38,6 +41,7 @@ class Workplace:
         ended: Returns a recovery of the journal by its ID; None = it has not started, or was evicted.
         new_id: An unused ID for a recovery.
         software: The results of this request's `Inspect`; None = the server could not be read.
+        errant_content: Returns what the errant transactions of a replica contain; None = they are not read.
     """
 
     situation: Situation
@@ -51,6 +55,7 @@ class Workplace:
     ended: Callable[[str], Recovery | None]
     new_id: str
     software: Mapping[InstanceKey, Software | None]
+    errant_content: Callable[[Instance], ErrantContent | None]
 
     @property
     def cluster(self) -> Cluster:
@@ -80,6 +85,27 @@ class Workplace:
     def drain_of(self, endpoint: InstanceKey) -> DrainedServer | None:
         key = self.server(endpoint).key
         return next((drain for drain in self.work.drained if self.server(drain.endpoint).key == key), None)
+
+    def injection_wait(self, replica: Instance) -> Waiting | None:
+        """Return a wait while a MySQL replica has errant transactions that primacy may inject, as after a restart."""
+        is_read = replica.reading.last_check_valid and self.primary.reading.last_check_valid
+        if not (is_read and self._is_reconciled_replica(replica)):
+            return None
+        own, of_primary, known = executed(replica), executed(self.primary), instance_of(self.discovered, replica.key)
+        if not isinstance(own, MysqlGtidSet) or not isinstance(of_primary, MysqlGtidSet):
+            return None
+        extra = own - of_primary
+        is_unreported = not known.errant_gtid_set and extra != extra.without_uuids([replica.server_uuid])
+        if is_unreported or may_be_harmless(known, self.errant_content(known)):
+            return Waiting(
+                f"{replica.key} has errant transactions, which are injected if they change no data", replica.key
+            )
+        return None
+
+    def _is_reconciled_replica(self, server: Instance) -> bool:
+        is_excluded = server.writable or (server.downtime is not None and not server.downtime.is_drain)
+        is_replica = self.role_of(server) is Role.REPLICA and server.replicating and not server.co_primary
+        return self.is_reconciled and self.primary.writable and is_replica and not is_excluded
 
     def role_of(self, server: Instance) -> Role | None:
         member = self.record.member(server.server_uuid)

@@ -8,7 +8,7 @@ not reported as successful is repeated. Functions raise `WorkRefused` with the r
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
@@ -20,6 +20,7 @@ from services.recovery.core.model.planned_work import Roll
 from services.recovery.core.procedures.planned_work import upgrades
 from services.recovery.core.procedures.planned_work.drains import DrainTerms, drain, plan_drain, undrain, unprotected
 from services.recovery.core.procedures.planned_work.moves import Move, Store, Waiting, Workplace
+from services.recovery.core.servers.inventory import Table, listed, volatile_tables
 from services.shared.registry.items import moment
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -149,6 +150,16 @@ def begin(place: Workplace, terms: RollTerms) -> Store:
     return Store(replace(place.work, roll=state), (*effects, *_failover_warnings(place)))
 
 
+def restart_warnings(engines: Mapping[Table, str]) -> list[str]:
+    """Return a warning if a restart empties some of these tables."""
+    if not (tables := volatile_tables(engines)):
+        return []
+    return [
+        f"warning: a restart empties the MEMORY tables {listed(tables)}, so their rows are gone after the roll."
+        " A restarted replica stops if applications update or delete one of these rows; InnoDB avoids both"
+    ]
+
+
 def _failover_warnings(place: Workplace) -> list[str]:
     """Warn if a primary that fails during the roll would not be replaced. Each restart prolongs a hold."""
     return [
@@ -172,6 +183,8 @@ def _in_order(place: Workplace, servers: Iterable[Instance]) -> list[Instance]:
 
 def _require_health(place: Workplace) -> Waiting | None:
     """Refuse while the cluster has a problem that no operator has accepted; wait for one that may still pass."""
+    if wait := next(filter(None, map(place.injection_wait, place.situation.servers)), None):
+        return wait
     problems = [cause for cause in place.conditions if cause.status != Condition.STATUS_TRUE and not cause.accepted]
     for problem in problems:
         if not problem.pending:

@@ -1,0 +1,90 @@
+"""The settings that a server must not keep once primacy no longer manages it, and their undoing. Pure.
+
+They rely on primacy to open a restarted primary, and to keep an acknowledging replica attached. Settings that need no
+manager stay, such as `gtid_mode` and `sync_binlog`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
+from services.recovery.core.procedures.changes.context import ChangeContext
+from services.recovery.core.safety.durability import STOCK_TIMEOUT
+from services.recovery.core.steps.change import change_step
+from services.recovery.core.steps.operations import Operation, ResetPersisted, SetSemiSync, dialect_of, sql_of
+from services.shared.registry.durability import NO_FALLBACK
+from services.shared.topology.instance import Instance
+
+_READ_ONLY: Final = ("read_only", "super_read_only")
+_OF_DURABILITY: Final = frozenset(
+    name
+    for source, replica in (("source", "replica"), ("master", "slave"))
+    for name in (
+        f"rpl_semi_sync_{source}_enabled",
+        f"rpl_semi_sync_{source}_timeout",
+        f"rpl_semi_sync_{source}_wait_point",
+        f"rpl_semi_sync_{source}_wait_no_{replica}",
+        f"rpl_semi_sync_{source}_wait_for_{replica}_count",
+        f"rpl_semi_sync_{replica}_enabled",
+        f"{replica}_net_timeout",
+    )
+)
+
+
+def plan_release(context: ChangeContext) -> ChangePlan:
+    server = context.instance
+    if not (operations := undoing(server, stays_read_only=context.request.read_only)):
+        raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{server.key} has no settings that depend on primacy")
+    return context.plan((change_step(server, "undo the settings of primacy", *operations, reversible=False),))
+
+
+def undoing(server: Instance, *, stays_read_only: bool) -> list[Operation]:
+    """Return the operations for a server that was read with its settings. None of them makes it writable now.
+
+    Args:
+        stays_read_only: It must still start read-only, as a replica does.
+    """
+    operations, state = list[Operation](), server.semi_sync
+    if not server.reading.last_check_valid:
+        return operations
+    if _has_no_timeout(server):
+        # Commits that already wait would keep the old timeout. A read-only server's were never acknowledged.
+        is_blocked = server.writable and state.lacks_replicas
+        operations.append(SetSemiSync(source=False if is_blocked else None, timeout=STOCK_TIMEOUT))
+    if names := _persisted(server).keys() & _OF_DURABILITY.union(() if stays_read_only else _READ_ONLY):
+        operations.append(ResetPersisted(tuple(sorted(names))))
+    return operations
+
+
+def remaining_settings(server: Instance, *, stays_read_only: bool, is_undone: bool) -> Iterator[str]:
+    """Yield sentences about what a server keeps, from its reading before any undoing."""
+    key, dialect = server.key, dialect_of(server)
+    if not server.reading.last_check_valid:
+        yield f"{key} was not read, and may keep settings of primacy: see docs/how-to/remove.md before you use it again"
+        return
+    starts_read_only = any(_persisted(server).get(name) == "ON" for name in _READ_ONLY)
+    if statements := "; ".join(sql_of(undoing(server, stays_read_only=stays_read_only), dialect)):
+        if is_undone:
+            yield f"the settings of primacy are undone on {key}: `{statements}`"
+        else:
+            if starts_read_only and not stays_read_only:
+                yield f"warning: {key} starts read-only, and nothing will make it writable"
+            if _has_no_timeout(server) and server.semi_sync.source_enabled:
+                yield f"warning: commits on {key} wait without a timeout whenever no replica acknowledges"
+            yield f"{key} keeps settings of primacy; without --undo-settings, this undoes them there: `{statements}`"
+    if not stays_read_only:
+        timeout = f"rpl_semi_sync_{dialect.semi_sync_words[0]}_timeout"
+        yield f"if {key} is to take writes after a restart, check its option file for read_only and {timeout}"
+    elif starts_read_only:
+        yield f"{key} still starts read-only; if you promote it, reset its persisted read_only and super_read_only"
+
+
+def _has_no_timeout(server: Instance) -> bool:
+    return server.semi_sync.timeout is not None and server.semi_sync.timeout >= NO_FALLBACK
+
+
+def _persisted(server: Instance) -> dict[str, str]:
+    options = server.settings.startup_options if server.settings and dialect_of(server).persists_variables else ()
+    return {name: value for name, _, value in (option.partition("=") for option in options)}
