@@ -21,7 +21,7 @@ from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener, stop
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
-from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable
+from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable, load_or_rebuild
 from services.shared.runtime.telemetry import Telemetry
 from services.shared.runtime.trust_source import TrustFollower
 from services.shared.runtime.values import EXIT_CONFIG
@@ -86,8 +86,7 @@ async def serve(settings: AnalysisSettings, store: ChangelogStore, past: Past) -
 def main(internal: Mapping[str, object] | None = None) -> int:
     settings = start_service(AnalysisSettings, "analysis", internal)
     try:
-        store = ChangelogStore.open(settings.store_of(Service.ANALYSIS))
-        past = store.load()
+        store, past = load_or_rebuild(settings, Service.ANALYSIS, ChangelogStore.open, ChangelogStore.load)
     except StoreUnusable as error:
         sys.stderr.write(f"analysis: {error}\n")
         return EXIT_STORE

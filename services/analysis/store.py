@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from sqlalchemy.exc import SQLAlchemyError
 
 from services.analysis.core.changelog import LONGEST, RETENTION, FindingChange, Found, NotWritten, Past, Unwritten
-from services.shared.runtime.sql_store import StoreUnusable, open_store, reason_of, shown
+from services.shared.runtime.sql_store import open_store, reason_of, unusable
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 
@@ -66,7 +66,7 @@ class ChangelogStore:
                 changes = connection.execute(newest).all()
                 last = connection.execute(sa.select(LAST)).all()
         except (SQLAlchemyError, OSError) as error:
-            raise StoreUnusable(f"store {shown(str(self._engine.url))}: {reason_of(error)}") from None
+            raise unusable(str(self._engine.url), error) from None
         return Past(tuple(_changes(reversed(changes))), dict(_last_findings(last)))
 
     def write(self, news: Unwritten, now: datetime) -> None:

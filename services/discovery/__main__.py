@@ -28,7 +28,7 @@ from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener, stop
 from services.shared.runtime.nodes import Service
 from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.settings import start_service
-from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable
+from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable, load_or_rebuild
 from services.shared.runtime.telemetry import Telemetry
 from services.shared.runtime.trust_source import TrustFollower
 from services.shared.runtime.values import EXIT_CONFIG
@@ -127,8 +127,7 @@ def main(internal: Mapping[str, object] | None = None) -> int:
         sys.stderr.write(f"discovery: {error}\n")
         return EXIT_CONFIG
     try:
-        store = SqlStore.open(settings.store_of(Service.DISCOVERY))
-        remembered = store.load()
+        store, remembered = load_or_rebuild(settings, Service.DISCOVERY, SqlStore.open, SqlStore.load)
     except StoreUnusable as error:
         sys.stderr.write(f"discovery: {error}\n")
         return EXIT_STORE

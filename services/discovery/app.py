@@ -279,8 +279,8 @@ class DiscoveryApp:
             return self._cluster_id(cluster) if cluster else ""
 
     def status(self) -> Status:
-        """Return the status of the prober of this node."""
-        return self._poller.status()
+        """Return the status of the prober and the store of this node."""
+        return replace(self._poller.status(), store_failing=not self._store.healthy)
 
     def instance(self, key: InstanceKey) -> Instance:
         """Return a known instance as last read.

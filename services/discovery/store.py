@@ -25,7 +25,7 @@ from services.discovery.convert import event_from_proto, event_to_proto, instanc
 from services.discovery.core.history import HistoryEvent, HistoryQuery
 from services.discovery.core.model import Remembered
 from services.shared.runtime.errors import DependencyUnavailable
-from services.shared.runtime.sql_store import StoreUnusable, open_store, reason_of, shown
+from services.shared.runtime.sql_store import open_store, reason_of, unusable
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import altered
@@ -185,7 +185,7 @@ class SqlStore:
             instances = tuple(instance_from_bytes(state) for state in states)
             return Remembered(instances, {row.cluster_id: row.alias for row in aliases})
         except (SQLAlchemyError, DecodeError, OSError) as error:
-            raise StoreUnusable(f"store {shown(str(self._engine.url))}: {reason_of(error)}") from None
+            raise unusable(str(self._engine.url), error) from None
 
     def write(
         self,

@@ -19,6 +19,7 @@ from primacy.recovery.v1 import (
 
 from services.recovery.api.export_server import EXPORT_SERVICE_NAME, ExportServicer
 from services.recovery.assemble import RecoveryPorts, assemble
+from services.recovery.clients.host import HostChecks
 from services.recovery.clients.lease_holder import LeaseChecks
 from services.recovery.clients.nodes import GatewayClient
 from services.recovery.controller.state import NodeState
@@ -94,8 +95,14 @@ def credentials(settings: RecoverySettings) -> Credentials:
     """Return the sources of replication accounts for servers that have none."""
 
     def account(user: str, file: Path | None) -> ReplicationAccount | None:
-        return ReplicationAccount(user, read_setting_file(file, "", str)) if user else None
+        return ReplicationAccount(user, read_setting_file(file, "", str), file) if user else None
 
+    try:
+        reader = account(
+            settings.mysql_reader_user, settings.mysql_reader_password_file or settings.mysql_password_file
+        )
+    except OSError:  # No failover needs it, so recovery starts, and `HostChecks` reports the file.
+        reader = account(settings.mysql_reader_user, None)
     passwords = UpstreamPasswords(
         settings.mysql_password_file.parent if settings.mysql_password_file else settings.data_dir
     )
@@ -105,7 +112,8 @@ def credentials(settings: RecoverySettings) -> Credentials:
         account(settings.mysql_clone_user, settings.mysql_clone_password_file),
         upstream_password=passwords,
         upstream_login=UpstreamLogins(passwords, verified_only=settings.mysql_verified_only),
-        reader_user=settings.mysql_reader_user,
+        password_file=settings.mysql_password_file,
+        reader=reader,
     )
 
 
@@ -175,6 +183,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         targets=inputs.targets,
         store_access=inputs.access,
         proxysql_account=inputs.proxysql,
+        check_host=HostChecks(settings, inputs.hooks),
     )
     async with assemble(settings, ports) as recovery:
         api, node_state = recovery.api, recovery.app.node.state

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
 import grpc
+from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1.audit_pb2 import AuditRecord
 from primacy.recovery.v1 import (
     agent_pb2_grpc,
@@ -131,6 +132,7 @@ class RecoveryPorts:
         open_comparer: Returns what compares the tables of one cluster, with the reading account.
         hooks: Returns the hooks that are configured now.
         targets: Returns the targets of notifications that are configured now.
+        check_host: Returns the problems of this node's disk, files and hook receivers; blocks. None: it has no host.
     """
 
     open_channel: OpenChannel
@@ -147,6 +149,7 @@ class RecoveryPorts:
     targets: Callable[[], tuple[Target, ...]]
     store_access: StoreAccess
     proxysql_account: ProxysqlAccount
+    check_host: Callable[[], Sequence[Condition]] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -274,7 +277,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         )
         presence = Presence(consensus, session_id, able)
         logins = ports.logins(node, keys)
-        group = GroupWatch(settings, node, feeds, logins, router_ports, haproxies, ports.open_channel)
+        group = GroupWatch(settings, node, feeds, logins, router_ports, haproxies, ports.open_channel, ports.check_host)
         health = HealthMonitor(app, group.view)
         add_health_gauges(telemetry.meter, node_state, lambda: health.fleet, health.clusters.values)
         make_gauges(
@@ -296,7 +299,13 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(declarations), server)
             agent_pb2_grpc.add_AgentServiceServicer_to_server(agents, server)
             health_pb2_grpc.add_HealthServiceServicer_to_server(
-                HealthServicer(health, node_state.cluster_or_standby, routers.forget, partial(preview, node, resolve)),
+                HealthServicer(
+                    health,
+                    node_state.cluster_or_standby,
+                    routers.forget,
+                    partial(preview, node, resolve),
+                    logins.check_now,
+                ),
                 server,
             )
             node_report_pb2_grpc.add_NodeReportServiceServicer_to_server(

@@ -350,6 +350,9 @@ class _Logins:
     async def run(self) -> None:
         await asyncio.Event().wait()
 
+    async def check_now(self, cluster_id: str) -> None:
+        pass
+
 
 async def _provision(*_: object) -> list[str]:
     raise NotImplementedError("the model has no accounts, so no operator sends an administrator's login")

@@ -2,23 +2,31 @@
 
 from __future__ import annotations
 
-import signal
-import sys
-from typing import Annotated
+import asyncio
+from collections.abc import Sequence
+from typing import Annotated, Final
 
 import typer
 from primacy.analysis.v1 import analysis_pb2
-from primacy.recovery.v1 import recovery_pb2, topology_pb2
+from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.recovery.v1 import health_pb2, recovery_pb2, topology_pb2
 
 from services.ctl.arguments import ReasonOption, parse_request_id
-from services.ctl.client import ANALYSIS, TOPOLOGY, Suite, expected_epoch
+from services.ctl.client import ANALYSIS, HEALTH, TOPOLOGY, Suite, expected_epoch
 from services.ctl.commands.findings import complete_advice
 from services.ctl.commands.recoveries import follow
 from services.ctl.failure import CtlError, Exit
-from services.ctl.output import OutputFormat
+from services.ctl.prompt import can_ask, confirm
 from services.ctl.session import CommandSession, command, continues, requester
 from services.ctl.text import enum_word, good, line
 from services.ctl.views.plan import apply_hint, fix_lines, preflight_lines, restart_lines, would_break
+from services.shared.runtime.clock import monotonic_s
+
+_BREAKS, _NOTE = analysis_pb2.ADVICE_SEVERITY_CRITICAL, analysis_pb2.ADVICE_SEVERITY_NOTE
+_PENDING_S, _POLL_S = 10.0, 0.5
+_LISTED_BY_ANALYSIS: Final = ("no-ready-replica", "server-certificate-expires", "server-certificate-expired")
+_NOTES: Final = ("policy", "downtime", "no-replica", "drain-overdue", "disk-nearly-full", "events-stopped")
+"""The causes of `FailoverReady` that an operator has chosen, or despite which a failover would work."""
 
 PreflightSession = CommandSession[analysis_pb2.PreflightResponse]
 
@@ -33,7 +41,8 @@ async def preflight(
 ) -> Exit:
     """Show what would break or delay a failover of a cluster, why it matters, and how to fix it.
 
-    Reads every server now. Exit code 5 if something would break a failover, or could not be checked.
+    Reads every server now, and includes primacy's own accounts, hooks, routers and nodes. Exit code 5 if something
+    would break a failover, or could not be checked.
 
     --apply shows its changes and their price, asks, makes them, and lists what is left. It restarts no server. MariaDB
     cannot persist settings, so it prints one option file for all servers.
@@ -53,7 +62,43 @@ async def _report(suite: Suite, cluster: str) -> analysis_pb2.PreflightResponse:
     request = analysis_pb2.PreflightRequest(cluster=cluster)
     report = await suite.first(ANALYSIS.call(lambda stub: stub.Preflight, request))
     await _complete_remedies(suite, report)
+    try:
+        _add_health(report, await _readiness(suite, cluster))
+    except CtlError as error:
+        report.undecided.add(severity=_BREAKS, check="failover-ready", reason=str(error))
     return report
+
+
+async def _readiness(suite: Suite, cluster: str) -> list[Condition]:
+    """Return the unmet conditions that only the nodes know. It waits a while for those that may be transient."""
+    request, deadline_s = health_pb2.GetHealthRequest(cluster=cluster, check_logins=True), monotonic_s() + _PENDING_S
+    while True:
+        health = await suite.first(HEALTH.call(lambda stub: stub.GetHealth, request))
+        of_cluster = (condition for known in health.clusters for condition in known.conditions)
+        ready = (condition for condition in of_cluster if condition.type == Condition.TYPE_FAILOVER_READY)
+        unmet = [cause for cause in (*ready, *health.fleet.conditions) if cause.status != Condition.STATUS_TRUE]
+        if monotonic_s() > deadline_s or not any(condition.pending for condition in unmet):
+            return unmet
+        request.check_logins = False
+        await asyncio.sleep(_POLL_S)
+
+
+def _add_health(report: analysis_pb2.PreflightResponse, conditions: Sequence[Condition]) -> None:
+    """Add the problems that `primacy status` shows to a report, each once."""
+    causes = (cause for condition in conditions for cause in (condition, *condition.further_causes))
+    listed = set[str]()
+    for cause in causes:
+        if cause.reason in _LISTED_BY_ANALYSIS or cause.evidence in listed:
+            continue
+        listed.add(cause.evidence)
+        breaks = cause.type == Condition.TYPE_FAILOVER_READY and cause.reason not in _NOTES
+        entry = {"severity": _BREAKS if breaks else _NOTE, "instance": cause.instance, "check": cause.reason}
+        if cause.status == Condition.STATUS_FALSE:
+            effect = "`primacy status` reports this too"
+            report.advice.add(**entry, problem=cause.evidence, reason=effect, remedy=cause.advice.text)
+        else:
+            report.undecided.add(**entry, reason=cause.evidence)
+    report.advice.sort(key=lambda advice: advice.severity != _BREAKS)
 
 
 async def _complete_remedies(suite: Suite, report: analysis_pb2.PreflightResponse) -> None:
@@ -99,15 +144,7 @@ async def _apply(session: PreflightSession, report: analysis_pb2.PreflightRespon
 
 
 def _confirm(session: PreflightSession) -> None:
-    if session.output is not OutputFormat.TEXT or not sys.stdin.isatty():
+    if not can_ask(session.output):
         raise CtlError("nothing was changed: add --yes, or answer at a terminal", Exit.USAGE)
-    # The handler of asyncio only cancels the task, which would keep waiting for the answer.
-    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
-    try:
-        is_confirmed = typer.confirm("Make these changes?", err=True)
-    except typer.Abort:
-        is_confirmed = False
-    finally:
-        signal.signal(signal.SIGINT, handler)
-    if not is_confirmed:
+    if not confirm("Make these changes?"):
         raise CtlError("nothing was changed", Exit.REFUSED)

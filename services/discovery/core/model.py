@@ -269,6 +269,7 @@ class Status:
     poll: timedelta
     poll_setting: timedelta
     outdated_count: int
+    store_failing: bool = False
 
 
 @dataclass

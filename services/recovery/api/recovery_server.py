@@ -121,11 +121,13 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
         cluster_of: Callable[[str], str],
         forget_router: Callable[[str], Awaitable[None]],
         preview_proxysql: Callable[[health_pb2.PreviewProxysqlRequest], Awaitable[health_pb2.PreviewProxysqlResponse]],
+        check_logins: Callable[[str], Awaitable[None]],
     ) -> None:
         self._monitor = monitor
         self._cluster_of = cluster_of
         self._forget_router = forget_router
         self._preview_proxysql = preview_proxysql
+        self._check_logins = check_logins
 
     async def Advise(self, request: health_pb2.AdviseRequest, context: Any) -> health_pb2.AdviseResponse:
         problems = convert_requests.problems_from_request(request)
@@ -146,6 +148,9 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
 
     async def GetHealth(self, request: health_pb2.GetHealthRequest, context: Any) -> health_pb2.GetHealthResponse:
         await self._monitor.refresh()
+        if request.check_logins and request.cluster:
+            await self._check_logins(self._named(request.cluster)[0].cluster_id)
+            await self._monitor.refresh()
         clusters = self._named(request.cluster) if request.cluster else list(self._monitor.clusters.values())
         size = request.page_size or MAX_PAGE_SIZE
         page, following = page_of(clusters, lambda cluster: (cluster.cluster_id,), size, request.page_token)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import http.client
+import re
 import shutil
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from datetime import datetime
+from functools import partial
 from importlib.metadata import version
 from pathlib import Path
 from typing import Final, NoReturn, Protocol, TypeVar
@@ -42,6 +44,8 @@ T = TypeVar("T")
 _CALL_S: Final = 3.0
 _ANSWER_S: Final = 0.8
 """What the gateway gets beyond its wait for routers; less than the leader gives this node."""
+_INTERPRETER: Final = re.compile(r"#! *(?:/usr/bin/env +(?=\w))?([^ \t\n\0]+)")
+"""As for the kernel, the carriage return of a file with Windows line endings is a part of the name."""
 _ROUTERS: Final = "/routers"
 _HTTP_ERRORS: Final = (OSError, ValueError, http.client.HTTPException)
 _GROUP_INTERVAL_S: Final = 1.0
@@ -66,6 +70,9 @@ class Logins(Protocol):
 
     async def run(self) -> None:
         """Check logins until cancelled."""
+
+    async def check_now(self, cluster_id: str) -> None:
+        """Check the logins of a cluster ahead of its turn, and wait a few seconds at most for the result."""
 
 
 class Gateway(Protocol):
@@ -127,6 +134,7 @@ class GroupWatch:
         routers: Sequence[RouterPort],
         haproxies: Haproxies,
         open_channel: OpenChannel,
+        check_host: Callable[[], Sequence[Condition]] | None,
     ) -> None:
         self._settings = settings
         self._node = node
@@ -135,6 +143,8 @@ class GroupWatch:
         self._routers = routers
         self._haproxies = haproxies
         self._open_channel = open_channel
+        self._check_host = check_host
+        self._host_problems: Sequence[Condition] = ()
         self._version = version("primacy")
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._status: consensus_pb2.GetStatusResponse | None = None
@@ -206,6 +216,7 @@ class GroupWatch:
                 *filter(None, [blindness]),
                 *group.member_problems(node.name, status),
                 *self._problems,
+                *self._host_problems,
             ],
         )
 
@@ -219,6 +230,8 @@ class GroupWatch:
                 tasks.create_task(_repeat(self._read_status, _GROUP_INTERVAL_S))
                 tasks.create_task(_repeat(self.read_reports, _GROUP_INTERVAL_S))
                 tasks.create_task(_repeat(self._check_node, _NODE_INTERVAL_S))
+                if self._check_host is not None:  # It may wait for the network, which must not delay the others.
+                    tasks.create_task(_repeat(partial(self._read_host, self._check_host), _NODE_INTERVAL_S))
         finally:
             self._status, self._reports = None, {}
             self._problems = [group.service_down(self._node.name, "recovery")]
@@ -260,8 +273,13 @@ class GroupWatch:
             problems.append(group.service_down(name, "gateway"))
         if probes is not None and probes.outdated_count:
             problems.append(group.overloaded(name))
+        if probes is not None and probes.store_failing:
+            problems.append(group.store_failing(name))
         self._problems = problems
         self._lost_data_centers = () if findings is None else findings.lost_data_centers
+
+    async def _read_host(self, check: Callable[[], Sequence[Condition]]) -> None:
+        self._host_problems = await in_thread(check)
 
     def _file_problems(self) -> list[Condition]:
         problems = list(hook_problems(self._node.name, self._node.side_effects.hooks))
@@ -367,11 +385,21 @@ def hook_problems(node: str, hooks: Hooks) -> Iterator[Condition]:
     for hook in hooks.hooks:
         match hook.action:
             case RunProgram((program, *_), environment) if "{" not in program:  # A placeholder has no value yet.
-                if shutil.which(program, path=environment.get("PATH")) is None:
-                    evidence = f"{program}, the program of hook {hook.subject}, is missing or not executable on {node}"
+                if missing := _missing_program(program, environment.get("PATH")):
+                    evidence = f"{missing}, the program of hook {hook.subject}, is missing or not executable on {node}"
                     yield group.not_ready("hook-missing", evidence, "install it, or remove the hook")
             case _:
                 pass
+
+
+def _missing_program(program: str, path: str | None) -> str:
+    """Return a program, or the interpreter in its first line, if that cannot be started; otherwise empty."""
+    if (file := shutil.which(program, path=path)) is None:
+        return program
+    with suppress(OSError), Path(file).open("rb") as script:
+        if match := _INTERPRETER.match(script.readline(256).decode(errors="replace")):
+            return "" if shutil.which(match[1], path=path) else repr(match[1])
+    return ""
 
 
 def expiry_times(chain_file: Path, authorities_file: Path) -> dict[str, datetime | None]:

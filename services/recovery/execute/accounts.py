@@ -18,6 +18,8 @@ class ReplicationAccount:
     user: str
     secret: str | Callable[[], str] = field(repr=False)
     """The password, or a function that returns the current one."""
+    file: Path | None = None
+    """Where the password is configured."""
 
     @property
     def password(self) -> str:
@@ -57,7 +59,8 @@ class Credentials:
         promoted: Accounts of channels that a promotion deleted, by cluster ID. In memory only: with two servers, there
             is no other copy with which the former primary could replicate.
         upstream_login: Returns why a source does not accept the password with a name; empty if it does.
-        reader_user: The account of discovery; empty: it uses that of recovery.
+        reader: The account of discovery; None: it uses that of recovery.
+        password_file: That of recovery's own account.
     """
 
     query: str = ""
@@ -66,4 +69,9 @@ class Credentials:
     promoted: dict[str, ReplicationAccount] = field(default_factory=dict, repr=False)
     upstream_password: Callable[[str], str] = field(default_factory=UpstreamPasswords)
     upstream_login: Callable[[ChannelConfig, str, Dialect], str] = lambda *_: "no login was tried"
-    reader_user: str = ""
+    reader: ReplicationAccount | None = None
+    password_file: Path | None = None
+
+    @property
+    def reader_user(self) -> str:
+        return self.reader.user if self.reader else ""

@@ -16,10 +16,12 @@ from services.recovery.health.group import not_ready
 from services.shared.advice.login import ENCRYPT_PASSWORD
 from services.shared.mysql.auth_plugins import HAS_ACTIVE_PLUGIN
 from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.password_hash import is_password_of
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 
 _ROUNDING_S: Final = 2
+_MAX_HOSTS: Final = 20
 
 
 class ReplicationUser(NamedTuple):
@@ -135,3 +137,18 @@ def _password_changed(name: str, source: InstanceKey, *, needs_key: bool) -> Con
         f"on one replica at a time: stop replication, {change}, start it again, and check that it connects",
         source,
     )
+
+
+def select_password_hashes(dialect: Dialect, user: str) -> str:
+    """Return the statement for `has_other_password`. A secondary password or method counts as an unknown hash."""
+    table, has_second = "mysql.user", "User_attributes LIKE '%additional_password%'" if dialect.divides_super else "0"
+    if dialect.mariadb:
+        table, has_second = "mysql.user JOIN mysql.global_priv USING (User, Host)", "Priv LIKE '%auth_or%'"
+    select = f"SELECT IF({has_second}, '', HEX(authentication_string)) AS hash FROM {table}"  # noqa: S608
+    return f"{select} WHERE HEX(User) = '{user.encode().hex().upper()}' LIMIT {_MAX_HOSTS + 1}"
+
+
+def has_other_password(password: str, rows: Sequence[Mapping[str, Any]]) -> bool:
+    """Return whether a user exists, and is known to have another password for each of its hosts."""
+    hashes = (bytes.fromhex(row["hash"] or "") for row in rows)
+    return 0 < len(rows) <= _MAX_HOSTS and all(is_password_of(password, stored) is False for stored in hashes)

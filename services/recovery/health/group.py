@@ -133,6 +133,32 @@ def overloaded(node: str) -> Condition:
     return _not_monitored("old-readings", evidence, "give discovery more CPU, or raise its poll interval")
 
 
+def disk_nearly_full(node: str, directory: str, free_bytes: int) -> Condition:
+    evidence = f"{node} has only {free_bytes >> 20} MiB free in {directory}; with a full disk, it cannot vote or lead"
+    return _not_serving("node-disk-nearly-full", evidence, f"free space in {directory} on {node}")
+
+
+def disk_read_only(node: str, directory: str) -> Condition:
+    advice = "check the owner of that directory, and whether its file system is mounted read-only"
+    return _not_serving("node-disk-read-only", f"{node} cannot write to {directory}", advice)
+
+
+def store_failing(node: str) -> Condition:
+    advice = by_hand(f"check the disk of {node}; the log of discovery has the error")
+    advice |= by_hand("stop the node, delete discovery.db*, and start it").when("that cache is damaged")
+    return _not_serving("store-failing", f"discovery on {node} cannot write to its store", advice)
+
+
+def file_unreadable(node: str, file: str) -> Condition:
+    evidence = f"{file} is missing or not readable on {node}, whose services would not start again"
+    return _not_serving("file-unreadable", evidence, "restore that file, or its permissions")
+
+
+def hook_unreachable(node: str, hook: str, error: str) -> Condition:
+    evidence = f"{node} cannot connect to the receiver of hook {hook} ({error})"
+    return not_ready("hook-unreachable", evidence, "start that receiver, or correct the address of the hook")
+
+
 def member_problems(node: str, status: consensus_pb2.GetStatusResponse) -> Iterator[Condition]:
     names = {number: name.removeprefix("BLOCKER_") for name, number in consensus_pb2.Blocker.items()}
     for blocker in status.blockers:

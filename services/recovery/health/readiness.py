@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from copy import copy
 from dataclasses import dataclass, replace
 from datetime import datetime
+from pathlib import Path
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
@@ -288,9 +289,14 @@ def starts_writable(server: InstanceKey) -> Condition:
     return not_ready("starts-writable", evidence, advice, server)
 
 
-def login_failed(node: str, server: InstanceKey, error: str) -> Condition:
-    advice = f"check recovery's account on that server, and its password file on {node}"
+def login_failed(node: str, server: InstanceKey, error: str, file: Path | None) -> Condition:
+    advice = f"check the password in {file or 'mysql.password_file'} on {node}, and recovery's account on {server}"
     return not_ready("login-failed", f"recovery on {node} cannot log in to {server}: {error}", advice, server)
+
+
+def password_wrong(node: str, server: InstanceKey, user: str, file: Path) -> Condition:
+    evidence = f"the account {user} on {server} has another password than {file} on {node}"
+    return not_ready("password-wrong", evidence, f"put the current password of {user} into its file on {node}", server)
 
 
 def key_changed(node: str, server: InstanceKey) -> Condition:

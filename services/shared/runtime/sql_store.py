@@ -6,20 +6,82 @@ which must not lose anything, has its own store.
 
 from __future__ import annotations
 
-from contextlib import closing
+import logging
+import sqlite3
+from collections.abc import Callable
+from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol, TypeVar
 
 import sqlalchemy as sa
+from google.protobuf.message import DecodeError
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.pool import StaticPool
+
+from services.shared.runtime.nodes import Service
+from services.shared.runtime.settings import ServiceSettings
+
+log = logging.getLogger(__name__)
 
 EXIT_STORE: Final = 74
 """Exit code of a process that cannot open its store (sysexits.h, EX_IOERR)."""
 
 
+class _Closable(Protocol):
+    def close(self) -> None: ...
+
+
+T = TypeVar("T")
+StoreT = TypeVar("StoreT", bound=_Closable)
+
+
 class StoreUnusable(Exception):
     """The store cannot be opened or read; the message says where and why, without the password in its URL."""
+
+
+class StoreDamaged(StoreUnusable):
+    """The content of the store is corrupt."""
+
+
+def unusable(url: str, error: Exception) -> StoreUnusable:
+    """Return the exception for an error while a store was opened or loaded."""
+    code = getattr(getattr(error, "orig", None), "sqlite_errorcode", 0) & 0xFF
+    is_damaged = code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB) or isinstance(error, DecodeError)
+    return (StoreDamaged if is_damaged else StoreUnusable)(f"store {shown(url)}: {reason_of(error)}")
+
+
+def load_or_rebuild(
+    settings: ServiceSettings, service: Service, open_url: Callable[[str], StoreT], load: Callable[[StoreT], T]
+) -> tuple[StoreT, T]:
+    """Return the open store of a service with its content. A damaged file is renamed to `*.damaged`, and begun again.
+
+    Raises:
+        StoreUnusable: Also for damage at a configured `store_url`, which may name a file with other data.
+    """
+    url = settings.store_of(service)
+
+    def attempt() -> tuple[StoreT, T]:
+        store = open_url(url)
+        try:
+            return store, load(store)
+        except StoreUnusable:
+            store.close()
+            raise
+
+    try:
+        return attempt()
+    except StoreDamaged as damage:
+        if settings.store_url:
+            raise
+        file = sa.make_url(url).database
+        try:
+            for suffix in ("-wal", "-shm", ""):  # The database is last, so that a new one never meets the old log.
+                with suppress(FileNotFoundError):
+                    Path(f"{file}{suffix}").replace(f"{file}.damaged{suffix}")
+        except OSError:
+            raise damage from None
+        log.error("store.set_aside", extra={"file": f"{file}.damaged", "problem": str(damage)})
+    return attempt()
 
 
 def open_store(url: str, tables: sa.MetaData, migrations: Path, version_table: str, newest: str) -> sa.Engine:
@@ -44,7 +106,7 @@ def open_store(url: str, tables: sa.MetaData, migrations: Path, version_table: s
             engine.dispose()
             raise
     except (SQLAlchemyError, OSError) as error:
-        raise StoreUnusable(f"store {shown(url)}: {reason_of(error)}") from None
+        raise unusable(url, error) from None
     return engine
 
 

@@ -122,6 +122,7 @@ async def test_preflight_tells_by_its_code_whether_a_failover_would_break() -> N
         return analysis_pb2.PreflightResponse(advice=[advice], read=[P, R], check_count=40)
 
     async with one_node(Preflight=answer(analysis_pb2.ADVICE_SEVERITY_CRITICAL)) as node:
+        node.answers["GetHealth"] = health_pb2.GetHealthResponse()
         broken = await ask(node, "preflight", "orders")
         node.answers["Preflight"] = answer(analysis_pb2.ADVICE_SEVERITY_WARNING)
         slow = await ask(node, "preflight", "orders", "--output", "json")

@@ -142,7 +142,11 @@ MISSING_HOOK = Hooks((Hook(HookPoint.PRE_FAILOVER, "vip", RunProgram(("/missing/
         (report("node2", state_digest="bb", applied_index=9), pb.VERDICT_HEALTHY, "healthy"),
         (report("node2", checked_cluster_ids=[]), pb.VERDICT_UNKNOWN, "node2 has not checked"),
         (report("node2", checked_cluster_ids=[CLUSTER, "c2"]), pb.VERDICT_UNKNOWN, "node1 does not know"),
-        (report("node2", login_problems={CLUSTER: login_failed("node2", P, "denied")}), pb.VERDICT_WARNING, "denied"),
+        (
+            report("node2", login_problems={CLUSTER: login_failed("node2", P, "denied", None)}),
+            pb.VERDICT_WARNING,
+            "denied",
+        ),
         (report("node2", problems=hook_problems("node2", MISSING_HOOK)), pb.VERDICT_WARNING, "/missing/vip"),
     ],
 )
@@ -240,7 +244,9 @@ async def test_watch_removes_a_forgotten_cluster_and_no_cluster_is_not_healthy()
 
 
 async def test_watch_has_the_story_by_default_and_the_conditions_on_request() -> None:
-    servicer = HealthServicer(Scene().monitor, str, lambda _: asyncio.sleep(0), lambda _: asyncio.Future())
+    servicer = HealthServicer(
+        Scene().monitor, str, lambda _: asyncio.sleep(0), lambda _: asyncio.Future(), lambda _: asyncio.sleep(0)
+    )
 
     basic = await anext(servicer.WatchHealth(pb.WatchHealthRequest(), None))
     full = await anext(servicer.WatchHealth(pb.WatchHealthRequest(view=pb.HEALTH_VIEW_FULL), None))

@@ -20,18 +20,26 @@ from services.recovery.core.procedures.upstream import password_checks
 from services.recovery.core.servers.inventory import why_not_cloned
 from services.recovery.core.steps.operations import ExpectPassword
 from services.recovery.core.steps.promote import enable_events, stopped_events
+from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.mysql.queries import lacks_replication_account, read_configuration
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.upstream import password_problem
 from services.recovery.execute.waiting import TimeLimit
 from services.recovery.execute.work import describe
-from services.recovery.health.accounts import ReplicationUser, account_problems, select_replication_users
+from services.recovery.health.accounts import (
+    ReplicationUser,
+    account_problems,
+    has_other_password,
+    select_password_hashes,
+    select_replication_users,
+)
 from services.recovery.health.readiness import (
     events_stopped,
     events_would_stop,
     key_changed,
     login_failed,
+    password_wrong,
     privileges_missing,
     replication_account_missing,
     starts_writable,
@@ -80,11 +88,13 @@ class _ClusterLogins:
     Attributes:
         version: That of the cluster when `servers` were selected.
         basis: What the last turn depended on; its result is void when this changes.
+        begin_s: The start of the last turn that has a result.
     """
 
     version: object = None
     basis: object = None
     servers: list[Instance] = field(default_factory=list)
+    begin_s: float = 0.0
     due_s: float = 0.0
     valid_until_s: float = 0.0
     failed_turns: int = 0
@@ -148,14 +158,22 @@ class LoginChecks:
             threads.shutdown(wait=False, cancel_futures=True)
         raise AssertionError("the loop ends only by cancellation")
 
+    async def check_now(self, cluster_id: str) -> None:
+        logins, asked_s = self._clusters.get(cluster_id), time.monotonic()
+        while logins and logins.begin_s < asked_s and time.monotonic() < asked_s + _TIMEOUT.total_seconds():
+            logins.due_s = min(logins.due_s, logins.begin_s + _RETRY_S)  # Requests must not flood a server with logins.
+            await asyncio.sleep(_TICK_S / 5)
+
     async def _update_clusters(self) -> None:
-        state, password = self._node.state, self._settings.connection.current_password()
+        state, credentials = self._node.state, self._settings.credentials
+        others = filter(None, (credentials.reader, credentials.account, credentials.cloning))
+        passwords = self._settings.connection.current_password(), *(account.password for account in others)
         self._clusters = {
             cluster_id: self._clusters.get(cluster_id) or _ClusterLogins()
             for cluster_id in state.primaries.keys() & state.snapshot.clusters.keys()
         }
         now_s, topology = time.monotonic(), self._node.policies.topology()
-        versions = {cluster_id: (state.version_of(cluster_id), password) for cluster_id in self._clusters}
+        versions = {cluster_id: (state.version_of(cluster_id), passwords) for cluster_id in self._clusters}
         for cluster_id, logins in self._clusters.items():
             if logins.version == versions[cluster_id]:
                 continue
@@ -166,7 +184,7 @@ class LoginChecks:
             upstreams = [self._password_checks(server) for server in logins.servers]
             policies = [self._node.policies.policy(cluster_id, server.key) for server in logins.servers]
             rules = [(policy.is_strict, policy.rebuild_by_hook, policy.move_events) for policy in policies]
-            basis = accounts, password, upstreams, rules, starts
+            basis = accounts, passwords, upstreams, rules, starts
             if logins.basis != basis:
                 logins.basis, logins.valid_until_s = basis, 0.0
                 logins.due_s = min(logins.due_s, now_s)
@@ -196,7 +214,7 @@ class LoginChecks:
         share = period_s * _LOGINS_PER_S / server_count
         if logins.valid_until_s:  # Nothing has changed since the last turn.
             share = min(share, 1 / check_stretch(server_count))
-        basis = logins.basis
+        basis, begin_s = logins.basis, time.monotonic()
         servers = sorted(
             logins.servers, key=lambda server: (server.key not in logins.problems, logins.checked_s.get(server.key, 0))
         )
@@ -217,7 +235,7 @@ class LoginChecks:
             logins.account_problem = replication_problem or self._events_problem(cluster_id, logins)
             logins.due_s += _RETRY_S * 2 ** min(logins.failed_turns, 3) if logins.problem else period_s
             logins.failed_turns = logins.failed_turns + 1 if logins.problem else 0
-            logins.valid_until_s = now_s + 3 * period_s
+            logins.begin_s, logins.valid_until_s = begin_s, now_s + 3 * period_s
 
     def _events_problem(self, cluster_id: str, logins: _ClusterLogins) -> Condition | None:
         primary = next((server for server in logins.servers if server.leads), None)
@@ -261,8 +279,20 @@ class LoginChecks:
             state.writable_starts[server.key] = process
         return state.writable_starts.get(server.key) == process
 
+    def _wrong_password(
+        self, session: MysqlSession, server: Instance, account: ReplicationAccount | None
+    ) -> Condition | None:
+        """Compare a configured password with the primary. Open connections hide a wrong one until the next login."""
+        if account is None or account.file is None or not server.leads:
+            return None
+        (rows,) = session.query(select_password_hashes(session.dialect, account.user), within=_TIMEOUT)
+        if not has_other_password(account.password, rows):
+            return None
+        return password_wrong(self._node.name, server.key, account.user, account.file)
+
     def _log_in(self, session: MysqlSession, server: Instance, limit: TimeLimit, policy: Policy) -> Condition | _Login:
         limit.begin(session.abort)
+        credentials = self._settings.credentials
         try:
             with session:
                 rows, (login,) = session.query("SHOW GRANTS", "SELECT CURRENT_USER() AS account", within=_TIMEOUT)
@@ -272,10 +302,13 @@ class LoginChecks:
                 if missing := missing_privileges(grants, tasks, session.dialect):
                     return privileges_missing(server.key, missing, grant_statement(missing, account))
                 for check in self._password_checks(server):
-                    if unusable := password_problem(check, session, self._settings.credentials):
+                    if unusable := password_problem(check, session, credentials):
                         return upstream_password_unusable(self._node.name, *unusable)
                 if lacks_replication_account(session, server):
                     return replication_account_missing(self._node.name, server.key)
+                for configured in (credentials.reader, None if credentials.query else credentials.account):
+                    if wrong := self._wrong_password(session, server, configured):
+                        return wrong
                 if policy.is_strict and session.dialect.mariadb and self._has_started_writable(session, server):
                     return starts_writable(server.key)
                 rows = session.query(select_replication_users(session.dialect), within=_TIMEOUT)[0]
@@ -283,6 +316,8 @@ class LoginChecks:
                 if is_cloned(session.dialect, policy):
                     refusal = session.why_cannot_receive() or session.why_cannot_donate()
                     refusal = refusal or (_why_tables_not_cloned(session, server) if server.leads else "")
+                    if wrong := self._wrong_password(session, server, credentials.cloning):
+                        refusal = wrong.evidence
                 missing = missing_privileges(grants, [Task.MOVE_EVENTS], session.dialect)
                 events_grant = grant_statement(missing, account) if missing else ""
                 disabled_events = session.disabled_events() if stopped_events(server, ()) else set()
@@ -290,14 +325,16 @@ class LoginChecks:
         except KeyRefused:
             return key_changed(self._node.name, server.key)
         except MysqlError as error:
-            return login_failed(self._node.name, server.key, describe(error))
+            return login_failed(self._node.name, server.key, describe(error), credentials.password_file)
         except (
             LookupError,
             TypeError,
             ValueError,
             OSError,
         ) as error:  # One server must not end the checks of the others.
-            return login_failed(self._node.name, server.key, f"{type(error).__name__}: {error}")
+            return login_failed(
+                self._node.name, server.key, f"{type(error).__name__}: {error}", credentials.password_file
+            )
 
 
 def _why_tables_not_cloned(session: MysqlSession, server: Instance) -> str:

@@ -1,0 +1,72 @@
+"""Checks what recovery needs from the host of its node: free space, the files of its settings, and hook receivers."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import socket
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from primacy.analysis.v1.analysis_pb2 import Condition
+
+from services.recovery.core.model.hooks import CallService, Hooks, RunProgram
+from services.recovery.health import group
+from services.recovery.settings import RecoverySettings
+from services.shared.runtime.clock import monotonic_s
+
+_MIN_FREE_BYTES, _AMPLE_FREE_BYTES = 128 << 20, 1 << 30
+"""Between these, 5 % of the disk must be free. After a full disk, consensus needs 64 MiB to continue."""
+_CONNECT_S: Final = 2.0
+_RECEIVER_INTERVAL_S: Final = 60.0
+
+
+class HostChecks:
+    """Returns the problems of this host when it is called. Blocks."""
+
+    def __init__(self, settings: RecoverySettings, hooks: Callable[[], Hooks]) -> None:
+        self._settings = settings
+        self._hooks = hooks
+        self._receivers_due_s = 0.0
+
+    def __call__(self) -> list[Condition]:
+        node = self._settings.node
+        problems = [*_disk_problems(node, self._settings.data_dir), *_file_problems(self._settings)]
+        if monotonic_s() >= self._receivers_due_s:
+            unreachable = list(_receiver_problems(node, self._hooks()))
+            self._receivers_due_s = 0.0 if unreachable else monotonic_s() + _RECEIVER_INTERVAL_S
+            problems += unreachable
+        return problems
+
+
+def _disk_problems(node: str, directory: Path) -> Iterator[Condition]:
+    try:
+        usage = shutil.disk_usage(directory)
+    except OSError:  # With its stores in MySQL, a node creates the directory only for its first export.
+        return
+    if not os.access(directory, os.W_OK):
+        yield group.disk_read_only(node, str(directory))
+    elif usage.free < max(_MIN_FREE_BYTES, min(usage.total // 20, _AMPLE_FREE_BYTES)):
+        yield group.disk_nearly_full(node, str(directory), usage.free)
+
+
+def _file_problems(settings: RecoverySettings) -> Iterator[Condition]:
+    """Yield the files that cannot be read. A running service keeps their last contents, so nothing else shows that."""
+    for file in sorted({value for name, value in settings if name.endswith("_file") and isinstance(value, Path)}):
+        if not os.access(file, os.R_OK):
+            yield group.file_unreadable(settings.node, str(file))
+
+
+def _receiver_problems(node: str, hooks: Hooks) -> Iterator[Condition]:
+    """Yield the hooks whose receiver accepts no TCP connection. Nothing is sent."""
+    for hook in hooks.hooks:
+        if isinstance(action := hook.action, RunProgram):
+            continue
+        try:
+            url = urlsplit(f"//{action.endpoint}" if isinstance(action, CallService) else action.url)
+            port = url.port or (443 if url.scheme == "https" else 80)
+            socket.create_connection((url.hostname, port), _CONNECT_S).close()
+        except (OSError, ValueError) as error:
+            yield group.hook_unreachable(node, hook.subject, str(error))

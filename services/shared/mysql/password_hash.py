@@ -1,0 +1,47 @@
+"""Compares a password with the hash of an account. Pure.
+
+A trial login is no substitute: accounts for replication are often limited to the hosts of the servers, and refused
+logins may lock them.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from functools import lru_cache
+from typing import Final
+
+_NATIVE: Final = re.compile(rb"\*[0-9A-F]{40}")
+_CACHING_SHA2: Final = re.compile(rb"\$A\$(0[01][0-9A-F])\$(.{20})(.{43})", re.DOTALL)
+"""Thousands of rounds, salt and digest. More than 31,000 rounds take too long to compare; the default is 5,000."""
+_ALPHABET: Final = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz"
+
+
+@lru_cache(maxsize=4096)
+def is_password_of(password: str, authentication_string: bytes) -> bool | None:
+    """Return whether a hash is that of a password; None unless it is a native or a `caching_sha2_password` hash."""
+    secret = password.encode()
+    if _NATIVE.fullmatch(authentication_string):
+        digest = hashlib.sha1(hashlib.sha1(secret).digest())  # noqa: S324
+        return digest.hexdigest().upper().encode() == authentication_string[1:]
+    if match := _CACHING_SHA2.fullmatch(authentication_string):
+        return _sha256_crypt(secret, match[2], 1000 * int(match[1], 16)) == match[3]
+    return None
+
+
+def _sha256_crypt(secret: bytes, salt: bytes, rounds: int) -> bytes:
+    """Implement https://www.akkadia.org/drepper/SHA-crypt.txt. Libraries limit the salt to 16 bytes; MySQL has 20."""
+    size, alternate = len(secret), _sha256(secret + salt + secret)
+    by_bits = b"".join(alternate if size >> bit & 1 else secret for bit in range(size.bit_length()))
+    digest = _sha256(secret + salt + (alternate * size)[:size] + by_bits)
+    secret, salt = (_sha256(secret * size) * size)[:size], _sha256(salt * (16 + digest[0]))[: len(salt)]
+    for number in range(rounds):
+        middle = (salt if number % 3 else b"") + (secret if number % 7 else b"")
+        digest = _sha256(secret + middle + digest if number % 2 else digest + middle + secret)
+    shuffled = bytes(digest[(21 * group + offset) % 30] for group in range(10) for offset in (20, 10, 0))
+    bits = int.from_bytes(shuffled + digest[30:], "little")
+    return bytes(_ALPHABET[bits >> shift & 63] for shift in range(0, 256, 6))
+
+
+def _sha256(data: bytes) -> bytes:
+    return hashlib.sha256(data).digest()
