@@ -110,9 +110,10 @@ async def _promotion_rule(sites: Sites, server: Server, rule: str) -> AsyncItera
 
 
 async def _require_replication(sites: Sites) -> None:
-    """Assert that the application writes, and that a new row reaches every server."""
+    """Assert that the application writes to a server without a source, and that a new row reaches every server."""
     write = sites.ledger.writes[-1]
     assert time.time() - write.acknowledge_time < 1, "writes have not resumed"
+    assert not await sites.server(write.server).sql("SHOW REPLICA STATUS"), "the primary has kept a channel"
     await asyncio.sleep(0.5)
     for server in sites.servers:
         assert await server.sql(f"SELECT 1 FROM app.writes WHERE id = {write.row}"), f"{server} does not replicate"

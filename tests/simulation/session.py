@@ -491,6 +491,9 @@ class ModelSession(port.Session):
         holders = self._read(Ahead.TABLE_LOCKS if tables else Ahead.READ_LOCK)
         return [holder.id for holder in holders if holder is not self._link]
 
+    def backup_lock_holders(self) -> set[int]:
+        return self._look(lambda _: set())
+
     def is_locked(self, *, tables: bool = False) -> bool:
         return bool(self.lock_holders(tables=tables))
 

@@ -674,6 +674,10 @@ class Session(ABC):
         """MySQL: return the sessions that hold or await the global read lock, or also hold locks on tables."""
 
     @abstractmethod
+    def backup_lock_holders(self) -> set[int]:
+        """MySQL: return the sessions that hold `LOCK INSTANCE FOR BACKUP`, if the Performance Schema shows them."""
+
+    @abstractmethod
     def is_locked(self, *, tables: bool = False) -> bool:
         """Return whether another session holds the global read lock, or also a lock on a table."""
 

@@ -216,7 +216,8 @@ class Work(Generic[CommandT_co]):
         """Stop a MySQL applier, for any step or undo; return whether the statement ended in time.
 
         An applier that waits for the rest of a transaction is killed first. A backup lock that refuses the stop is
-        ended only while a failover has no writable server.
+        ended only while a failover has no writable server, or to remove the channel of a new primary: its next restart
+        would start that channel, and so make it a replica of the former primary.
         """
         # MySQL 5.7 does not show what an applier waits for, and a needless kill would make its file position inexact.
         if self.session.dialect.names_transactions or all(
@@ -227,11 +228,15 @@ class Work(Generic[CommandT_co]):
         try:
             return send()
         except StatementFailed as error:
-            recovery = self.command.recovery
+            recovery, step = self.command.recovery, self.command.step
             is_outage = recovery.kind.begins_with_freeze and not recovery.is_done(StepKind.PROMOTE)
-            if error.number != BACKED_UP or not is_outage or self.command.step.kind is StepKind.PROMOTE:
+            ends_promotion = step.kind is StepKind.DETACH and recovery.is_done(StepKind.PROMOTE, step.instance)
+            if error.number != BACKED_UP or not (is_outage or ends_promotion) or step.kind is StepKind.PROMOTE:
                 raise
-        kill_and_wait(self, [client.id for client in application_sessions(self)])
+        session_ids, holders = [client.id for client in application_sessions(self)], self.session.backup_lock_holders()
+        if holders or not is_outage:  # Without the Performance Schema, any session may be the backup.
+            session_ids = [session_id for session_id in session_ids if session_id in holders]
+        kill_and_wait(self, session_ids)
         return send()
 
     @contextmanager

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from dataclasses import replace
 from datetime import timedelta
 from functools import partial
@@ -193,6 +193,29 @@ async def test_applications_can_commit_after_a_lossless_promotion_beside_another
             assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(r1)), finished.error
             await insert(r1, 2)
         assert await r1.status("Rpl_semi_sync_master_yes_tx") == "1"
+
+
+@pytest.mark.mysql
+@pytest.mark.parametrize("kind", [RecoveryKind.DEAD_PRIMARY, RecoveryKind.SWITCHOVER])
+async def test_promotion_during_a_physical_backup_removes_the_channel(lab: Lab, kind: RecoveryKind) -> None:
+    p, r = fleet = await lab.deploy("p -> r")
+    await insert(p, 1)
+    await fleet.caught_up()
+    world, recovery = await LabWorld.of(fleet), new_recovery(key_of(p), 7, kind)
+    with ExitStack() as stack:
+        stack.callback(world.executor.stop)
+        for server in fleet:
+            stack.enter_context(server.connect()).query("LOCK INSTANCE FOR BACKUP")
+        application = stack.enter_context(r.connect(account=fleet.credentials.app))
+        if kind is RecoveryKind.SWITCHOVER:
+            recovery = replace(recovery, options=RecoveryOptions(successor=key_of(r)))
+        else:
+            p.kill()
+            world.fail()
+        finished = await world.execute(recovery)
+        assert finished.state is RecoveryState.SUCCEEDED, finished.error
+        assert not await r.query("SHOW REPLICA STATUS")
+        application.query("INSERT INTO app.writes (id) VALUES (2)")
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)

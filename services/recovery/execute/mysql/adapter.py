@@ -66,6 +66,7 @@ class MysqlSession(SqlSession):
     prepared_count = queries.prepared_count
     open_writes = queries.open_writes
     row_lockers = queries.row_lockers
+    backup_lock_holders = queries.backup_lock_holders
     lock_holders = queries.lock_holders
     is_locked = queries.is_locked
     lock_keeper = queries.lock_keeper

@@ -504,12 +504,14 @@ _LOCKING: Final = (_QUEUED, "Waiting for table flush", "Waiting for commit lock"
 _UNCOMMITTED: Final = "SELECT trx_mysql_thread_id AS id FROM information_schema.innodb_trx WHERE trx_rows_modified > 0"
 _BINLOG_CACHES: Final = "SHOW GLOBAL STATUS LIKE 'Binlog%cache_use'"
 _CACHE_COUNTERS: Final = ("binlog_cache_use", "binlog_stmt_cache_use")
-_LOCK_HOLDERS: Final = (
+_SHARED_LOCK_HOLDERS: Final = (
     "SELECT DISTINCT threads.PROCESSLIST_ID AS id FROM performance_schema.metadata_locks AS locks"
     " JOIN performance_schema.threads AS threads ON threads.THREAD_ID = locks.OWNER_THREAD_ID"
-    " WHERE locks.OBJECT_TYPE IN ('GLOBAL', 'COMMIT') AND locks.LOCK_TYPE = 'SHARED'"
+    " WHERE locks.OBJECT_TYPE IN ({objects}) AND locks.LOCK_TYPE = 'SHARED'"
     " AND threads.PROCESSLIST_ID <> CONNECTION_ID()"
 )
+_LOCK_HOLDERS: Final = _SHARED_LOCK_HOLDERS.format(objects="'GLOBAL', 'COMMIT'")
+_BACKUP_LOCK_HOLDERS: Final = _SHARED_LOCK_HOLDERS.format(objects="'BACKUP LOCK'")
 _TABLE_LOCKERS: Final = (
     "SELECT DISTINCT threads.PROCESSLIST_ID AS id FROM performance_schema.table_handles AS handles"
     " JOIN performance_schema.threads AS threads ON threads.THREAD_ID = handles.OWNER_THREAD_ID"
@@ -729,6 +731,14 @@ def lock_holders(session: SqlSession, *, tables: bool = False) -> list[int]:
         return [int(row["id"]) for rows in results for row in rows]
     except (PrivilegeMissing, StatementFailed):  # MySQL 5.7 may not have this table.
         return []
+
+
+def backup_lock_holders(session: SqlSession) -> set[int]:
+    try:
+        (rows,) = session.query(_BACKUP_LOCK_HOLDERS)
+    except (PrivilegeMissing, StatementFailed):
+        return set()
+    return {int(row["id"]) for row in rows}
 
 
 def has_read_all(session: SqlSession, channel: str) -> bool:
