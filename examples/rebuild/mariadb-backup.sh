@@ -2,11 +2,10 @@
 # A rebuild hook that streams a backup of the donor to the server; see docs/how-to/rebuild.md.
 #
 # It needs SSH from the nodes to the database hosts, as a user that may run mariadb, mariadb-backup and systemctl there
-# without a password, and space for a second copy beside the data directory.
+# without a password, and space for a second copy beside the data directory. With --check, it only tests the server.
 set -euo pipefail
 
 server=$PRIMACY_FAILED_HOST
-donor=$PRIMACY_DONOR_HOST
 
 on() { ssh -o BatchMode=yes -- "$@"; }
 sql() { on "$1" mariadb --batch --skip-column-names <<<"$2"; }
@@ -16,6 +15,21 @@ data=$(sql "$server" 'SELECT TRIM(TRAILING "/" FROM @@datadir)')
 [[ $data =~ ^/[[:alnum:]_./-]+$ ]] || fail "unexpected data directory on $server: $data"
 options=$(on "$server" mariadbd --verbose --help 2>/dev/null)
 grep -Eq '^read-only +(TRUE|ON|NO_LOCK)' <<<"$options" || fail "$server would start writable: set read_only in its option file"
+on "$server" 'command -v mariadb-backup && command -v mbstream' >/dev/null || fail "install mariadb-backup on $server"
+
+# Only the data directory is replaced, and a copy does not start with an old file from elsewhere.
+elsewhere=$(sql "$server" "SELECT CONCAT(LOWER(VARIABLE_NAME), ' = ', VARIABLE_VALUE) FROM information_schema.GLOBAL_VARIABLES
+  WHERE VARIABLE_NAME IN ('innodb_data_home_dir', 'innodb_log_group_home_dir', 'innodb_undo_directory', 'aria_log_dir_path')
+    AND TRIM(TRAILING '/' FROM VARIABLE_VALUE) NOT IN ('', '.', '$data')
+    OR VARIABLE_NAME = 'innodb_data_file_path' AND VARIABLE_VALUE LIKE '%/%'")
+[[ -z $elsewhere ]] || fail "$server has files outside its data directory, which this hook cannot replace: $elsewhere"
+[[ ${1-} != --check ]] || exit 0
+
+donor=$PRIMACY_DONOR_HOST
+format='SELECT @@innodb_page_size, @@innodb_data_file_path, @@aria_block_size, @@lower_case_table_names'
+of_server=$(sql "$server" "$format")
+of_donor=$(sql "$donor" "$format")
+[[ $of_server == "$of_donor" ]] || fail "$server cannot use the files of $donor; compare: $format"
 
 # The server keeps running until the copy is complete, so an interruption up to then changes nothing.
 copy=$data.rebuild
@@ -25,7 +39,10 @@ on "$donor" mariadb-backup --backup --stream=xbstream --target-dir=/tmp | on "$s
 on "$server" "mariadb-backup --prepare --target-dir=$copy"
 
 # The position of the backup, after the last GTIDs of earlier primaries: comparisons with other servers need those.
-position=$(on "$server" "cut -f 3 $copy/*_binlog_info")
+# The GTIDs that the backup records lack a domain whose last transaction has another server ID than the donor.
+place=$(on "$server" "cut -f 1,2 $copy/*_binlog_info")
+[[ $place =~ ^([[:alnum:]_.-]+)[[:space:]]([0-9]+)$ ]] || fail "unexpected position in the backup: $place"
+position=$(sql "$donor" "SELECT BINLOG_GTID_POS('${BASH_REMATCH[1]}', ${BASH_REMATCH[2]})")
 state=$(tr , '\n' <<<"$history,$position" | tac | awk -F- 'NF && !seen[$1, $2]++' | tac | paste -sd ,)
 [[ $state$position =~ ^[0-9,-]*$ ]] || fail "unexpected GTIDs from $donor: $state"
 
@@ -35,7 +52,7 @@ state=$(tr , '\n' <<<"$history,$position" | tac | awk -F- 'NF && !seen[$1, $2]++
 on "$server" "cat >$copy.sh" <<SCRIPT
 chown -R --reference=$data $copy
 systemctl stop mariadb
-find $data/ -mindepth 1 -maxdepth 1 ! -name '*.pem' ! -name lost+found -exec rm -rf {} +
+find $data/ -mindepth 1 -maxdepth 1 ! -name '*.pem' ! -name '*_upgrade_info' ! -name lost+found -exec rm -rf {} +
 mv $copy/* $data/
 sync -f $data
 trap 'systemctl unset-environment MYSQLD_OPTS' EXIT

@@ -59,6 +59,7 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.planned_work import PlannedWorkRequests
 from services.recovery.controller.policy import Policies
+from services.recovery.controller.rebuild_hook import RebuildHookChecks
 from services.recovery.controller.rewinds import Rewinds
 from services.recovery.controller.state import NodeState
 from services.recovery.controller.verifications import Verifier
@@ -278,7 +279,8 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         presence = Presence(consensus, session_id, able)
         logins = ports.logins(node, keys)
         group = GroupWatch(settings, node, feeds, logins, router_ports, haproxies, ports.open_channel, ports.check_host)
-        health = HealthMonitor(app, group.view)
+        hook_checks = RebuildHookChecks(node)
+        health = HealthMonitor(app, group.view, hook_failures=hook_checks.failures)
         add_health_gauges(telemetry.meter, node_state, lambda: health.fleet, health.clusters.values)
         make_gauges(
             telemetry.meter, lambda: stores.right, lambda: node_state.open_count, lambda: len(app.known_blocked)
@@ -331,6 +333,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
                     apart(ErrantTransactions(app).run),
                     apart(Drills(app, planned_work, health.clusters).run),
                     apart(verifier.run),
+                    apart(hook_checks.run),
                     report_health(ports.set_serving, feeds, changed),
                     feeds.run(),
                 ):

@@ -295,6 +295,9 @@ class Executor(Protocol):
     async def gtid_position_at(self, instance: Instance, place: BinlogPosition) -> str | None:
         """MariaDB: return the GTID position at a place in a server's binary log; None if it cannot be read."""
 
+    async def data_fingerprint(self, instance: Instance) -> object | None:
+        """Return a value that changes if a server restarts, or is changed, also without its log; None = not known."""
+
     def donor_login(self) -> tuple[str, str]:
         """Return the user and the password with which a copy logs in to its donor."""
 

@@ -573,6 +573,9 @@ class ModelSession(port.Session):
         completed = {index for index, is_complete in enumerate(copies) if is_complete}
         return port.CloneHistory(completed, set(range(len(copies))))
 
+    def change_count(self) -> int:
+        return self._look(lambda server: len(server.data.history))
+
     def gtid_position_at(self, place: BinlogPosition) -> str | None:
         raise NotImplementedError("simulated agents allow no copies")
 

@@ -19,6 +19,7 @@ from typing import Any, Final, NoReturn, TypeVar
 from services.recovery.controller.agent_copy import AgentCopy
 from services.recovery.controller.current_readings import CurrentReadings
 from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.rebuild_hook import why_hook_would_fail
 from services.recovery.controller.with_agents import WITH_AGENT, complete_fence
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.decision.notes import notes_of_end, notes_of_publication, notes_of_steps, with_back_off
@@ -38,7 +39,7 @@ from services.recovery.core.steps.freeze import FreezeCommand
 from services.recovery.core.steps.hook import HookCommand
 from services.recovery.core.steps.operations import WaitForClients
 from services.recovery.core.steps.publish import PublishResult
-from services.recovery.core.steps.rebuild import CopyCommand
+from services.recovery.core.steps.rebuild import CopyByHookCommand, CopyCommand, not_begun
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
 from services.shared.registry.items import author
 from services.shared.runtime.clock import SteadyClock, boottime_ns, monotonic_s
@@ -424,9 +425,9 @@ class RecoveryRunner:
         step, guard = command.step, self._pending.guard_for(command.step, self._guard)
         if step.kind is StepKind.PUBLISH:
             return await self._publish(step)
-        if isinstance(command, HookCommand) and step.instance is not None:
-            self._node.executor.release([step.instance])  # The hook restarts the server.
-        handler = self._node.side_effects.by_kind.get(StepKind.HOOK if isinstance(command, HookCommand) else step.kind)
+        if isinstance(command, CopyByHookCommand):
+            return await self._unless_cancelled(step, self._copy_by_hook(command, guard))
+        handler = self._node.side_effects.by_kind.get(step.kind)
         if handler is not None:
             call = handler(command, guard)
             awaited = isinstance(command, HookCommand) and not command.background and not self._cancelled
@@ -453,10 +454,36 @@ class RecoveryRunner:
             # A pool would replace its closed sessions through a router that does not hold connections yet.
             await self._node.side_effects.routers.await_drain(recovery.cluster_id, recovery.failed, waits[0].timeout)
         result = await self._guard_refusal(step) or await self._node.executor.execute(command, guard)
+        if (
+            step.kind is StepKind.PREPARE
+            and step.subject not in ("", BY_AGENTS)
+            and result.done
+            and not self._cancelled
+        ):
+            return await self._unless_cancelled(step, self._check_hook(step, result))
         if isinstance(command, FenceCommand):
             result = await complete_fence(command, result, guard, self._node.agents)
             if command.hooks and not result.done:
                 return await fence_by_hooks(command.hooks, result, guard, self._node.side_effects.call)
+        return result
+
+    async def _check_hook(self, step: Step, prepared: StepResult) -> StepResult:
+        servers = filter(None, (step.instance, step.source))
+        if reason := await why_hook_would_fail(self._node, self.recovery.cluster_id, servers):
+            return StepResult(step.number, StepState.FAILED, error=f"{reason}; nothing was changed")
+        return prepared
+
+    async def _copy_by_hook(self, command: CopyByHookCommand, guard: LeaseGuard) -> StepResult:
+        """Call the `rebuild` hook. If it fails without a trace on its server, that server may keep its data."""
+        executor, server = self._node.executor, command.instance
+        assert server is not None
+        if self._cancelled:
+            return not_begun(command.step.number, self._cancelled)
+        executor.release([server.key])  # The hook restarts the server.
+        before = await executor.data_fingerprint(server)
+        result = await self._node.side_effects.by_kind[StepKind.HOOK](command, guard)
+        if not result.done and before is not None and before == await executor.data_fingerprint(server):
+            return not_begun(result.number, result.error)
         return result
 
     async def _copy_by_agents(self, command: CopyCommand, guard: LeaseGuard) -> StepResult:

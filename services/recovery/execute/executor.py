@@ -415,6 +415,14 @@ class StepExecutor:
     async def gtid_position_at(self, instance: Instance, place: BinlogPosition) -> str | None:
         return await self._ask(instance, lambda session: session.gtid_position_at(place), otherwise=None)
 
+    async def data_fingerprint(self, instance: Instance) -> object | None:
+        def read(session: Session) -> object | None:
+            state = session.read_server(Instance(instance.key))
+            fingerprint = state.process, state.executed_gtid_set, session.change_count(), session.table_engines()
+            return fingerprint if state.process else None
+
+        return await self._ask(instance, read, otherwise=None)
+
     def donor_login(self) -> tuple[str, str]:
         account = donor_account(self._settings)
         return account.user, account.password

@@ -758,6 +758,10 @@ class Session(ABC):
         """Return whether some tables have rows, in one round trip; those that cannot be read are left out."""
 
     @abstractmethod
+    def change_count(self) -> int:
+        """Return the number of statements since its start that may have changed rows, tables or accounts."""
+
+    @abstractmethod
     def gtid_position_at(self, place: BinlogPosition) -> str | None:
         """MariaDB: return the GTID position at a place in its binary log; None: it has no such place."""
 

@@ -18,6 +18,7 @@ from copy import copy, deepcopy
 from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import islice
+from types import MappingProxyType
 from typing import Final, NoReturn
 
 from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
@@ -152,7 +153,15 @@ class HealthMonitor:
         assessment_count, rehearsal_count: How often a cluster was assessed, and its failover rehearsed.
     """
 
-    def __init__(self, app: RecoveryApp, view: Callable[[], GroupView], now: Callable[[], datetime] = utc_now) -> None:
+    def __init__(
+        self,
+        app: RecoveryApp,
+        view: Callable[[], GroupView],
+        now: Callable[[], datetime] = utc_now,
+        hook_failures: Mapping[str, str] = MappingProxyType({}),
+    ) -> None:
+        """Create it; `hook_failures` is `RebuildHookChecks.failures`."""
+        self._hook_failures = hook_failures
         self._app = app
         self._state = app.node.state
         self._view = view
@@ -339,7 +348,7 @@ class HealthMonitor:
             self._shared = shared  # An unchanged value keeps its identity, which is quick to compare for each cluster.
         # A node without readings does not lead, and the group's conditions report it.
         self._logins = readiness.login_problems([node for node in view.reports if node.has_readings], topology.clusters)
-        self._rebuild_refusals = view.rebuild_refusals
+        self._rebuild_refusals = {**self._hook_failures, **view.rebuild_refusals}
         self.router_reports = [router for report in view.reports for router in report.routers]
         self._routes = doubtful_routes(view.routers)
         self._blocked = blocked = defaultdict[str, list[BlockedFinding]](list)

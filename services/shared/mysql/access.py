@@ -60,7 +60,8 @@ class MysqlAccess(ServiceSettings):
     of the cluster and takes precedence over `mysql.replication_user`. Empty: none."""
     mysql_clone_user: str = ""
     """Account with `BACKUP_ADMIN` only, with which a server copies the data of another in a rebuild. The server gets
-    its password in clear text. Empty: `mysql.user`, which may change every server."""
+    its password in clear text. Empty: `mysql.user`, which may change every server. On MariaDB, the agent of the donor
+    gets it, and it needs `RELOAD`, `PROCESS`, `LOCK TABLES` and `BINLOG MONITOR`."""
     mysql_clone_password_file: Path | None = None
     """File with the password of `mysql.clone_user`."""
     mysql_tls: TlsMode = "off"

@@ -37,6 +37,7 @@ _VARIABLES: Final = (
     "binlog_format",
     "binlog_row_image",
     "binlog_row_value_options",
+    "binlog_storage_engine",
     "enforce_gtid_consistency",
     "event_scheduler",
     "expire_logs_days",

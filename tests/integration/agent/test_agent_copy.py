@@ -76,12 +76,25 @@ async def test_replica_is_rebuilt_under_writes_and_is_then_the_donor_of_a_blank_
     root = fleet.credentials.root
     login = f"--admin-user {root.user} --admin-password-file {root.password_file(tmp_path)}"
     async with managed(fleet, tmp_path, blank) as (suite, _):
+        await blank.execute(
+            f"SET GLOBAL server_id = {p.server_id}, GLOBAL binlog_format = MIXED, GLOBAL sync_binlog = 0"
+        )
+        refusal = await run(suite, f"add {blank.endpoint} --cluster {p.endpoint} {login}")
+        lines = refusal.err.partition("[mysqld]\n")[2].splitlines()
+        assert lines == [
+            f"server_id = {blank.server_id}",
+            "binlog_format = ROW",
+            "read_only = ON",
+            "sync_binlog = 1",
+        ], refusal.err
+        await blank.execute(*(f"SET GLOBAL {line}" for line in lines))
         with Writer([p], pause_s=0.02):
             for line in (
                 f"server rebuild {r.endpoint}",
                 f"add {blank.endpoint} --cluster {p.endpoint} {login}",
             ):
                 assert (result := await run(suite, line)).code == 0, result.out + result.err
+                await suite.caught_up()
         (copy,) = (
             step for step in (await newest(suite, pb.RECOVERY_KIND_REBUILD)).steps if step.kind == pb.STEP_KIND_COPY
         )

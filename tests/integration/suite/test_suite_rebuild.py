@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import json
 import re
 import socket
 from collections.abc import AsyncIterator, Sequence
@@ -587,3 +588,60 @@ async def test_copy_of_a_mariadb_primary_does_not_run_its_scheduled_events(lab: 
         assert [row["Status"] for row in await r1.query("SHOW EVENTS FROM app")] == ["SLAVESIDE_DISABLED"]
         await eventually(lambda: is_healthy(suite), within=60)
         assert not await r1.query("SELECT id FROM app.ticks WHERE server = @@server_id")
+
+
+@pytest.mark.mariadb
+async def test_example_hook_refuses_a_redo_log_elsewhere_and_copies_every_domain(lab: Lab, tmp_path: Path) -> None:
+    p, r = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+    await r.shutdown()
+    (r.data / "ib_logfile0").rename(r.directory / "ib_logfile0")
+    await r.start(f"--innodb-log-group-home-dir={r.directory}")
+    await p.execute("SET server_id = 7, gtid_domain_id = 3", "CREATE DATABASE imported")
+    async with managed(fleet, tmp_path) as suite:
+        await start(suite, f"server rebuild {r.endpoint}")
+        failed = await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_FAILED)
+        assert re.search(r"innodb_log_group_home_dir.*its data is unchanged", failed.error)
+        await newest(suite, pb.RECOVERY_KIND_REJOIN)
+
+        await r.shutdown()
+        (r.directory / "ib_logfile0").rename(r.data / "ib_logfile0")
+        await r.start()
+        await suite.caught_up()
+        await start(suite, f"server rebuild {r.endpoint}")
+        await newest(suite, pb.RECOVERY_KIND_REBUILD)
+        await insert(p, 2)
+        await eventually(lambda: has_rows(r, 1, 2), within=30)
+
+
+@pytest.mark.mariadb
+async def test_failed_check_changes_nothing_and_failed_hook_that_wrote_needs_a_rebuild(
+    lab: Lab, tmp_path: Path
+) -> None:
+    _, r = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+    account = fleet.credentials.replication
+    script = f"cd {tmp_path}; touch begun; until [ -e ended ]; do sleep 0.1; done; exit 1"
+    hook = {"name": "dump", "exec": {"argv": ["/bin/sh", "-c", script]}, "check": ["/bin/ls", f"{tmp_path}/ssh-key"]}
+    settings = {
+        "PRIMACY_ALL_MYSQL_REPLICATION_USER": account.user,
+        "PRIMACY_ALL_MYSQL_REPLICATION_PASSWORD_FILE": str(account.password_file(tmp_path)),
+        "PRIMACY_RECOVERY_HOOKS": json.dumps({"rebuild": [hook]}),
+    }
+    async with Suite(fleet, tmp_path / "suite", nodes=1, settings=settings) as suite:
+        await suite.settled(fleet)
+
+        async def is_reported() -> bool:
+            return "ssh-key" in (await suite.node(1).health()).clusters[0].rebuild_obstacle
+
+        await eventually(is_reported, within=90)
+        await start(suite, f"server rebuild {r.endpoint}")
+        refused = await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_FAILED)
+        assert refused.steps[-1].kind == pb.STEP_KIND_PREPARE
+
+        (tmp_path / "ssh-key").touch()
+        await start(suite, f"server rebuild {r.endpoint}")
+        await eventually((tmp_path / "begun").exists, within=60)
+        await r.execute("SET GLOBAL tx_read_only = OFF")
+        await r.execute("SET sql_log_bin = 0", "TRUNCATE app.writes", timeout_s=30)
+        (tmp_path / "ended").touch()
+        failed = await newest(suite, pb.RECOVERY_KIND_REBUILD, state=pb.Recovery.STATE_FAILED)
+        assert "its data may be gone" in failed.error

@@ -85,6 +85,9 @@ class FakeExecutor:
     async def gtid_position_at(self, instance: Instance, place: BinlogPosition) -> str | None:
         return None
 
+    async def data_fingerprint(self, instance: Instance) -> object | None:
+        return None
+
     def donor_login(self) -> tuple[str, str]:
         return "primacy", ""
 

@@ -727,6 +727,21 @@ def test_unsupported_series_is_named() -> None:
     assert said(report, "version-unsupported") == [("r1", NOTE, ())]
 
 
+@pytest.mark.parametrize(
+    ("flavor", "version", "remedy"),
+    [(MARIA, "11.4.5-MariaDB", "upgrade to 11.8;"), (MARIA, "12.3.3-MariaDB", "try a"), (MY, "26.10.0", "try a")],
+)
+def test_no_upgrade_to_an_older_series_is_advised(flavor: Flavor, version: str, remedy: str) -> None:
+    report = looked_at(flavor, {R1: instance(version=version)})
+    (advice,) = (advice for advice in report.advice if advice.check == "version-unsupported")
+    assert advice.remedy.startswith(remedy)
+
+
+def test_binary_log_inside_innodb_is_named_and_needs_no_sync_binlog() -> None:
+    report = looked_at(MARIA, {R1: variables(binlog_storage_engine="innodb", sync_binlog="0")})
+    assert (said(report, "binlog-storage-engine"), said(report, "sync-binlog")) == ([("r1", WARNING, ())], [])
+
+
 def test_server_without_a_site_is_named_if_others_have_one() -> None:
     report = looked_at(MY, {P: instance(data_center="dc1"), R2: instance(data_center="dc2")})
     assert said(report, "site") == [("r1", WARNING, ())]

@@ -57,7 +57,25 @@ def _log_filters(subject: Subject) -> Verdict:
     return Fault("; ".join(filters), remedy="remove it from the option file, then restart") if filters else None
 
 
+def _has_log_files(subject: Subject) -> bool:
+    """Return whether a server has the usual binary log. Since 12.3, MariaDB can keep it inside InnoDB instead."""
+    return (subject.server.variables or {}).get("binlog_storage_engine", "").lower() != "innodb"
+
+
+def _log_engine(subject: Subject) -> Verdict:
+    if _has_log_files(subject):
+        return None
+    return Fault("binlog_storage_engine = innodb", remedy="remove it from the option file, then restart")
+
+
 BINARY_LOG_RULES: Final = (
+    Problem(
+        "binlog-storage-engine",
+        Impact.SLOWS,
+        "a binary log inside InnoDB rules out semi-sync and so every durability but async, the agent's rescue, rewind"
+        " and copy, and the export of errant transactions",
+        _log_engine,
+    ),
     Problem(
         "enforce-gtid-consistency",
         Impact.SLOWS,
@@ -98,7 +116,7 @@ BINARY_LOG_RULES: Final = (
         "sync-binlog",
         Impact.SLOWS,
         "after a crash of the host, its binary log may lack committed transactions",
-        Wanted(("sync_binlog",), is_number(lambda value: value == 1), "1"),
+        Wanted(("sync_binlog",), is_number(lambda value: value == 1), "1", where=_has_log_files),
     ),
     Problem(
         "flush-log-at-commit",
@@ -142,7 +160,7 @@ def _where_used(judge: Callable[[Subject], Verdict]) -> Callable[[Subject], Verd
 
 
 def _unused(subject: Subject) -> Verdict:
-    if not subject.is_primary or subject.instance.group is not None or _in_use(subject):
+    if not subject.is_primary or subject.instance.group is not None or _in_use(subject) or not _has_log_files(subject):
         return None
     return Fault("no server of the cluster uses it", remedy="set a durability, see docs/how-to/durability.md")
 

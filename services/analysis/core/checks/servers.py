@@ -111,8 +111,11 @@ def _supported(subject: Subject) -> Verdict:
     supported = _SUPPORTED[subject.dialect.mariadb]
     if not instance.version_numbers or instance.version_numbers in supported:
         return None
-    series = " or ".join(f"{major}.{minor}" for major, minor in supported)
-    return Fault(f"it runs {instance.version}", remedy=f"upgrade to {series}; until then, try a switchover")
+    if series := " or ".join(
+        f"{major}.{minor}" for major, minor in supported if (major, minor) > instance.version_numbers
+    ):
+        return Fault(f"it runs {instance.version}", remedy=f"upgrade to {series}; until then, try a switchover")
+    return Fault(f"it runs {instance.version}, which is newer than tested", remedy="try a switchover")
 
 
 def errant_unknown(subject: Subject) -> Verdict:

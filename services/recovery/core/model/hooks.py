@@ -111,6 +111,7 @@ class Hook:
     on_failure: OnFailure | None = None
     background: bool = False
     attempts: int = DEFAULT_ATTEMPTS
+    check: RunProgram | None = None
 
     @property
     def subject(self) -> str:

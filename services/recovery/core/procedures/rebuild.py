@@ -221,11 +221,11 @@ def plan_rebuild(situation: Situation) -> Plan:
             step_on(server, StepKind.COPY, clone_operations(donor.key), source=donor.key),
         ]
     else:
-        by_agents = BY_AGENTS if agent_donors else ""
+        means = BY_AGENTS if agent_donors else situation.rebuild_hook
         steps = [
-            step_on(server, StepKind.PREPARE, source=donor.key, subject=by_agents),
+            step_on(server, StepKind.PREPARE, source=donor.key, subject=means),
             *unblocking,
-            step_on(server, StepKind.COPY, source=donor.key, subject=by_agents or situation.rebuild_hook),
+            step_on(server, StepKind.COPY, source=donor.key, subject=means),
         ]
     return situation.plan(primary.key, steps, NO_PROMOTION, followers=(server.key,))
 

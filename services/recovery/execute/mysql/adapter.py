@@ -88,6 +88,7 @@ class MysqlSession(SqlSession):
     referenced_tables = tables.referenced_tables
     have_rows = tables.have_rows
     clone_history = queries.clone_history
+    change_count = queries.change_count
     gtid_position_at = queries.gtid_position_at
     clone_progress = queries.clone_progress
 

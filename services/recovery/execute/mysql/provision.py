@@ -6,7 +6,7 @@ It belongs to no cluster yet, so this is not a step of a recovery. Each statemen
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
 from datetime import timedelta
@@ -14,13 +14,15 @@ from typing import Final
 
 from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.errors import LeaseLost, WorkRefused
+from services.recovery.core.servers.replicate_from import FORMAT_ORDER
 from services.recovery.execute.mysql.queries import ANY_TABLE
 from services.recovery.ports import AdminLogin, CheckVersion
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import MASK, Dialect, literal
-from services.shared.mysql.errors import MysqlError
+from services.shared.mysql.errors import MysqlError, ServerUnreachable
 from services.shared.mysql.gtid import GTID_MODES
 from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS, account_statements
+from services.shared.mysql.read_only import parse_switch
 from services.shared.mysql.results import Row
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.logs import TaskThreads
@@ -29,10 +31,12 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
 _TIMEOUT: Final = timedelta(seconds=5)
-_VARIABLES: Final = (
-    "SHOW GLOBAL VARIABLES WHERE Variable_name IN"
-    " ('server_id', 'log_bin', 'log_slave_updates', 'log_replica_updates', 'gtid_mode', 'super_read_only', 'version')"
+_VARIABLES: Final = "SHOW GLOBAL VARIABLES"
+_AS_ON_PRIMARY: Final = (
+    *("binlog_format", "gtid_domain_id", "gtid_strict_mode", "sync_binlog"),
+    *("max_connections", "max_allowed_packet", "sql_mode", "character_set_server", "collation_server"),
 )
+"""A server that needs a restart anyway is told to take these from the primary, so that it needs no second one."""
 
 
 async def provision(
@@ -54,7 +58,7 @@ async def provision(
     recovery = replace(recovery, connect_timeout=_TIMEOUT, read_timeout=_TIMEOUT)
     admin = replace(recovery, user=login.user, password=login.password, read_password=None, accepted_passwords=[])
     try:
-        version = await asyncio.wrap_future(threads.submit(_version, endpoint, admin, primary, members))
+        version = await asyncio.wrap_future(threads.submit(_version, recovery, endpoint, admin, primary, members))
         await check(version)
         work = threads.submit(_provision, recovery, reader, endpoint, admin, primary, members, guard)
         return await asyncio.wrap_future(work)
@@ -69,21 +73,50 @@ async def provision(
         threads.shutdown(wait=False)
 
 
-def _version(endpoint: InstanceKey, admin: ConnectionSettings, primary: Instance, members: Sequence[Instance]) -> str:
+def _version(
+    recovery: ConnectionSettings,
+    endpoint: InstanceKey,
+    admin: ConnectionSettings,
+    primary: Instance,
+    members: Sequence[Instance],
+) -> str:
     """Return the version of a server that can be prepared."""
-    with closing(MysqlConnection.connect(endpoint, admin)) as server:
-        return _inspect(server, endpoint, primary, members)[0]["version"]
+    with closing(MysqlConnection.connect(primary.key, recovery)) as source:
+        of_primary = _by_name(source.query(_VARIABLES))
+    try:
+        with closing(MysqlConnection.connect(endpoint, admin)) as server:
+            return _inspect(server, endpoint, primary, of_primary, members)[0]["version"]
+    except ServerUnreachable as error:
+        if primary.flavor is not Flavor.MARIADB:
+            raise
+        options = {"bind_address": "*", "server_id": str(max(member.server_id for member in members) + 1)}
+        problem = f"{endpoint} cannot be reached ({error.problem}). A new installation listens only on 127.0.0.1, and"
+        raise _needs_options(problem, options | _log_options({}, is_mariadb=True), {}, of_primary) from None
 
 
 def _inspect(
-    server: MysqlConnection, endpoint: InstanceKey, primary: Instance, members: Sequence[Instance]
+    server: MysqlConnection,
+    endpoint: InstanceKey,
+    primary: Instance,
+    of_primary: Mapping[str, str],
+    members: Sequence[Instance],
 ) -> tuple[dict[str, str], list[str]]:
-    """Return the variables of a blank server, and the settings that it needs; or raise `WorkRefused`."""
+    """Return the variables of a blank server, and those to persist, in order; or raise `WorkRefused`."""
     for table in server.query(ANY_TABLE):
         raise WorkRefused(f"{endpoint} is not blank: it has the table {table['name']}; nothing was changed")
-    variables = _by_name(server.query(_VARIABLES))
-    others = [member for member in members if member.key != endpoint]
-    return variables, _settings(endpoint, Dialect.of_session(server.server_version), variables, primary, others)
+    variables, dialect = _by_name(server.query(_VARIABLES)), Dialect.of_session(server.server_version)
+    if dialect.mariadb is not (primary.flavor is Flavor.MARIADB):
+        raise WorkRefused(f"{endpoint} is of another flavor than {primary.key}, which runs {primary.version}")
+    taken = {0, *(member.server_id for member in members if member.key != endpoint)}
+    dynamic = {"server_id": str(max(taken) + 1)} if int(variables["server_id"]) in taken else {}
+    if FORMAT_ORDER[variables.get("binlog_format", "ROW")] < FORMAT_ORDER[of_primary.get("binlog_format", "ROW")]:
+        dynamic["binlog_format"] = of_primary.get("binlog_format", "ROW")
+    if options := ({} if dialect.persists_variables else dynamic) | _log_options(variables, is_mariadb=dialect.mariadb):
+        raise _needs_options(str(endpoint), options, variables, of_primary)
+    settings = [f"{name} = {value}" for name, value in dynamic.items()]
+    if steps := GTID_MODES[GTID_MODES.index(variables.get("gtid_mode", "ON")) + 1 :]:
+        settings += ["enforce_gtid_consistency = ON", *(f"gtid_mode = {mode}" for mode in steps)]
+    return variables, settings
 
 
 def _provision(
@@ -97,9 +130,10 @@ def _provision(
 ) -> list[str]:
     with closing(MysqlConnection.connect(primary.key, recovery)) as source:
         accounts = list(_accounts(source, recovery, reader))
+        of_primary = _by_name(source.query(_VARIABLES))
     with closing(MysqlConnection.connect(endpoint, admin)) as server:
-        variables, settings = _inspect(server, endpoint, primary, members)
-        unlock = ["SET GLOBAL super_read_only = OFF"] if variables.get("super_read_only") == "ON" else []
+        variables, settings = _inspect(server, endpoint, primary, of_primary, members)
+        unlock = ["SET GLOBAL super_read_only = OFF"] if parse_switch(variables.get("super_read_only")) else []
         for statement in ("SET sql_log_bin = 0", *unlock, *accounts, *(f"SET PERSIST {line}" for line in settings)):
             guard.check(nanoseconds(timedelta()))
             server.query(statement)
@@ -123,20 +157,19 @@ def _by_name(rows: Sequence[Row]) -> dict[str, str]:
     return {str(row["Variable_name"]).replace("slave", "replica"): str(row["Value"]) for row in rows}
 
 
-def _settings(
-    endpoint: InstanceKey, dialect: Dialect, variables: dict[str, str], primary: Instance, others: Sequence[Instance]
-) -> list[str]:
-    """Return the variables to persist, in order; refuse if the server needs lines in its option file."""
-    if dialect.mariadb is not (primary.flavor is Flavor.MARIADB):
-        raise WorkRefused(f"{endpoint} is of another flavor than {primary.key}, which runs {primary.version}")
-    taken = {0, *(member.server_id for member in others)}
-    settings = [f"server_id = {max(taken) + 1}"] if int(variables["server_id"]) in taken else []
-    logging = {"log_bin": "log_bin", "log_replica_updates": "log_slave_updates" if dialect.mariadb else ""}
-    lines = [option or name for name, option in logging.items() if variables.get(name) != "ON"]
-    if lines := lines + ([] if dialect.persists_variables else settings):
-        raise WorkRefused(
-            f"{endpoint} needs these lines under [mysqld] in its option file, and a restart: {'; '.join(lines)}"
-        )
-    if steps := GTID_MODES[GTID_MODES.index(variables.get("gtid_mode", "ON")) + 1 :]:
-        settings += ["enforce_gtid_consistency = ON", *(f"gtid_mode = {mode}" for mode in steps)]
-    return settings
+def _log_options(variables: Mapping[str, str], *, is_mariadb: bool) -> dict[str, str]:
+    """Return the options that a server lacks for a complete binary log."""
+    options = {} if parse_switch(variables.get("log_bin")) else {"log_bin": "binlog"}
+    if not parse_switch(variables.get("log_replica_updates")):
+        options["log_slave_updates" if is_mariadb else "log_replica_updates"] = "ON"
+    return options
+
+
+def _needs_options(
+    subject: str, required: Mapping[str, str], variables: Mapping[str, str], of_primary: Mapping[str, str]
+) -> WorkRefused:
+    """Return the refusal that ends with one option file for all that a server lacks."""
+    differing = (name for name in _AS_ON_PRIMARY if name in of_primary and variables.get(name) != of_primary[name])
+    options = {**required, "read_only": "ON", **{name: of_primary[name] or "''" for name in differing}}
+    lines = "\n".join(f"{name} = {value}" for name, value in options.items())
+    return WorkRefused(f"{subject} needs these lines in its option file, and a restart:\n\n[mysqld]\n{lines}")

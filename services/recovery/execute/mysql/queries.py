@@ -1031,6 +1031,16 @@ def clone_history(session: SqlSession) -> CloneHistory:
     return CloneHistory({row["BEGIN_TIME"] for row in completed}, drops)
 
 
+_CHANGES: Final = (
+    "SHOW GLOBAL STATUS WHERE Variable_name REGEXP"
+    " '^Com_(alter|binlog|clone|create|delete|drop|grant|import|insert|load|rename|replace|revoke|truncate|update)'"
+)
+
+
+def change_count(session: SqlSession) -> int:
+    return sum(int(row["Value"]) for row in session.query(_CHANGES)[0])
+
+
 _LOG_SCAN: Final = timedelta(minutes=2)
 """The server reads the file from its start, which may be a gigabyte."""
 

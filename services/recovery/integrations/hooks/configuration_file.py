@@ -114,7 +114,16 @@ def _hook(point: HookPoint, message: pb.Hook) -> Hook:
     if message.attempts > MOST_ATTEMPTS:
         raise _Wrong(("attempts",), f"is more than {MOST_ATTEMPTS}")
     attempts = message.attempts or DEFAULT_ATTEMPTS
-    return Hook(point, message.name, _action(message), timeout, on_failure, message.background, attempts)
+    check = _check(point, message) if message.check else None
+    return Hook(point, message.name, _action(message), timeout, on_failure, message.background, attempts, check)
+
+
+def _check(point: HookPoint, message: pb.Hook) -> RunProgram:
+    if point is not HookPoint.REBUILD:
+        raise _Wrong(("check",), "is allowed only for the rebuild hook")
+    for (_, *place), problem in _wrong_arguments(tuple(message.check)):
+        raise _Wrong(("check", *place), problem)
+    return RunProgram(tuple(message.check), dict(message.exec.environment))
 
 
 def _action(message: pb.Hook) -> Action:

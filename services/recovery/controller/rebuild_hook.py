@@ -1,0 +1,65 @@
+"""Runs the check that a `rebuild` hook declares: before each rebuild, and long before one is needed."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from datetime import timedelta
+from typing import Final, NoReturn
+
+from services.recovery.controller.node import RecoveryNode
+from services.recovery.core.model.hooks import Hook, HookCall, HookFacts, HookPoint
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.procedures.rebuild import is_cloned
+from services.recovery.core.steps.operations import dialect_of
+from services.shared.runtime.clock import monotonic_s
+from services.shared.topology.key import InstanceKey
+
+_TIMEOUT: Final = timedelta(seconds=30)
+_TICK_S, _RETRY_S, _PERIOD_S = 2.0, 60.0, 600.0
+
+
+async def why_hook_would_fail(node: RecoveryNode, cluster_id: str, servers: Iterable[InstanceKey]) -> str:
+    """Return the first failure of the check on some servers; empty if there is none, or no check."""
+    for check in _checks(node):
+        for server in servers:
+            facts = HookFacts(Recovery("", RecoveryKind.REBUILD, cluster_id, server, node=node.name))
+            if not (outcome := await node.side_effects.call(HookCall(check, facts, idempotency_key=""))).succeeded:
+                return f"on {node.name}, the check of the `rebuild` hook fails for {server}: {outcome.text}"
+    return ""
+
+
+def _checks(node: RecoveryNode) -> list[Hook]:
+    hooks = node.side_effects.hooks.at(HookPoint.REBUILD)
+    return [Hook(hook.point, f"{hook.name}.check", hook.check, _TIMEOUT) for hook in hooks if hook.check]
+
+
+class RebuildHookChecks:
+    """Checks the running servers that would not be cloned, one at a time.
+
+    Attributes:
+        failures: The result for each cluster, by its ID; empty = the check has passed.
+    """
+
+    def __init__(self, node: RecoveryNode) -> None:
+        self.failures: dict[str, str] = {}
+        self._node = node
+        self._due_s: dict[str, float] = {}
+
+    async def run(self) -> NoReturn:
+        if not _checks(self._node):
+            await asyncio.Event().wait()
+        while True:
+            await asyncio.sleep(_TICK_S)
+            for cluster_id in list(self._node.state.primaries):
+                if self._due_s.get(cluster_id, 0) <= monotonic_s():
+                    await self._check(cluster_id)
+
+    async def _check(self, cluster_id: str) -> None:
+        node = self._node
+        running = [member for member in node.state.snapshot.members(cluster_id) if member.reading.last_check_valid]
+        policy = node.policies.policy(cluster_id)
+        servers = [server.key for server in running if not is_cloned(dialect_of(server), policy)]
+        self.failures[cluster_id] = failure = await why_hook_would_fail(node, cluster_id, servers)
+        self._due_s[cluster_id] = monotonic_s() + (_RETRY_S if failure or not running else _PERIOD_S)
