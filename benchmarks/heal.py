@@ -5,6 +5,8 @@ started again, in the way of their units. No command is given. Each run hits the
 
 With agents, a rewind removes what the old primary alone has. Without them, the policy allows a rebuild for that.
 `AGENT=1` or `AGENT=0` measures one of the two, and `FLAVOR=mariadb` one flavor.
+
+The copy of MariaDB by agents follows; see `agent_copy.py`. `MODE=power-cut` or `MODE=copy` measures one of the two.
 """
 
 from __future__ import annotations
@@ -27,6 +29,7 @@ import pymysql
 from primacy.recovery.v1 import health_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
+from benchmarks.agent_copy import measure_copies
 from benchmarks.report import progress, report, report_value
 from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
@@ -48,7 +51,15 @@ _RETRIED: Final = (grpc.aio.AioRpcError, pymysql.MySQLError)
 
 
 async def main() -> None:
-    runs, flavor, agent = int(os.environ.get("RUNS") or 10), os.environ.get("FLAVOR"), os.environ.get("AGENT")
+    runs, mode = int(os.environ.get("RUNS") or 10), os.environ.get("MODE")
+    if mode != "copy":
+        await _measure_power_cuts(runs)
+    if mode != _MODE and os.environ.get("FLAVOR") != "mysql" and os.environ.get("AGENT") != "0":
+        await measure_copies(runs)
+
+
+async def _measure_power_cuts(runs: int) -> None:
+    flavor, agent = os.environ.get("FLAVOR"), os.environ.get("AGENT")
     for measured in [Flavor(flavor)] if flavor else Flavor:
         for has_agents in [agent == "1"] if agent else (True, False):
             with tempfile.TemporaryDirectory() as directory:

@@ -28,7 +28,7 @@ from lab.sites import Server, require_privileges
 from lab.sites.application import LOCAL_PROXY, Application, Ledger
 from lab.sites.network import Network, address
 from services.shared.mysql.binlog import HEADER, MAGIC, Kind
-from tests.install.machine import Machine
+from tests.install.machine import Machine, until_success
 from tests.install.page import Command, commands_of
 from tests.install.servers import start_servers
 
@@ -39,7 +39,6 @@ _ROUTER_STEP: Final = "5. Route the application"
 _MOST_COMMANDS: Final = 3
 _MOST_LINES: Final = 10
 _WITHIN_S: Final = 300.0
-_PAUSE_S: Final = 2.0
 _TOKEN: Final = re.compile(r"primacy_(?:join|router)_[\w-]+")
 _SERVICE_PIDS: Final = "systemctl show --value --property MainPID 'primacy@*.service'"
 _AGENT_LOG: Final = "journalctl -o cat _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID primacy-agent)"
@@ -120,7 +119,7 @@ class Installation:
             return
         machine = self.systems[command.host]
         text = command.text.replace("TOKEN", self._tokens.pop(0)) if "TOKEN" in command.text else command.text
-        output = await (_until_success(machine, text) if command.only_checks else machine.run(text))
+        output = await (until_success(machine, text) if command.only_checks else machine.run(text))
         self._tokens += _TOKEN.findall(output)
         if text.startswith("primacy"):
             print(_TOKEN.sub("TOKEN", output), end="", flush=True)
@@ -129,7 +128,7 @@ class Installation:
         """Wait until a node reports a healthy cluster and three serving nodes; return its report."""
 
         async def status() -> Any:
-            report = json.loads(await _until_success(machine, "primacy status --full --output json"))
+            report = json.loads(await until_success(machine, "primacy status --full --output json"))
             assert [set(node["health"].values()) for node in report["nodes"]] == [{"serving"}] * 3, report["nodes"]
             return report
 
@@ -155,7 +154,7 @@ class Installation:
         # HAProxy saves the route that is in force, so the owner of that file is the user of its process.
         routes = "/var/lib/haproxy/primacy.routes"
         route = f" current [^ ]*={primary.host.address} "
-        await _until_success(self.router, f"grep '{route}' {routes}; [ $(stat --format %U {routes}) = haproxy ]")
+        await until_success(self.router, f"grep '{route}' {routes}; [ $(stat --format %U {routes}) = haproxy ]")
 
 
 async def _install(installation: Installation, package: Path) -> dict[str, object]:
@@ -200,7 +199,7 @@ async def _heal(installation: Installation, old_primary: Server) -> None:
 
 
 async def _await_agent(installation: Installation, event: str, count: int = 1) -> None:
-    await _until_success(installation.agent, f"[ $({_AGENT_LOG} | grep -c {event}) -ge {count} ]")
+    await until_success(installation.agent, f"[ $({_AGENT_LOG} | grep -c {event}) -ge {count} ]")
 
 
 async def _add_agent(installation: Installation) -> None:
@@ -261,7 +260,7 @@ async def _upgrade_nodes(installation: Installation) -> None:
     old_pids = {machine: await _service_pids(machine) for machine in machines}
 
     async def fail_over() -> Server:
-        await _until_success(second, f"! test -e /proc/{min(old_pids[second])}")
+        await until_success(second, f"! test -e /proc/{min(old_pids[second])}")
         return await _kill_primary(installation)
 
     commands = commands_of("how-to/upgrade.md", "Nodes")
@@ -370,17 +369,6 @@ async def _empty_systems() -> AsyncIterator[Installation]:
                 with contextlib.suppress(AssertionError):
                     print(f"--- {machine}", await machine.run("journalctl -u 'primacy*' -u haproxy -n 40"), sep="\n")
             raise
-
-
-async def _until_success(machine: Machine, command: str) -> str:
-    async def attempt() -> list[str]:
-        try:
-            return [await machine.run(command)]
-        except AssertionError:
-            await asyncio.sleep(_PAUSE_S)  # Each attempt starts Python.
-            raise
-
-    return (await eventually(attempt, within=_WITHIN_S, message=command))[0]
 
 
 def _statements(script: str) -> list[str]:

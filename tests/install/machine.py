@@ -26,6 +26,7 @@ _SUITE: Final = "bookworm"
 _NSPAWN: Final = PackageSource("systemd-container", _SUITE, ("systemd-container",), "")
 _BOOT_S: Final = 120.0
 _COMMAND_S: Final = 600.0
+_WITHIN_S, _PAUSE_S = 300.0, 2.0
 _REBOOT_EXIT: Final = 133
 """The exit code with which systemd-nspawn asks its supervisor for a restart."""
 _ENVIRONMENT: Final = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": "/root"}
@@ -71,10 +72,25 @@ def empty_debian() -> Path:
     return root
 
 
+def debian_with_downloads(*packages: str) -> Path:
+    """Return the root directory of that system, in which `apt install` finds some packages without a network."""
+    root = cache_directory() / "-".join(("debian", _SUITE, *packages))
+    with made_once(root) as scratch:
+        if scratch:
+            run("cp", "--archive", f"{empty_debian()}/.", scratch)
+            (scratch / "etc/apt/apt.conf.d/test").write_text('APT::Install-Recommends "false";\n')
+            apt = ("apt-get", "--quiet=2", f"-oDir={scratch}", f"-oDir::State::status={scratch}/var/lib/dpkg/status")
+            subprocess.run([*apt, "update"], check=True)
+            subprocess.run([*apt, "install", "--download-only", "--no-install-recommends", *packages], check=True)
+    return root
+
+
 class Machine:
     """One system. It ends with this process at the latest."""
 
-    def __init__(self, name: str, host: Host, directory: Path, addresses: Mapping[str, str]) -> None:
+    def __init__(
+        self, name: str, host: Host, directory: Path, addresses: Mapping[str, str], image: Path | None = None
+    ) -> None:
         """Install it in a new directory; `addresses` are the entries of its /etc/hosts, by name."""
         self.name = name
         self.root = directory / "root"
@@ -84,7 +100,7 @@ class Machine:
         self._power: subprocess.Popen[bytes] | None = None
         self._init_pid = 0
         directory.mkdir()
-        run("cp", "--archive", empty_debian(), self.root)
+        run("cp", "--archive", image or empty_debian(), self.root)
         (self.root / "etc/hostname").write_text(f"{name}\n")
         (self.root / "etc/dpkg/dpkg.cfg.d/test").write_text("force-unsafe-io\n")  # All systems share one disk.
         entries = {"localhost": "127.0.0.1", name: "127.0.1.1", **addresses}  # As Debian's installer writes them.
@@ -155,6 +171,19 @@ class Machine:
         if self._power is not None:
             self._power.communicate(timeout=_BOOT_S)
             self._power = None
+
+
+async def until_success(machine: Machine, command: str) -> str:
+    """Repeat a command until it succeeds, and return its output."""
+
+    async def attempt() -> list[str]:
+        try:
+            return [await machine.run(command)]
+        except AssertionError:
+            await asyncio.sleep(_PAUSE_S)  # Each attempt starts Python.
+            raise
+
+    return (await eventually(attempt, within=_WITHIN_S, message=command))[0]
 
 
 def _cgroups() -> Path:

@@ -57,6 +57,8 @@ from services.shared.runtime.system import new_uuid
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
+_AGENT_CHECK_S: Final = 10
+"""An agent needs up to this long to find and check a server that was just restarted for `add`."""
 _AGAIN_S: Final = 0.5
 _WAIT_FOR_WRITES: Final = timedelta(minutes=5)
 _SWITCHOVERS_AT_ONCE: Final = 4
@@ -232,6 +234,10 @@ class PlannedWorkRequests:
 
     async def _require_copy(self, place: Workplace, endpoint: InstanceKey, site: str, version: str) -> None:
         """Refuse a blank server whose copy would be refused, before it gets accounts and settings."""
+        for _ in range(_AGENT_CHECK_S):
+            if (host := self._node.agents.copy_host(endpoint)) is None or not host.obstacle:
+                break
+            await asyncio.sleep(1)
         plan = await self._app.requests.plan_rebuild_as_member(
             drains.as_prepared(place, endpoint, version), place.record
         )

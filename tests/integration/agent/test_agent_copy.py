@@ -12,10 +12,19 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.agent import Agent, copying_agent
+from lab.nodes.outcome import is_strict_in_force
 from lab.nodes.suite import Suite
 from lab.writer import Writer
 from services.agent.data_directory import DataDirectory
-from tests.integration.suite.test_suite_rebuild import has_rows, newest, run, start
+from services.shared.registry.policy import Durability
+from tests.integration.suite.test_suite_rebuild import (
+    crash_with_waiting_commit,
+    has_rows,
+    is_healthy,
+    newest,
+    run,
+    start,
+)
 from tests.support.recovery.lab_world import insert
 
 pytestmark = [pytest.mark.mariadb, pytest.mark.timeout(400)]
@@ -140,3 +149,21 @@ async def test_new_leader_repeats_a_copy(lab: Lab, tmp_path: Path) -> None:
         await newest(suite, pb.RECOVERY_KIND_REBUILD)
         await insert(p, 1)
         await eventually(lambda: has_rows(r, 1), within=30)
+
+
+async def test_crashed_primary_with_an_unacknowledged_commit_is_copied_automatically(lab: Lab, tmp_path: Path) -> None:
+    p, *_ = fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB, semi_sync=True, options=["--read-only"])
+    await p.execute("SET GLOBAL read_only = OFF")
+    await insert(p, 1)
+    async with managed(fleet, tmp_path) as (suite, agents):
+        await suite.set_policy(durability=Durability.STRICT)
+        await eventually(lambda: is_strict_in_force(suite.node(1)), within=60)
+        await eventually(lambda: is_healthy(suite), within=60)
+        agents[p].kill()
+        await crash_with_waiting_commit(suite, fleet)
+        await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)
+        await p.start()
+        agents[p].start()
+        await newest(suite, pb.RECOVERY_KIND_REBUILD)
+        assert await has_rows(p, 1)
+        await eventually(lambda: is_healthy(suite), within=60)

@@ -83,12 +83,13 @@ async def side_of(server: LabInstance) -> AsyncIterator[Side]:
 async def test_server_does_not_start_until_an_interrupted_swap_is_complete(lab: Lab, tmp_path: Path) -> None:
     p, r = await lab.deploy("p -> r", flavor=Flavor.MARIADB, options_for={"r": [f"--log-bin={tmp_path}/bin.log"]})
     await r.execute("STOP SLAVE", "RESET SLAVE ALL", "CREATE DATABASE errant")
+    await p.execute("GRANT RELOAD, PROCESS, LOCK TABLES, BINLOG MONITOR ON *.* TO copier IDENTIFIED BY 'secret'")
     await insert(p, 1)
     with p.connect() as unfinished:
         unfinished.begin()
         unfinished.query("INSERT INTO app.writes (id) VALUES (2)")
         async with side_of(p) as donor, side_of(r) as recipient:
-            await recipient.receive_from(donor)
+            await recipient.receive_from(donor, user="copier", password="secret")
             with pytest.raises(Refused, match="out of sequence"):
                 await recipient.order(swap={})
             await recipient.complete(finish={"position": ["0-2-9", "3-7-1"], "history": ["0-1-5"]})

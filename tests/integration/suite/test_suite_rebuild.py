@@ -38,7 +38,7 @@ FLAVORS = [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for 
 
 
 async def run(suite: Suite, line: str) -> Done:
-    return await primacy(*line.split(), environment={"PRIMACY_NODES": str(suite.node(1).node)})
+    return await primacy(*line.split(), environment={"PRIMACY_NODES": str(suite.node(1).node)}, within_s=120)
 
 
 async def newest(suite: Suite, kind: int, *, state: int = pb.Recovery.STATE_SUCCEEDED) -> pb.Recovery:
