@@ -25,6 +25,7 @@ from services.shared.runtime.nodes import Service
 from tests.support.release_stores import STORES
 
 _WITHIN_S: Final = 180
+_NEW_FEATURE: Final = "policy set shop --degrade-after 5s --reason test"
 _PREVIOUS: Final = STORES / re.findall(r"^## (\S+)", (REPOSITORY / "CHANGELOG.md").read_text(), re.MULTILINE)[1]
 
 
@@ -124,6 +125,8 @@ async def test_nodes_are_upgraded_one_by_one(lab: Lab, tmp_path: Path, previous:
             await install(suite, first, REPOSITORY)
             await run(first, f"server downtime end {fleet['c'].endpoint}")
             await fail_over(suite, fleet, writer, leader=third)
+            refusal = await primacy(*_NEW_FEATURE.split(), "--nodes", str(first.node), within_s=_WITHIN_S)
+            assert "finish the upgrade first" in refusal.err, refusal
             await await_agreement(suite, old_version)
 
             await install(suite, second, REPOSITORY)
@@ -138,6 +141,7 @@ async def test_nodes_are_upgraded_one_by_one(lab: Lab, tmp_path: Path, previous:
             await await_agreement(suite, old_version)
             await run(first, "node raise-version")
             await await_agreement(suite, MAX_GROUP_VERSION)
+            await run(first, _NEW_FEATURE)
 
         assert await writer.lost_ids(primary) == ()
         assert "17s" in await run(third, "policy list --output json")
