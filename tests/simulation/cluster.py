@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
@@ -14,7 +13,6 @@ from tests.simulation.model.session import Account
 from tests.simulation.model.world import World
 
 _WAIT_S: Final = 2.0
-_PROFILE_S: Final = 60.0
 _LAG_S: Final = 2.0
 
 
@@ -83,7 +81,6 @@ class Cluster:
         passed_over: Those of them that were owed; primacy must not adopt the server while a member has them.
         touched: Members that a person has changed, and whose repair is therefore not owed.
         edited: Rows that a person has written on a replica, or has skipped there.
-        quick_skip_s: When a transaction was last skipped by SQL within one probe interval of its error.
         forgotten: Members that are gone, and that an operator has removed.
         replaced: Former primaries that have not been attached to a successor.
         destroyed: Rows of which a fault has destroyed every copy.
@@ -111,7 +108,6 @@ class Cluster:
     passed_over: set[int] = field(default_factory=set)
     touched: set[Server] = field(default_factory=set)
     edited: set[int] = field(default_factory=set)
-    quick_skip_s: float = -math.inf
     forgotten: set[Server] = field(default_factory=set)
     replaced: set[Server] = field(default_factory=set)
     destroyed: set[int] = field(default_factory=set)
@@ -236,11 +232,6 @@ class Cluster:
             is_expected = not member.is_gone and (member not in self.strays or self._has_returned(member))
             if member is not primary and is_expected:
                 yield from self._defects_of(member, primary)
-
-    @property
-    def has_recent_skip(self) -> bool:
-        """Whether a skip between two probes may still be unknown: discovery looks for its trace once a minute."""
-        return self.world.now_s - self.quick_skip_s < _PROFILE_S
 
     def _has_returned(self, stray: Server) -> bool:
         """Return whether a stray replicates again; the import that it had as the primary does not count."""

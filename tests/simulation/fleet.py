@@ -14,7 +14,6 @@ from lab import parse_topology
 from lab.sites import OptionFile, SemiSync
 from lab.topology import InstanceSpec
 from services.shared.runtime.assembly import Api
-from tests.faults.plan import Action
 from tests.simulation.agent import Agent
 from tests.simulation.checker import Checker
 from tests.simulation.clients import Application, Router
@@ -65,9 +64,7 @@ class Fleet:
         self.installation.sites = SITES[-scenario.node_count :]
         self.installation.is_watched = scenario.is_watched
         self.installation.labels_query = scenario.labels_query
-        self.installation.compares = any(
-            event.fault in COMPARED or event.fault.action is Action.SKIP_BY_SQL for event in scenario.events
-        )
+        self.installation.compares = any(event.fault in COMPARED for event in scenario.events)
         self.installation.hook_points += ("post_failover",) if scenario.has_failover_hook else ()
         self.nodes += [Node(self.installation, site) for site in self.installation.sites]
         self.workstation = Workstation(self.installation, self.nodes, self.checker)

@@ -82,9 +82,6 @@ async def _forbid_critical(fleet: Fleet) -> None:
 async def _make_whole(fleet: Fleet) -> Incident:
     """Call the operator if the cluster does not become whole by itself, and return why that was needed."""
     checker, cluster, end = fleet.checker, fleet.clusters[0], Incident.HEALED
-    while cluster.has_recent_skip and any(checker.is_healthy(cluster, node) for node in fleet.nodes):
-        await asyncio.sleep(_POLL_S)
-        await settle(fleet, SETTLE_S)
     if not is_whole(fleet) and _why_person(cluster) is Incident.NO_REASON:
         if fleet.world.now_s - cluster.routed_s < 1 and not checker.open_recoveries:
             await _pass_quietly(fleet, AN_HOUR_S)  # While writes work, the next attempt at a repair may take its time.

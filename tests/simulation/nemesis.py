@@ -34,7 +34,6 @@ from tests.simulation.rewind import STEPS
 from tests.simulation.scenario import Day, Event
 from tests.simulation.session import RECOVERY
 
-_PROBE_INTERVAL_S: Final = 6.0
 _MOST_SERVERS: Final = 4
 _SUDDEN: Final = (
     Action.KILL,
@@ -734,14 +733,11 @@ class Nemesis:
         if not replica.channel.replicates:
             return
         await self.applier_error(replica)
-        error_s = self._world.now_s
         await self.held()
         if replica.runs and (failed := replica.channel.failed_transaction) and failed.row is not None:
             self._cluster.edited.add(failed.row)
             if by_sql:
                 replica.channel.skip_transaction()
-                if self._world.now_s - error_s < _PROBE_INTERVAL_S:
-                    self._cluster.quick_skip_s = self._world.now_s
             else:
                 await self._primacy.run(f"server replication skip {replica.key}")
         await self._start_by_sql(replica)

@@ -162,9 +162,7 @@ class ModelProfiles:
             return None
         accounts = {"app@%": profile.Account()} if model.has_account else {}
         expire_time = None if model.has_valid_certificate else world.time_of(model.start_s)
-        return profile.Profile(
-            server.version_numbers, "", accounts, frozenset({"app"}), True, {}, expire_time, str(model.skip_s or "")
-        )
+        return profile.Profile(server.version_numbers, "", accounts, frozenset({"app"}), True, {}, expire_time)
 
 
 class _Reader:

@@ -187,6 +187,7 @@ def _notes_from_request(notes: Sequence[cluster_pb2.ClusterMember]) -> tuple[Clu
         _data_from_request(note.acknowledged + note.errant, "notes.errant")
         text_from_request(note.subcluster, "notes.subcluster", required=False)
         text_from_request(note.rewind_id, "notes.rewind_id", required=False)
+        text_from_request(note.skip_trace, "notes.skip_trace", required=False)
         if note.role not in _ROLES:
             raise InvalidField("notes.role", "is required")
         if len({drift.cause for drift in note.drift}) < len(note.drift):
@@ -364,6 +365,12 @@ _cluster_to_proto = mapping(
     names={"cluster_id": "", "drain": "", "upstreams": "", "planned_work": "", "degrade_ms": "degrade_time"},
     without=("primary", "upstreams", "planned_work"),
 )[0]
+
+
+def restored_cluster_to_proto(record: ClusterRecord) -> journal_pb2.ClusterRecord:
+    message = _cluster_to_proto(record)
+    message.primary.cluster_id = record.cluster_id
+    return message
 
 
 def cluster_to_proto(primary: PublishedPrimary, record: ClusterRecord) -> journal_pb2.ClusterRecord:

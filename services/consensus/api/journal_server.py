@@ -144,10 +144,19 @@ class JournalServicer(journal_pb2_grpc.JournalServiceServicer):
     async def WatchClusters(
         self, request: pb.WatchClustersRequest, context: Any
     ) -> AsyncIterator[pb.WatchClustersResponse]:
-        loop = self._app.loop
-        changes = watch_changes(loop, lambda index: self._clusters(loop.machine.clusters.changed_since(index)))
-        async for revision, changed in changes:
-            yield pb.WatchClustersResponse(revision=revision, changed=changed)
+        async for revision, records in watch_changes(self._app.loop, self._clusters_since):
+            yield pb.WatchClustersResponse(
+                revision=revision,
+                changed=[record for record in records if record.primary.epoch],
+                restored=[record for record in records if not record.primary.epoch],
+            )
+
+    def _clusters_since(self, log_index: int) -> Sequence[pb.ClusterRecord]:
+        """Return the changed records. Restored ones come first, because recovery may publish after the first chunk."""
+        machine = self._app.loop.machine
+        cluster_ids = machine.clusters.changed_since(log_index)
+        restored = (machine.clusters.get(key) for key in cluster_ids if machine.directory.get(key) is None)
+        return [*map(convert.restored_cluster_to_proto, restored), *self._clusters(cluster_ids)]
 
     def _clusters(self, cluster_ids: Sequence[str]) -> Sequence[pb.ClusterRecord]:
         """Return the records of those clusters that are published."""

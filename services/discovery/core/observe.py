@@ -7,6 +7,7 @@ others only if these are configured, and otherwise `AUTO`.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import Any, Final
@@ -237,6 +238,7 @@ def _others(status: Mapping[str, str]) -> Iterator[GroupMember]:
 
 
 _UUID_LENGTH: Final = 36
+_MAX_TRACE_LENGTH: Final = 32
 _LONGEST_NAME: Final = 255
 
 
@@ -264,6 +266,7 @@ class ProbeRows(Value, frozen=True):
         failed_workers: Rows of `SELECT_FAILED_WORKERS`.
         group_members: Rows of `SELECT_GROUP_MEMBERS`.
         wsrep: Rows of `SELECT_WSREP`.
+        skip_trace: At most one row, with the trace of a skipped transaction.
     """
 
     dynamic: Row
@@ -286,6 +289,7 @@ class ProbeRows(Value, frozen=True):
     failed_workers: Rows | None = None
     group_members: Rows | None = None
     wsrep: Rows | None = None
+    skip_trace: Rows | None = None
 
 
 def observe(
@@ -322,6 +326,8 @@ def observe(
         facts |= {"purged_gtid_set": purged, "has_complete_log": has_transaction and not purged}
     if rows.process is not None:
         facts["process"] = process_of(rows.process)
+    if rows.skip_trace is not None:
+        facts["skip_trace"] = _skip_trace(rows.skip_trace, flavor, facts.get("process", previous.process))
     if rows.binary_log is not None:
         facts |= {"binlog_position": _binlog_position(rows.binary_log), "binlog_position_time": now}
     if rows.dump_threads is not None:
@@ -331,6 +337,12 @@ def observe(
         facts |= {"replica_reports": reports, "reported_replicas": tuple(sorted({one.key for one in reports}))}
     newer = altered(previous, **facts, **_of_server(previous, flavor, rows, now, facts.get("server_uuid", "")))
     return with_membership(previous, newer)
+
+
+def _skip_trace(rows: Rows, flavor: Flavor, process: int) -> str:
+    """Return a time or a number, which consensus stores. MariaDB's number starts again with each process."""
+    trace = re.sub(r"[^0-9:. -]", "", str(rows[0]["trace"] or "")[:_MAX_TRACE_LENGTH]) if rows else ""
+    return f"{process}/{trace}" if trace and flavor is Flavor.MARIADB else trace
 
 
 def with_membership(previous: Instance, newer: Instance) -> Instance:

@@ -28,17 +28,6 @@ _PRIVILEGES: Final = (
 )
 """Those that applications use. The administrative ones differ between versions."""
 _NAME: Final = "CONCAT(CONVERT({} USING utf8mb4), '@', CONVERT({} USING utf8mb4))"
-_ABORTED_APPLIERS: Final = (
-    "performance_schema.error_log WHERE PRIO = 'Error' AND SUBSYSTEM = 'Repl' AND DATA LIKE '% SQL for channel %'"
-    " AND RIGHT(DATA, 6) NOT IN ('001053', '001205', '001213', '001290', '001317', '001756')"
-)
-"""Only its prefix tells a line of an applier from one of a receiver. A kill, a lock or a fence is no conflict."""
-_STARTS_AFTER_SKIP: Final = (
-    "information_schema.SYSTEM_VARIABLES v, information_schema.GLOBAL_STATUS s"
-    " WHERE v.VARIABLE_NAME = 'sql_slave_skip_counter' AND v.GLOBAL_VALUE_ORIGIN = 'SQL'"
-    " AND s.VARIABLE_NAME = 'Com_start_slave'"
-)
-"""MariaDB counts no skips. It shows only that the counter was ever set, so each later start may have been one."""
 EVERYWHERE: Final = "*.*"
 
 Grant = tuple[str, str]
@@ -70,7 +59,6 @@ class Profile:
         accounts: By `user@host`.
         users: The names that have had sessions; without `has_history`, only those that have one now.
         expire_time: That of its TLS certificate; None = it shows none.
-        conflict: Changes whenever its applier may have skipped a transaction; empty = nothing shows that.
         replicators: The accounts with `REPLICATION SLAVE`.
     """
 
@@ -81,7 +69,6 @@ class Profile:
     has_history: bool
     settings: Mapping[str, str]
     expire_time: datetime | None = None
-    conflict: str = ""
     replicators: frozenset[str] = frozenset()
 
 
@@ -132,10 +119,6 @@ def _selects(dialect: Dialect) -> Iterator[str]:
     yield _select("certificate", "VARIABLE_VALUE", rows=f"{status} WHERE VARIABLE_NAME = 'Ssl_server_not_after'")
     yield _select("position", f"@@GLOBAL.{position}")
     yield from (_select("setting", literal(name), value) for name, value in _SETTINGS.items())
-    if dialect.mariadb:
-        yield _select("conflict", "s.VARIABLE_VALUE", rows=_STARTS_AFTER_SKIP)
-    elif dialect.shows_error_log:
-        yield _select("conflict", "MAX(LOGGED)", rows=_ABORTED_APPLIERS)
 
 
 def profile_of(rows: Rows, series: tuple[int, ...]) -> Profile:
@@ -168,7 +151,6 @@ def profile_of(rows: Rows, series: tuple[int, ...]) -> Profile:
         bool(parts["history"]),
         {name: value for name, value, _ in parts["setting"]},
         next((_time_of(text) for text, _, _ in parts["certificate"]), None),
-        "".join(mark for mark, _, _ in parts["conflict"]),
         frozenset(name for name, _, _ in parts["replicator"]),
     )
 

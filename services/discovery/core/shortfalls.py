@@ -16,7 +16,6 @@ from services.shared.mysql.gtid import GtidFormatError, difference
 from services.shared.registry.items import moment
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.server import Flavor
 from services.shared.topology.shortfall import Lack, Shortfall
 
 _RENEW_WITHIN: Final = timedelta(days=14)
@@ -71,7 +70,7 @@ class ClusterComparison:
                 compared = self._remaining(primary, own)
             else:
                 differences = [*_differences(own, reference, in_use), *_of_replication(own, reference, channel_users)]
-                compared = [*_of_conflict(member, own), *self._confirmed(member, own, reference, differences)]
+                compared = self._confirmed(member, own, reference, differences)
             shortfalls[member.key] = _bounded([*_of_certificate(own, now), *compared])
         return shortfalls
 
@@ -117,12 +116,6 @@ class ClusterComparison:
         # An account is still needed when the last server that had it is gone.
         differing |= {_id(shortfall) for name in subjects for shortfall in _of_account(name, own, Account())}
         return [shortfall for shortfall in primary.shortfalls if _id(shortfall) in differing]
-
-
-def _of_conflict(replica: Instance, own: Profile) -> Iterator[Shortfall]:
-    if own.conflict:
-        mark = own.conflict if replica.flavor is Flavor.MYSQL else f"{replica.process}/{own.conflict}"
-        yield Shortfall(Lack.EARLIER_CONFLICT, "its applier has had an error", mark)
 
 
 def _channel_users(members: Iterable[Instance]) -> set[str]:

@@ -22,6 +22,7 @@ from services.shared.mysql.replication_status import (
     select_filters,
     select_heartbeats,
 )
+from services.shared.topology.channel import NO_CONFLICT_ERRORS
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import ReadingGap
 
@@ -90,6 +91,19 @@ SELECT_IDLE_EVENTS: Final = (
     "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS definer, STATUS AS status"
     " FROM information_schema.EVENTS WHERE STATUS <> 'ENABLED' ORDER BY EVENT_SCHEMA, EVENT_NAME LIMIT 1000"
 )
+_SELECT_LAST_CONFLICT: Final = (
+    "SELECT CONCAT(MAX(LOGGED)) AS trace FROM performance_schema.error_log WHERE PRIO = 'Error' AND SUBSYSTEM = 'Repl'"  # noqa: S608
+    " AND DATA LIKE '% SQL for channel %' AND DATA REGEXP 'execut|on query|cannot be converted'"
+    f" AND RIGHT(DATA, 6) NOT IN {tuple(f'{number:06}' for number in sorted(NO_CONFLICT_ERRORS))}"
+)
+"""MySQL: when an applier last failed at a transaction. Only its text tells such a line from one of a receiver."""
+_SELECT_STARTS_AFTER_SKIP: Final = (
+    "SELECT (SELECT CONCAT(SUM(VARIABLE_VALUE)) FROM information_schema.GLOBAL_STATUS"
+    " WHERE VARIABLE_NAME IN ('Com_start_slave', 'Com_start_all_slaves')) AS trace"
+    " FROM information_schema.SYSTEM_VARIABLES"
+    " WHERE VARIABLE_NAME = 'sql_slave_skip_counter' AND GLOBAL_VALUE_ORIGIN = 'SQL'"
+)
+"""MariaDB counts no skips. It shows only that the counter was ever set, so each later start may have been one."""
 
 _GRANTS: Final = {
     "dynamic": "SELECT",
@@ -118,6 +132,7 @@ _PERFORMANCE_SCHEMA: Final = frozenset(
         "appliers",
         "filters",
         "failed_workers",
+        "skip_trace",
         "group_members",
         "dump_uuids",
         "commit_waits",
@@ -170,6 +185,12 @@ def _select_group_members(dialect: Dialect) -> str:
     return SELECT_GROUP_MEMBERS if dialect.names_transactions else _SELECT_OLD_GROUP_MEMBERS
 
 
+def _select_skip_trace(dialect: Dialect) -> str:
+    if dialect.mariadb:
+        return _SELECT_STARTS_AFTER_SKIP
+    return _SELECT_LAST_CONFLICT if dialect.shows_error_log else ""
+
+
 def statements_for(dialect: Dialect, depth: ProbeDepth, last: Instance, *, fresh: bool) -> Mapping[str, str]:
     """Return the statements of a probe by name, in order; `fresh`: its connection is new."""
     asked = ProbeDepth.FULL if fresh else depth
@@ -193,6 +214,7 @@ def _statements(
         "dynamic": select_dynamic(dialect),
         "replication": dialect.show_replication_status,
         "heartbeats": select_heartbeats(dialect) if not dialect.mariadb and (full or is_replica) else "",
+        "skip_trace": _select_skip_trace(dialect) if full or is_replica else "",
         "static": select_static(dialect) if full else "",
         "process": select_process(dialect) if full else "",
         "settings": SELECT_SETTINGS if full else "",

@@ -85,7 +85,9 @@ _COMPARED: Final = _ABOUT_REPLICAS | {"replication"}
 """Results that are expensive to parse and usually unchanged since the last probe."""
 _MAX_BYTES: Final = 1 << 20
 """Maximum size of the data that a server reports about itself, without GTID sets."""
-_NEED_DISK: Final = frozenset({"binary_log", "oldest_events", "events", "settings", "replicas", "dump_threads"})
+_NEED_DISK: Final = frozenset(
+    {"binary_log", "oldest_events", "events", "settings", "replicas", "dump_threads", "skip_trace"}
+)
 """Statements that need the binary log or a temporary file, or whose result is incomplete without one that does."""
 _NEED_STATUS: Final = frozenset({"status", "process", "wsrep", "disk_activity"})
 """Statements that read status variables. On MariaDB, each of them waits while a commit is inside the storage engine."""
@@ -94,7 +96,7 @@ _NO_DISK_ACTIVITY: Final[Sequence[Row]] = ({"written": 0, "row_count": 0},)
 _SERVER_SHUTDOWN: Final = 1053
 _MOST_HANGING: Final = 3
 """Maximum number of sessions that probes leave on a server."""
-_KEPT: Final = _COMPARED | {"dynamic", "binary_log", "commit_waits", "heartbeats", "semi_sync", "status"}
+_KEPT: Final = _COMPARED | {"dynamic", "binary_log", "commit_waits", "heartbeats", "semi_sync", "status", "skip_trace"}
 """Results that are cached in parsed form for the next probe; rarely read ones would only use memory."""
 
 

@@ -28,7 +28,13 @@ from services.recovery.controller.state import NodeState, is_primary_failure
 from services.recovery.core.model.finding import ConsensusLeader
 from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.core.servers.positions import executed
-from services.recovery.messages.convert import judged_in, leadership_from_proto, primary_from_proto, record_from_proto
+from services.recovery.messages.convert import (
+    judged_in,
+    leadership_from_proto,
+    member_from_proto,
+    primary_from_proto,
+    record_from_proto,
+)
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.grpc_client import follow, resubscribe
 from services.shared.runtime.system import in_thread
@@ -225,6 +231,8 @@ class Feeds:
             self._changed()
 
     def _take_primaries(self, message: journal_pb2.WatchClustersResponse, first: bool) -> None:
+        for record in message.restored:
+            self._node_state.restored[record.primary.cluster_id] = tuple(map(member_from_proto, record.members))
         if first or message.changed:
             publications = self._node_state.publications
             self._node_state.change_primaries([primary_from_proto(primary) for primary in message.changed], first=first)

@@ -421,7 +421,8 @@ class RecoveryApp:
             alias = self._state.lasting_alias(cluster_id, snapshot.clusters[cluster_id].alias)
             epoch = record.epoch if record is not None else 0
             primary = ClusterRecord(cluster_id, alias, writer.key, writer.server_uuid, epoch)
-            notes = notes_of_publication(record, snapshot.members(cluster_id), writer)
+            restored = self._state.restored.get(cluster_id, ())
+            notes = notes_of_publication(record, snapshot.members(cluster_id), writer, restored=restored)
             if record is None:
                 notes = self.decisions.first_members(replace(primary, members=tuple(notes)))
             # The epoch makes a repetition harmless, and a cluster that was forgotten may be published again.

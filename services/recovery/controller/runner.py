@@ -551,8 +551,10 @@ class RecoveryRunner:
         request_id = str(uuid.uuid5(uuid.UUID(recovery_id), str(successor)))
         token, publish, run = self._guard.token, self._node.publish, self._machine.run
         servers = run.situation().servers
-        notes = notes_of_publication(self._record_of_cluster, servers, run.successor, recovery, run.cluster)
         downtime = self._node.downtime_ended_by_promotion(recovery.cluster_id, successor)
+        notes = notes_of_publication(
+            self._record_of_cluster, servers, run.successor, recovery, run.cluster, run.cluster.restored
+        )
         published = await self._repeat(lambda: publish(request_id, token, primary, recovery_id, notes))
         if published.recovery_id != recovery_id:
             outcome = f"{published.endpoint} stays the primary of epoch {published.epoch}"

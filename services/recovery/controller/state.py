@@ -74,6 +74,8 @@ class NodeState:
     findings: dict[InstanceKey, Finding] = field(default_factory=dict)
     records: dict[str, JournalRecord] = field(default_factory=dict)
     primaries: dict[str, ClusterRecord] = field(default_factory=dict)
+    restored: dict[str, tuple[MemberRecord, ...]] = field(default_factory=dict)
+    """By cluster id; see `Cluster.restored`."""
     registry: Registry = field(default_factory=Registry)
     conditions: dict[str, Sequence[Condition]] = field(default_factory=dict)
     errant_contents: dict[tuple[str, str], ErrantContent] = field(default_factory=dict)
@@ -372,6 +374,7 @@ class NodeState:
                 self.publications += 1
                 self._versions[cluster_id] += 1
         for primary in primaries:
+            self.restored.pop(primary.cluster_id, None)
             known = self.primaries.get(primary.cluster_id)
             if primary.is_forgotten:
                 self.publications += self.primaries.pop(primary.cluster_id, None) is not None

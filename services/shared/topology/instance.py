@@ -193,6 +193,8 @@ class Instance(Value, frozen=True):
     """Its data drift in that record. Set by discovery."""
     shortfalls: tuple[Shortfall, ...] = ()
     """What keeps it from serving as its primary does. Set by discovery; `readiness.py` judges them."""
+    skip_trace: str = ""
+    """Changes whenever its applier may have skipped a transaction; empty = it shows no such trace."""
 
     @property
     def address(self) -> InstanceKey | None:

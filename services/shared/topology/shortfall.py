@@ -21,6 +21,7 @@ class Lack(enum.Enum):
     CERTIFICATE_EXPIRES = "certificate-expires"
     NOT_CHECKED = "not-checked"
     EARLIER_CONFLICT = "earlier-conflict"
+    """Only in instances that 0.1.0 has stored."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +30,7 @@ class Shortfall:
 
     Attributes:
         text: A clause for people, in which "it" is the server.
-        subject: The account as `user@host`, the variable, or what identifies the last conflict; empty for other kinds.
+        subject: The account as `user@host`, or the variable; empty for other kinds.
     """
 
     lack: Lack

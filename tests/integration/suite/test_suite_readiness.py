@@ -203,7 +203,6 @@ async def test_events_that_a_promotion_left_disabled_are_reported_until_they_run
         await expect_readiness(suite, "")
 
 
-@pytest.mark.xfail(strict=True, raises=pytest.fail.Exception, reason="only the first primary shows it as DISABLED")
 async def test_disabled_event_stays_disabled_after_its_primary_is_retired(lab: Lab, tmp_path: Path) -> None:
     p, _, b = fleet = await lab.deploy("p -> a b")
     await fleet.permit(Task.MOVE_EVENTS)
@@ -217,5 +216,4 @@ async def test_disabled_event_stays_disabled_after_its_primary_is_retired(lab: L
 
         await operator.run("switchover shop --to {b}")
 
-        if await b.query("SHOW EVENTS FROM app WHERE Status = 'ENABLED'"):
-            pytest.fail("the promotion has enabled it")
+        assert not await b.query("SHOW EVENTS FROM app WHERE Status = 'ENABLED'")

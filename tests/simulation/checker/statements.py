@@ -280,7 +280,6 @@ class Statements:
         is_healthy = {node: health.verdict == health_pb2.VERDICT_HEALTHY for node, health in verdicts.items()}
         is_judged = any(is_healthy.values()) and not truth.orders.may_be_hands_off and not truth.orders.has_drains
         defect = next(cluster.defects(), "") if is_judged and not truth.orders.may_be_closed else ""
-        defect = "" if cluster.has_recent_skip else defect
         is_closed = primary is None or not primary.runs or not primary.admits(Account.APPLICATION)
         is_failing = is_closed or (primary is not None and has_waiting_write(primary))
         for node, health in verdicts.items():

@@ -299,6 +299,7 @@ _RESULTS: Final[Mapping[str, Callable[[Server], Row | Rows]]] = {
     "oldest_events": lambda server: log_head(server, server.data.files[0].name),
     "semi_sync": lambda server: _named(_semi_sync_variables(server, server.variables)),
     "status": _status,
+    "skip_trace": lambda server: [{"trace": server.skip_s}],
     "settings": _settings,
 }
 """The other statements of a probe return no rows."""

@@ -39,6 +39,15 @@ _AFTER_PUBLICATION: Final = {
 }
 _KEPT_BY_RESTORE: Final = frozenset({Role.DEPOSED, Role.FENCED, Role.DIVERGED, Role.COPYING})
 """Roles that keep a server from taking writes. An outdated one is harmless, and no reading could replace it."""
+_FIELDS_KEPT_BY_RESTORE: Final = (
+    "subcluster",
+    "drift",
+    "stop_cause",
+    "skip_trace",
+    "has_privileged_clients",
+    "discarded",
+    "saved_flushing",
+)
 
 
 class ForgottenMember(Struct, frozen=True, array_like=True):
@@ -313,13 +322,12 @@ def _after_publication(member: ClusterMember) -> ClusterMember:
 
 
 def _restored(member: ClusterMember) -> ClusterMember | None:
-    """Return what no reading can show of a member: a role that forbids writes, its standby and its drift."""
+    """Return what no reading can show of a member: a role that forbids writes, its standby, and its data's history."""
     if member.role in _KEPT_BY_RESTORE:
         return member
-    if not (member.subcluster or member.drift):
-        return None
-    role = Role.LEFT if member.subcluster else Role.REPLICA
-    return ClusterMember(member.server_uuid, member.endpoint, role, subcluster=member.subcluster, drift=member.drift)
+    bare = ClusterMember(member.server_uuid, member.endpoint, Role.LEFT if member.subcluster else Role.REPLICA)
+    kept = replace(bare, **{name: getattr(member, name) for name in _FIELDS_KEPT_BY_RESTORE})
+    return None if kept == bare else kept
 
 
 def _without_outdated_fence(member: ClusterMember) -> ClusterMember:

@@ -237,6 +237,7 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     discarded: str = ""
     fenced_process: int = 0
     saved_flushing: Annotated[SavedFlushing | None, GroupVersion.V0_2] = None
+    skip_trace: Annotated[str, GroupVersion.V0_2] = ""
 
 
 class Pause(Struct, frozen=True, array_like=True):

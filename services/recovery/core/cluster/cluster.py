@@ -22,14 +22,15 @@ from services.recovery.core.cluster.classify import (
 from services.recovery.core.cluster.drift import drift_by_writes, drift_of
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.record import ClusterRecord, EffectKind, MemberRecord, SavedFlushing
+from services.recovery.core.cluster.skips import may_have_skipped
 from services.recovery.core.cluster.stops import STOPPED, has_stop_order, stopped_by_operator
 from services.recovery.core.servers.replicate_from import has_filters
 from services.recovery.core.steps.operations import NO_THREADS, Threads
-from services.shared.group_version import MAX_GROUP_VERSION
+from services.shared.group_version import MAX_GROUP_VERSION, GroupVersion
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
 from services.shared.topology.channel import ReplicationChannel, Upstream
 from services.shared.topology.convert import key_from_proto
-from services.shared.topology.drift import Drifts, Handling, Use, drift_text, handling_of, merged
+from services.shared.topology.drift import Cause, Drift, Drifts, Handling, Use, drift_text, handling_of, merged
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, match_process
@@ -52,6 +53,7 @@ class Cluster:
             before the commits that still wait.
         group_version: The active `GroupVersion`; no plan or note may use a feature of a newer one.
         stall_times: Since when each strict source has lacked acknowledgements; see `degradation.stall_time`.
+        restored: The members that a restore of the group has kept, until the cluster is published again.
         chosen_standby, adopted, leaving: What a plan assumes instead of the record; see the last three methods.
     """
 
@@ -65,6 +67,7 @@ class Cluster:
     previous_readings: Mapping[InstanceKey, Instance] = field(default_factory=dict)
     group_version: int = MAX_GROUP_VERSION
     stall_times: Mapping[InstanceKey, datetime] = field(default_factory=dict)
+    restored: tuple[MemberRecord, ...] = ()
     chosen_standby: str = ""
     adopted: InstanceKey | None = None
     leaving: frozenset[InstanceKey] = frozenset()
@@ -128,7 +131,8 @@ class Cluster:
         return None if record is None else record.saved_flushing
 
     def _record_of(self, server: Instance) -> MemberRecord | None:
-        return None if self.record is None else self.record.member(server.server_uuid)
+        records = self._records or self.restored
+        return next((record for record in records if record.server_uuid == server.server_uuid), None)
 
     def member_of(self, record: MemberRecord) -> Member:
         """Return a member with its reading. Only the primary must be at its recorded address."""
@@ -199,16 +203,31 @@ class Cluster:
     def drift_of(self, server: Instance) -> Drifts:
         """Return why a server may have other rows than its GTIDs imply: by the record, and by the readings."""
         record = self._record_of(server)
-        if record is not None and has_filters(server):  # Those of an import exclude nothing of the cluster.
+        if self.record is not None and record is not None and has_filters(server):
+            # Those of an import exclude nothing of the cluster.
             channels = (channel for channel in server.channels if self.record_at(channel.source) is not None)
             server = replace(server, channels=tuple(channels))
         drifts = drift_of(record, server)
+        if record is not None and self._has_new_skip_trace(record, server):
+            drifts = merged(*drifts, Drift(Cause.SKIPPED, server.executed_gtid_set))
         if server.mariadb_gtid_state is None or record is None or record.role is Role.PRIMARY:
             return drifts
         primary = None if self.primary is None else self.primary.instance
         if primary is None or not (self.is_current(server) and self.is_read_after_change(primary, primary.key)):
             return drifts
         return merged(*drifts, *drift_by_writes(server, record.role, primary))
+
+    @property
+    def records_skip_traces(self) -> bool:
+        """Whether the record can store the trace that it accounts for. Without that, its drift could never end."""
+        return self.group_version >= GroupVersion.V0_2
+
+    def _has_new_skip_trace(self, record: MemberRecord, server: Instance) -> bool:
+        if not (self.records_skip_traces and may_have_skipped(record, server)):
+            return False
+        verifications = () if self.record is None else self.record.planned_work.verifications
+        completed = (last for last in verifications if not (last.is_running or last.tables or last.problem))
+        return not any((last.replica, last.conflict) == (record.endpoint, server.skip_trace) for last in completed)
 
     def handling_of(self, server: Instance) -> Handling:
         return handling_of(self.drift_of(server))

@@ -80,6 +80,7 @@ class MemberRecord:
         saved_flushing: The settings to restore, see `procedures/backlog.py`; None = its flushing is not relaxed.
         discarded: The GTID set that its last rewind or rebuild has removed; see `procedures/discarded_gtids.py`.
         fenced_process: The process in which it was last fenced; 0 = none. Consensus removes it like `errant`.
+        skip_trace: The last `Instance.skip_trace` that `drift` accounts for; see `skips.py`.
     """
 
     server_uuid: str
@@ -102,6 +103,7 @@ class MemberRecord:
     discarded: str = ""
     fenced_process: int = 0
     saved_flushing: SavedFlushing | None = None
+    skip_trace: str = ""
 
     def __post_init__(self) -> None:
         causes = [drift.cause for drift in self.drift if drift.cause is not Cause.UNKNOWN]

@@ -9,6 +9,7 @@ from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.drift import after_promotion, passed_on
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.record import MemberRecord, StopCause
+from services.recovery.core.cluster.skips import with_skip_trace
 from services.recovery.core.cluster.stops import has_conflict, has_passed_conflict
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import DecisionInput
@@ -20,6 +21,13 @@ from services.shared.topology.role import Role
 
 def with_drift(known: DecisionInput) -> DecisionInput:
     """Return the input with the drift that each member shows, has from its source, or gets from a promotion."""
+    known = _with_new_drift(known)
+    if not known.cluster.records_skip_traces:
+        return known
+    return known.with_members([with_skip_trace(member.record, member.reading) for member in known.cluster.members])
+
+
+def _with_new_drift(known: DecisionInput) -> DecisionInput:
     shown = {member.record.server_uuid: _shown(member, known) for member in known.cluster.members}
     readings = (member.reading for member in known.cluster.others if member.reading is not None)
     if not any(shown.values()) and not any(map(has_conflict, readings)):

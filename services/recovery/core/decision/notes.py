@@ -15,6 +15,7 @@ from typing import Final
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.drift import drift_of, needs_row_check, passed_on
 from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, StopCause
+from services.recovery.core.cluster.skips import expecting_start
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
@@ -30,6 +31,7 @@ from services.recovery.core.steps.operations import (
     ResetReplica,
     RestoreFlushing,
     SkipEventGroup,
+    StartReplica,
     Threads,
 )
 from services.recovery.core.steps.restore import restore_steps
@@ -85,7 +87,7 @@ def as_primary(record: ClusterRecord | None, server: Instance) -> MemberRecord:
 
 
 def renewed(record: ClusterRecord | None, server: Instance, role: Role) -> MemberRecord:
-    """Return a new record of a server, which keeps only its drift, its saved flushing and its privileged clients."""
+    """Return a new record of a server, which keeps its drift, skip trace, saved flushing and privileged clients."""
     known = _member(record, server)
     drift = () if record is None else drift_of(known, replace(server, channels=()))  # Without filters of imports.
     return MemberRecord(
@@ -95,6 +97,7 @@ def renewed(record: ClusterRecord | None, server: Instance, role: Role) -> Membe
         drift=drift,
         has_privileged_clients=known.has_privileged_clients,
         saved_flushing=known.saved_flushing,
+        skip_trace=known.skip_trace,
     )
 
 
@@ -146,6 +149,7 @@ def notes_of_publication(
     primary: Instance,
     recovery: Recovery | None = None,
     before: Cluster | None = None,
+    restored: Sequence[MemberRecord] = (),
 ) -> list[MemberRecord]:
     """Return the members beside a new primary. Only the replicas that a recovery has to move become `left`.
 
@@ -153,6 +157,7 @@ def notes_of_publication(
         servers: Those of the cluster, as last read.
         primary: In a recovery, as it was before its promotion.
         before: The cluster with its old primary, beside which readings show drift that the record may not have yet.
+        restored: See `Cluster.restored`. A note replaces the stored member, so it must repeat these facts.
     """
     moved = {candidate.instance for candidate in recovery.candidates} if recovery is not None else set()
     doubtful = recovery.maybe_promoted if recovery is not None else frozenset()
@@ -177,7 +182,21 @@ def notes_of_publication(
     if recovery is not None and (record is None or not record.members):
         identity = recovery.failed_server_uuid or unread_identity(recovery.failed)
         notes.append(MemberRecord(identity, recovery.failed, Role.DEPOSED))
-    return notes
+    kept = {member.server_uuid: member for member in restored}
+    replicating = {server.server_uuid for server in servers if server.replicating}
+    return [
+        _with_restored(note, kept.get(note.server_uuid), replicates=note.server_uuid in replicating) for note in notes
+    ]
+
+
+def _with_restored(note: MemberRecord, restored: MemberRecord | None, *, replicates: bool) -> MemberRecord:
+    """Return a first note with what a restore has kept. A former primary that replicates has rejoined since."""
+    if restored is None:
+        return note
+    if note.role is Role.PRIMARY:
+        return note.with_drift(*restored.drift)
+    role = restored.role if restored.role in REPLACED and not replicates else note.role
+    return replace(restored, endpoint=note.endpoint, role=role).with_drift(*note.drift)
 
 
 def _inherited(successor: Instance, replaced: MemberRecord) -> str:
@@ -212,8 +231,11 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
         changed = with_back_off(_with_clients(changed, run), run.recovery, run.now)
         if changed != subject:
             notes[subject.server_uuid] = changed
+    started = {step.instance for step in run.recovery.steps if step.operations_of(StartReplica)}
     for recorded in record.members:
         member = notes.get(recorded.server_uuid, recorded)
+        if member.endpoint in started and (expectant := expecting_start(member)) != member:
+            member = notes[member.server_uuid] = expectant
         if errant := _found_waiting(member, recorded.errant, run):
             notes[member.server_uuid] = replace(member, errant=errant)
     return list(notes.values())

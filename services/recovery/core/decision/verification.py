@@ -32,7 +32,6 @@ from services.shared.topology.drift import Cause, Drift, handling_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
-from services.shared.topology.shortfall import Lack
 from services.shared.topology.snapshot import TopologySnapshot
 
 Verifications = Mapping[InstanceKey, Verification]
@@ -136,8 +135,7 @@ def _is_wanted(
 
 
 def _conflict(server: Instance | None) -> str:
-    shortfalls = () if server is None else server.shortfalls
-    return next((shortfall.subject for shortfall in shortfalls if shortfall.lack is Lack.EARLIER_CONFLICT), "")
+    return "" if server is None else server.skip_trace
 
 
 def _has_new_conflict(server: Instance | None, last: Verification | None) -> bool:

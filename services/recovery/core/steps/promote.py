@@ -112,15 +112,24 @@ def _restore_pair(instance: Instance, other: InstanceKey) -> Operations:
 def enable_events(instance: Instance, old_primary: Instance, members: Collection[Instance]) -> tuple[EnableEvent, ...]:
     """Return the operations that enable the old primary's scheduled events on the new one.
 
-    Replication disables every event on a replica, whatever its state on the source; those that an operator has disabled
-    stay so. Each event keeps its definer, which would otherwise become primacy's account. The old primary disables its
-    own events when it replicates these statements, so they are logged unless they could stop a member's applier: one
-    that checks privileges, or whose server lacks the event.
+    Replication disables every event on a replica, whatever its state on the source. So an event is enabled only if it
+    was running on the old primary.
+    """
+    return _enabling(instance, old_primary, members, _idle_events(old_primary))
+
+
+def _enabling(
+    instance: Instance, old_primary: Instance, members: Collection[Instance], disabled: Collection[tuple[str, str]]
+) -> tuple[EnableEvent, ...]:
+    """Return the operations that enable the replicated events of a server, except those that stay `disabled`.
+
+    Each event keeps its definer, which would otherwise become primacy's account. The old primary disables its own
+    events when it replicates these statements, so they are logged unless they could stop a member's applier: one that
+    checks privileges, or whose server lacks the event.
     """
     settings = instance.settings
     if settings is None:
         return ()
-    disabled = _disabled_by_operator(old_primary, members)
     replicas = [member for member in members if member.channels]
     may_log = not any(map(_may_check_privileges, replicas))
     present = [_idle_events(replica) for replica in replicas if replica.key != old_primary.key]
@@ -142,12 +151,12 @@ def stopped_events(primary: Instance, members: Collection[Instance]) -> tuple[En
     There are none while it replicates, or is in a group: such events may run on the server that they come from.
     """
     is_origin = primary.leads and not (primary.channels or primary.upstreams or primary.group)
-    return enable_events(primary, primary, members) if is_origin else ()
+    return _enabling(primary, primary, members, _disabled_by_operator(primary, members)) if is_origin else ()
 
 
 def _disabled_by_operator(primary: Instance, members: Collection[Instance]) -> set[tuple[str, str]]:
     """Return the events that are not meant to run. Only the member that was the primary at that time shows this."""
-    return _idle_events(primary) & {
+    return {
         (event.database, event.name)
         for member in (primary, *members)
         for event in (member.settings.idle_events if member.settings else ())

@@ -1,0 +1,47 @@
+"""Whether a replica may have skipped a transaction between two probes, according to `Instance.skip_trace`. Pure.
+
+The record stores the last trace of each member, so that each new trace causes drift only once.
+
+MariaDB shows only that `sql_slave_skip_counter` was set at some time in its process. From then on, each start of a
+replication thread changes the trace, which has the form `PROCESS/STARTS`. While primacy expects a start, the record has
+only `PROCESS/`, which matches any number. Otherwise each switchover and each nightly backup would cause drift.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from services.recovery.core.cluster.record import MemberRecord, StopCause
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.role import Role
+from services.shared.topology.server import Flavor
+
+
+def may_have_skipped(record: MemberRecord, server: Instance) -> bool:
+    """Return whether a replica shows a skip trace that its record does not account for."""
+    if record.role is Role.PRIMARY or server.skip_trace in ("", record.skip_trace):
+        return False
+    if server.flavor is Flavor.MARIADB:
+        return record.skip_trace != _with_any_starts(server.skip_trace)
+    # MySQL's trace is the error itself. If a probe has seen that error, `has_passed_conflict` decides instead.
+    return record.stop_cause is not StopCause.CONFLICT and not any(channel.sql_errno for channel in server.channels)
+
+
+def with_skip_trace(record: MemberRecord, reading: Instance | None) -> MemberRecord:
+    """Return a record that accounts for the trace of a reading. The caller has added the drift of that reading."""
+    if reading is None or not reading.skip_trace:
+        return record
+    record = replace(record, skip_trace=reading.skip_trace)
+    is_stopped = any(ThreadState.OFF in (channel.io_state, channel.sql_state) for channel in reading.channels)
+    return expecting_start(record) if is_stopped or not reading.channels else record
+
+
+def expecting_start(record: MemberRecord) -> MemberRecord:
+    """Return a record for which the starts of replication threads before the next reading are no sign of a skip."""
+    return replace(record, skip_trace=_with_any_starts(record.skip_trace))
+
+
+def _with_any_starts(trace: str) -> str:
+    process, separator, _ = trace.partition("/")
+    return process + separator
