@@ -46,5 +46,6 @@ def accounts_page() -> str:
         for task in Task:
             users = ", ".join(f"`{user}`" for user, tasks in _TASKS.items() if task in tasks)
             if privileges := required_privileges([task], dialect):
-                lines.append(f"| `{', '.join(privileges)}` | {users or '`primacy`, optional'} | {task.value} |")
+                optional = "`primacy_reader`, optional" if task is Task.COMPARE_SCHEMA else "`primacy`, optional"
+                lines.append(f"| `{', '.join(privileges)}` | {users or optional} | {task.value} |")
     return "\n".join(lines) + "\n"

@@ -49,6 +49,7 @@ from services.shared.topology.instance import Instance, cluster_of_member
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.readiness import verdict_on
 from services.shared.topology.reading import FailureKind, SuspicionCause
+from services.shared.topology.shortfall import OF_SCHEMA
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 _PLACE: Final = attrgetter("place")
@@ -243,7 +244,8 @@ class DiscoveryApp:
         self.instance(key)
         await self._poller.probe_again(self.known_under(key))
         if verdict_on(instance := self.instance(key)).harms:  # An operator may have corrected them just now.
-            await self.comparer.compare(instance.cluster_id)
+            with_schemas = any(shortfall.lack in OF_SCHEMA for shortfall in instance.shortfalls)
+            await self.comparer.compare(instance.cluster_id, with_schemas=with_schemas)
         self._publisher.flush()
         return self.instance(key)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, NoReturn
 
 from services.discovery.background_tasks import guarded
@@ -12,10 +13,11 @@ from services.discovery.core.shortfalls import ClusterComparison
 from services.discovery.core.topology import Topology
 from services.discovery.ports import Clock, ProfileReader
 from services.discovery.publisher import Publisher
+from services.discovery.schemas import ClusterSchemas
 from services.discovery.settings import DiscoverySettings
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
-from services.shared.topology.shortfall import check_stretch
+from services.shared.topology.shortfall import SchemaComparison, check_stretch
 
 _TICK_S: Final = 0.5
 _MOST_READS_PER_S, _OVERLOADED_READS_PER_S = 10, 2
@@ -28,9 +30,12 @@ class _Turns:
     """The comparisons of one cluster; `basis` is the primary and the processes that the last one was about."""
 
     comparison: ClusterComparison
+    schemas: ClusterSchemas
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
     basis: object = None
     due_ns: int = 0
+    schemas_basis: object = None
+    schemas_due_ns: int = 0
 
 
 class Comparer:
@@ -55,23 +60,47 @@ class Comparer:
                 turns, servers = self._turns.get(cluster_id), self._readable(cluster_id)
                 is_due = turns is None or turns.basis != _basis(servers) or turns.due_ns <= self._clock.boottime_ns()
                 if servers and is_due:
-                    await guarded(self.compare(cluster_id), cluster_id)
+                    with_schemas = turns is None or self._are_schemas_due(turns, servers)
+                    await guarded(self.compare(cluster_id, with_schemas=with_schemas), cluster_id)
                     reads_per_s = _OVERLOADED_READS_PER_S if is_overloaded() else _MOST_READS_PER_S
-                    await asyncio.sleep(len(servers) / reads_per_s)
+                    await asyncio.sleep(len(servers) * (1 + with_schemas) / reads_per_s)
                 if number % _CLUSTERS_PER_TICK == 0:
                     await asyncio.sleep(_TICK_S)
             await asyncio.sleep(_TICK_S)
 
-    async def compare(self, cluster_id: str) -> None:
-        """Compare a cluster now, and once more if that finds a new difference."""
+    def _are_schemas_due(self, turns: _Turns, servers: list[Instance]) -> bool:
+        return turns.schemas_basis != _basis(servers) or turns.schemas_due_ns <= self._clock.boottime_ns()
+
+    async def compare(self, cluster_id: str, *, with_schemas: bool = False) -> None:
+        """Compare a cluster now, and once more if that finds a new difference. Large schemas take seconds."""
         if self._reader is None:
             return
-        turns = self._turns.setdefault(cluster_id, _Turns(ClusterComparison(self._own_users)))
+        schemas = ClusterSchemas(self._reader, partial(self._topology.ignored_tables, cluster_id))
+        turns = self._turns.setdefault(cluster_id, _Turns(ClusterComparison(self._own_users), schemas))
         async with turns.lock:
-            await self._compare_once(cluster_id, turns, self._reader)
-            if turns.comparison.needs_confirmation:
-                await asyncio.sleep(_CONFIRM_AFTER_S)
+            for is_first in (True, False):
+                with_schemas = with_schemas and await self._compare_schemas(cluster_id, turns)
                 await self._compare_once(cluster_id, turns, self._reader)
+                if not (is_first and (with_schemas or turns.comparison.needs_confirmation)):
+                    break
+                await asyncio.sleep(_CONFIRM_AFTER_S)
+
+    def schemas(self, cluster_id: str) -> list[SchemaComparison]:
+        """Return the last comparison of the schema of each replica that responds."""
+        turns = self._turns.get(cluster_id)
+        return [] if turns is None else list(map(turns.comparison.schema_of, self._readable(cluster_id)[1:]))
+
+    async def _compare_schemas(self, cluster_id: str, turns: _Turns) -> bool:
+        """Compare the schemas of a cluster; return whether a difference needs to be confirmed."""
+        if not (servers := self._readable(cluster_id)):
+            return False
+        start_ns = self._clock.boottime_ns()
+        await turns.schemas.compare(servers[0], servers[1:])
+        if _basis(self._readable(cluster_id)) != _basis(servers):  # A promotion has overtaken it.
+            return True
+        turns.comparison.schemas, turns.schemas_basis = turns.schemas.results, _basis(servers)
+        turns.schemas_due_ns = start_ns + turns.schemas.period_count * self._period_ns
+        return turns.schemas.confirmations.has_new
 
     async def _compare_once(self, cluster_id: str, turns: _Turns, reader: ProfileReader) -> None:
         if not (servers := self._readable(cluster_id)):

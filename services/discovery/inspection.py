@@ -31,7 +31,7 @@ from services.shared.mysql.inspection import (
     show_grants,
 )
 from services.shared.runtime.errors import InstanceUnknown
-from services.shared.topology.convert import cluster_to_proto, instance_to_proto
+from services.shared.topology.convert import cluster_to_proto, instance_to_proto, schema_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -79,7 +79,7 @@ class Inspector:
     async def _inspect(self, cluster: str) -> pb.InspectResponse:
         async with self._turn:
             del self._waiting[cluster]
-            await self._app.comparer.compare(cluster)
+            await self._app.comparer.compare(cluster, with_schemas=True)
             probed = await asyncio.gather(*(self._probe(instance.key) for instance in self._app.instances(cluster)))
             instances = [probe for probe in probed if probe is not None]
             answering = [instance for instance in instances if _answers(instance)]
@@ -89,6 +89,7 @@ class Inspector:
                 servers=servers,
                 unread=[instance_to_proto(instance) for instance in instances if not _answers(instance)],
                 replication_user=self._replication_user,
+                schemas=map(schema_to_proto, self._app.comparer.schemas(cluster)),
             )
 
     async def _probe(self, key: InstanceKey) -> Instance | None:

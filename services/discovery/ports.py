@@ -14,6 +14,7 @@ from services.discovery.core.model import Answers, PoolState, ProbeDepth, ProbeR
 from services.discovery.core.naming import LookupResult
 from services.discovery.core.profile import Profile
 from services.discovery.core.schedule import Slot
+from services.discovery.core.schema import SchemaObjects, SchemaSummary
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -83,6 +84,12 @@ class ProfileReader(Protocol):
 
     async def read(self, server: Instance) -> Profile | str | None:
         """Return the profile of a server, or the error with which it refuses the query; None: it has not responded."""
+
+    async def read_schema_summary(self, server: Instance) -> SchemaSummary | str | None:
+        """Return the checksums of the schema of a server; failures are returned as by `read`."""
+
+    async def read_schema_objects(self, server: Instance, row_counts: Mapping[int, int]) -> SchemaObjects | str | None:
+        """Return the objects in some buckets, given with their sizes from a summary; failures as by `read`."""
 
 
 class QueryRunner(Protocol):

@@ -296,7 +296,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             topology_pb2_grpc.add_TopologyServiceServicer_to_server(topology_servicer(app.requests), server)
             recovery_pb2_grpc.add_RecoveryServiceServicer_to_server(RecoveryServicer(app), server)
             planned_work_pb2_grpc.add_PlannedWorkServiceServicer_to_server(
-                PlannedWorkServicer(planned_work, verifier), server
+                PlannedWorkServicer(planned_work, verifier, monitoring.read_schemas, health), server
             )
             cluster_pb2_grpc.add_ClusterServiceServicer_to_server(ClusterServicer(declarations), server)
             agent_pb2_grpc.add_AgentServiceServicer_to_server(agents, server)

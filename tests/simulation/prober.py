@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
@@ -17,6 +17,7 @@ from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, P
 from services.discovery.core.observe import ProbeRows, observe, server_uuid
 from services.discovery.core.read_only_writes import ReadOnlyWrites
 from services.discovery.core.schedule import LONG_S, Slot
+from services.discovery.core.schema import SchemaObjects, SchemaSummary
 from services.discovery.core.semi_sync_waits import SemiSyncWaits
 from services.discovery.core.statements import further_statements, statements_for
 from services.discovery.ports import WatchListener
@@ -164,6 +165,12 @@ class ModelProfiles:
         expire_time = None if model.has_valid_certificate else world.time_of(model.start_s)
         return profile.Profile(server.version_numbers, "", accounts, frozenset({"app"}), True, {}, expire_time)
 
+    async def read_schema_summary(self, server: Instance) -> SchemaSummary:
+        return SchemaSummary("", {}, {}, {})  # The model has no schema.
+
+    async def read_schema_objects(self, server: Instance, row_counts: Mapping[int, int]) -> SchemaObjects:
+        return SchemaObjects("", {})
+
 
 class _Reader:
     """What discovery keeps between two probes of one endpoint."""
@@ -221,7 +228,12 @@ class _Reader:
         last = self._last
         seen = observe(last, release.flavor, results, now, contacts)
         further = further_statements(
-            dialect, seen, unnamed_replicas=False, heartbeats_read="heartbeats" in asked, status_read="status" in asked
+            dialect,
+            seen,
+            unnamed_replicas=False,
+            new_starts="skip_trace" not in asked and results.thread_starts not in (None, self._results.thread_starts),
+            heartbeats_read="heartbeats" in asked,
+            status_read="status" in asked,
         )
         if further:
             results = rows.probe_rows(server, [*asked, *further])

@@ -12,7 +12,7 @@ from services.ctl.client import PLANNED_WORK
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, command, continues, requester
 from services.ctl.text import dim, line, wrapped
-from services.ctl.views.verification import progress_line, verification_lines
+from services.ctl.views.verification import is_noticeable, progress_line, result_lines
 
 _LONGEST_CALL_S: Final = 10
 """The longest interval between two reports of progress."""
@@ -30,10 +30,11 @@ async def verify(
     ] = None,
     cancel: Annotated[bool, typer.Option("--cancel", help="End a running verification.")] = False,
 ) -> Exit | None:
-    """Compare the rows and table definitions of replicas with the primary, while applications write.
+    """Compare the rows and the schema of replicas with the primary, while applications write.
 
-    It only reads, and waits while a replica lags or the primary is busy. A replica that differs has data drift; one
-    that is equal in all tables has none. Exit code 5 if a table differs, or could not be compared.
+    It only reads, and waits while a replica lags or the primary is busy. Different rows are data drift, which ends
+    when those tables are equal. Exit code 5 if rows differ or could not be compared, or if applications would notice a
+    difference in the schema.
     """
     if cancel and tables:
         raise CtlError("--cancel takes no --tables", Exit.USAGE)
@@ -43,10 +44,9 @@ async def verify(
         response = await _follow(session, request)
     if not response.verifications and not cancel:
         raise CtlError("the replica was promoted or removed during its verification", Exit.REFUSED)
-    lines = [text for verification in response.verifications for text in verification_lines(verification)]
-    session.show(lambda: wrapped(lines) or [line("no verification is running")], response)
+    session.show(lambda: wrapped(result_lines(response)) or [line("no verification is running")], response)
     is_equal = all(verification.state == Verification.STATE_EQUAL for verification in response.verifications)
-    return None if cancel or is_equal else Exit.WRONG
+    return None if cancel or (is_equal and not any(map(is_noticeable, response.schemas))) else Exit.WRONG
 
 
 async def _follow(session: CommandSession[pb.VerifyResponse], request: pb.VerifyRequest) -> pb.VerifyResponse:

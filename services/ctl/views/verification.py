@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from datetime import datetime
 
 from primacy.consensus.v1.cluster_pb2 import Verification
 from primacy.recovery.v1.health_pb2 import ClusterHealth
+from primacy.recovery.v1.planned_work_pb2 import VerifyResponse
+from primacy.topology.v1.topology_pb2 import SchemaComparison, Shortfall
 
 from services.ctl.text import Line, age_text, bad, dim, good, indent, line, printable, warn
+from services.shared.advice.convert import advice_from_proto
 
 
 def last_verification_lines(cluster: ClusterHealth, now: datetime) -> list[Line]:
@@ -21,6 +24,29 @@ def last_verification_lines(cluster: ClusterHealth, now: datetime) -> list[Line]
     return lines + ([line(dim(f"rows not verified: {', '.join(sorted(unverified))}"))] if unverified else [])
 
 
+def result_lines(response: VerifyResponse) -> list[Line]:
+    """Return the result for each replica, after the most important consequence: that there is no failover."""
+    lines, refusal = [], response.failover_refusal
+    if response.HasField("failover_refusal"):
+        lines.append(line(bad("There is no automatic failover"), printable(f": {refusal.evidence}.")))
+        lines += indent([line(printable(f"To do: {advice_from_proto(refusal.advice).text}"))])
+    schemas = {schema.replica: schema for schema in response.schemas}
+    for verification in response.verifications:
+        lines += verification_lines(verification, schema=schemas.get(verification.replica))
+    return lines
+
+
+def is_noticeable(schema: SchemaComparison) -> bool:
+    """Return whether applications would notice a difference."""
+    return any(difference.lack != Shortfall.LACK_NOTE for difference in schema.differences)
+
+
+def _schema_lines(schema: SchemaComparison) -> Iterator[Line]:
+    for difference in schema.differences:
+        yield line("note: " if difference.lack == Shortfall.LACK_NOTE else "not ready: ", printable(difference.text))
+    yield from (line(dim(printable(f"not compared: {gap}"))) for gap in schema.not_compared)
+
+
 def progress_line(running: Sequence[Verification]) -> Line:
     slowest = min(running, key=lambda verification: verification.row_count)
     heading, cursor = f"verifying {', '.join(verification.replica for verification in running)}", slowest.cursor
@@ -30,7 +56,9 @@ def progress_line(running: Sequence[Verification]) -> Line:
     return line(f"{heading}: {rows}, in {printable(f'{cursor.database}.{cursor.table}')}")
 
 
-def verification_lines(verification: Verification, now: datetime | None = None) -> list[Line]:
+def verification_lines(
+    verification: Verification, now: datetime | None = None, schema: SchemaComparison | None = None
+) -> list[Line]:
     """Return the result, with its age at a time, and below it each table that is not equal."""
     details = [
         line(
@@ -48,6 +76,11 @@ def verification_lines(verification: Verification, now: datetime | None = None) 
         Verification.STATE_EQUAL: good("equals"),
         Verification.STATE_DIFFERENT: bad("differs from"),
     }.get(verification.state, warn("was not fully compared with"))
+    if schema is not None:
+        details += _schema_lines(schema)
+        verdict = bad("differs from") if is_noticeable(schema) else verdict
+    elif verification.state == Verification.STATE_EQUAL:
+        verdict = good("has the rows of")
     scope = f" in {', '.join(verification.tables)}" if verification.tables else ""
     age = f" (verified {age_text(verification.end_time, now)} ago)" if now else ""
     count = verification.equal_table_count

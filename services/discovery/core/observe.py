@@ -266,6 +266,7 @@ class ProbeRows(Value, frozen=True):
         failed_workers: Rows of `SELECT_FAILED_WORKERS`.
         group_members: Rows of `SELECT_GROUP_MEMBERS`.
         wsrep: Rows of `SELECT_WSREP`.
+        thread_starts: MariaDB: the counters of started replication threads; only a change of them matters.
         skip_trace: At most one row, with the trace of a skipped transaction.
     """
 
@@ -289,6 +290,7 @@ class ProbeRows(Value, frozen=True):
     failed_workers: Rows | None = None
     group_members: Rows | None = None
     wsrep: Rows | None = None
+    thread_starts: Rows | None = None
     skip_trace: Rows | None = None
 
 

@@ -31,7 +31,7 @@ _NAME: Final = "CONCAT(CONVERT({} USING utf8mb4), '@', CONVERT({} USING utf8mb4)
 EVERYWHERE: Final = "*.*"
 
 Grant = tuple[str, str]
-"""A privilege, and what it is on: `*.*`, `schema.*` or `schema.name`."""
+"""A privilege, and what it is on: `*.*`, `schema.*`, `schema.name` or `schema.table.column`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +109,11 @@ def _selects(dialect: Dialect) -> Iterator[str]:
         ("USER", literal(EVERYWHERE), "GRANTEE"),
         ("SCHEMA", "CONCAT(TABLE_SCHEMA, '.*')", "GRANTEE, TABLE_SCHEMA"),
         ("TABLE", "CONCAT(TABLE_SCHEMA, '.', TABLE_NAME)", "GRANTEE, TABLE_SCHEMA, TABLE_NAME"),
+        (
+            "COLUMN",
+            "CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME)",
+            "GRANTEE, TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME",
+        ),
     ):
         rows = f"information_schema.{level}_PRIVILEGES GROUP BY {columns}"
         yield _select("grant", "REPLACE(GRANTEE, '''', '')", _PRIVILEGES, scope, rows=rows)

@@ -104,6 +104,8 @@ _SELECT_STARTS_AFTER_SKIP: Final = (
     " WHERE VARIABLE_NAME = 'sql_slave_skip_counter' AND GLOBAL_VALUE_ORIGIN = 'SQL'"
 )
 """MariaDB counts no skips. It shows only that the counter was ever set, so each later start may have been one."""
+_SELECT_THREAD_STARTS: Final = "SHOW GLOBAL STATUS LIKE 'Com_start%'"
+"""MariaDB: shows when the statement above has to be repeated. That one needs a temporary table on disk."""
 
 _GRANTS: Final = {
     "dynamic": "SELECT",
@@ -214,7 +216,8 @@ def _statements(
         "dynamic": select_dynamic(dialect),
         "replication": dialect.show_replication_status,
         "heartbeats": select_heartbeats(dialect) if not dialect.mariadb and (full or is_replica) else "",
-        "skip_trace": _select_skip_trace(dialect) if full or is_replica else "",
+        "thread_starts": _SELECT_THREAD_STARTS if dialect.mariadb and (full or is_replica) else "",
+        "skip_trace": _select_skip_trace(dialect) if full or (is_replica and not dialect.mariadb) else "",
         "static": select_static(dialect) if full else "",
         "process": select_process(dialect) if full else "",
         "settings": SELECT_SETTINGS if full else "",
@@ -241,6 +244,7 @@ def further_statements(
     *,
     unnamed_replicas: bool,
     new_replicas: bool = False,
+    new_starts: bool = False,
     heartbeats_read: bool = True,
     status_read: bool = True,
 ) -> dict[str, str]:  # fmt: skip
@@ -250,6 +254,7 @@ def further_statements(
         seen: The instance from the first round trip.
         unnamed_replicas: A replica reports no host, or the list of replicas cannot be read.
         new_replicas: It reports other replicas than before.
+        new_starts: A replication thread was started since the last probe, and the skip trace was not read.
         heartbeats_read: The first round trip included heartbeats; it does not if no channel was known.
         status_read: The first round trip included the status; it does not if semi-synchronous replication was off.
     """
@@ -258,6 +263,8 @@ def further_statements(
         further["heartbeats"] = select_heartbeats(dialect)
     if seen.semi_sync.source_enabled and not status_read:
         further["status"] = SELECT_STATUS
+    if new_starts:
+        further["skip_trace"] = _select_skip_trace(dialect)
     if unnamed_replicas:
         further["dump_threads"] = dialect.select_dump_threads
     if new_replicas and not dialect.mariadb:

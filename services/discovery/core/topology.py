@@ -44,6 +44,7 @@ from services.discovery.core.setbacks import may_be_set_back, setback_of
 from services.discovery.core.standstill import Standstills
 from services.discovery.core.suspicion import is_over
 from services.shared.registry.items import FLEET, Registry, scopes_of
+from services.shared.registry.policy import DEFAULT_POLICY, effective_policy
 from services.shared.topology.instance import Instance, Setback, UnreadEndpoint
 from services.shared.topology.key import InstanceKey, is_address
 from services.shared.topology.reading import Reading, ReadingGap, Suspicion
@@ -255,6 +256,12 @@ class Topology:
         """Record the endpoints that a known instance names, and at which no instance is known."""
         self._unread[key] = endpoints
         return self._publish((key,), now)
+
+    def ignored_tables(self, cluster_id: str, key: InstanceKey) -> tuple[str, ...]:
+        """Return the patterns of the tables in which, according to its policy, a replica differs on purpose."""
+        return effective_policy(
+            self._annotations.registry.policies, DEFAULT_POLICY, cluster_id, key
+        ).verify_ignore_tables
 
     def note_shortfalls(self, shortfalls: Mapping[InstanceKey, tuple[Shortfall, ...]], now: datetime) -> Delta:
         """Record what a comparison of known instances has found."""

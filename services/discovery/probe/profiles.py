@@ -3,11 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from functools import cached_property
+from datetime import timedelta
+from functools import cached_property, partial
+from typing import TypeVar
 
 from services.discovery.core.profile import Profile, profile_of, select_profile
+from services.discovery.core.schema import (
+    SchemaObjects,
+    SchemaSummary,
+    objects_of,
+    select_objects,
+    select_summary,
+    summary_of,
+)
 from services.shared.mysql.access import tls_context
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.dialect import Dialect
@@ -17,6 +28,9 @@ from services.shared.topology.server import Flavor
 
 _PASSING = frozenset({1053, 1205, 1317, 1927, 1969, 3024})
 """Errors of a shutdown, a lock, a kill or a time limit."""
+_SCHEMA_LIMIT = timedelta(seconds=30)
+
+T = TypeVar("T")
 
 
 class MysqlProfiles:
@@ -24,24 +38,50 @@ class MysqlProfiles:
 
     def __init__(self, settings: ConnectionSettings, threads: int) -> None:
         self._settings = replace(settings, statement_limit=settings.read_timeout * 2 / 3)
+        self._for_schemas = replace(settings, statement_limit=_SCHEMA_LIMIT, read_timeout=_SCHEMA_LIMIT * 1.5)
         self._threads = ThreadPoolExecutor(threads, thread_name_prefix="profile")
 
     async def read(self, server: Instance) -> Profile | str | None:
-        return await asyncio.get_running_loop().run_in_executor(self._threads, self._read, server)
+        def read(connection: MysqlConnection, dialect: Dialect) -> Profile | None:
+            rows = connection.query(select_profile(dialect))
+            return profile_of(rows, server.version_numbers) if rows else None
 
-    def _read(self, server: Instance) -> Profile | str | None:
+        return await asyncio.wrap_future(self._threads.submit(self._read, partial(self._connect, server), read))
+
+    async def read_schema_summary(self, server: Instance) -> SchemaSummary | str | None:
+        def read(connection: MysqlConnection, dialect: Dialect) -> SchemaSummary:
+            return summary_of(dialect, *connection.query_each(*select_summary(dialect)))
+
+        return await self._read_schema(server, read)
+
+    async def read_schema_objects(self, server: Instance, row_counts: Mapping[int, int]) -> SchemaObjects | str | None:
+        def read(connection: MysqlConnection, dialect: Dialect) -> SchemaObjects:
+            return objects_of(*map(connection.query, select_objects(dialect, row_counts)))
+
+        return await self._read_schema(server, read)
+
+    async def _read_schema(self, server: Instance, read: Callable[[MysqlConnection, Dialect], T]) -> T | str | None:
+        connection = MysqlConnection(server.key, self._for_schemas)
         try:
-            connection = self._connect(server)
+            return await asyncio.wrap_future(self._threads.submit(self._read, partial(_opened, connection), read))
+        except asyncio.CancelledError:
+            connection.abort()  # Otherwise its thread would delay the end of the process.
+            raise
+
+    def _read(
+        self, connect: Callable[[], MysqlConnection], read: Callable[[MysqlConnection, Dialect], T]
+    ) -> T | str | None:
+        try:
+            connection = connect()
         except MysqlError:
             return None
         try:
-            rows = connection.query(select_profile(Dialect.of_session(connection.server_version)))
-            return profile_of(rows, server.version_numbers) if rows else None
+            return read(connection, Dialect.of_session(connection.server_version))
         except (PrivilegeMissing, StatementFailed) as error:
             return None if error.number in _PASSING else error.problem
         except MysqlError:
             return None
-        except (LookupError, ValueError):
+        except (LookupError, TypeError, ValueError):
             return "the response could not be parsed"
         finally:
             connection.quit()

@@ -89,14 +89,23 @@ _NEED_DISK: Final = frozenset(
     {"binary_log", "oldest_events", "events", "settings", "replicas", "dump_threads", "skip_trace"}
 )
 """Statements that need the binary log or a temporary file, or whose result is incomplete without one that does."""
-_NEED_STATUS: Final = frozenset({"status", "process", "wsrep", "disk_activity"})
+_NEED_STATUS: Final = frozenset({"status", "process", "wsrep", "disk_activity", "thread_starts"})
 """Statements that read status variables. On MariaDB, each of them waits while a commit is inside the storage engine."""
 _NO_DISK_ACTIVITY: Final[Sequence[Row]] = ({"written": 0, "row_count": 0},)
 """What that wait shows: this part of a commit is short whatever its size, unless the write of a page does not end."""
 _SERVER_SHUTDOWN: Final = 1053
 _MOST_HANGING: Final = 3
 """Maximum number of sessions that probes leave on a server."""
-_KEPT: Final = _COMPARED | {"dynamic", "binary_log", "commit_waits", "heartbeats", "semi_sync", "status", "skip_trace"}
+_KEPT: Final = _COMPARED | {
+    "dynamic",
+    "binary_log",
+    "commit_waits",
+    "heartbeats",
+    "semi_sync",
+    "status",
+    "skip_trace",
+    "thread_starts",
+}
 """Results that are cached in parsed form for the next probe; rarely read ones would only use memory."""
 
 
@@ -325,6 +334,7 @@ class Session:
             seen,
             unnamed_replicas=unnamed,
             new_replicas="dump_uuids" not in read and self._has_new_replicas(rows.get("replicas", ())),
+            new_starts="skip_trace" not in read and self._has_new_starts(rows.get("thread_starts")),
             heartbeats_read="heartbeats" in read,
             status_read="status" in read,
         )
@@ -394,6 +404,10 @@ class Session:
         restarted = altered(restarted, truncated_log_end=truncated_log_end(self._last, logs))
         log_head = read("binlog_head", select_log_head(restarted))
         return altered(restarted, restart_gtid_set=gtids_at_start(restarted, log_head))
+
+    def _has_new_starts(self, starts: Sequence[Row] | None) -> bool:
+        before = self._rows.get("thread_starts", ())
+        return starts is not None and starts is not before and not self._hanging and list(starts) != list(before)
 
     def _has_new_replicas(self, replicas: Sequence[Row]) -> bool:
         """Return whether the replicas that read the binary log must be told apart from others (again)."""

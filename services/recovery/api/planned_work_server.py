@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 from typing import Any, Final
 
 from primacy.recovery.v1 import planned_work_pb2 as pb
 from primacy.recovery.v1 import planned_work_pb2_grpc
+from primacy.topology.v1.topology_pb2 import SchemaComparison
 
 from services.recovery.controller.planned_work import PlannedWorkRequests, Progress, Scope
 from services.recovery.controller.verifications import Verifier
 from services.recovery.core.model.planned_work import Drill
 from services.recovery.core.procedures.planned_work.drains import DEFAULT_DOWNTIME, DrainTerms
 from services.recovery.core.procedures.planned_work.roll import RollTerms
+from services.recovery.health.monitor import HealthMonitor
+from services.recovery.health.story import failover_refusal
 from services.recovery.messages.convert import roll_to_proto, verification_to_proto
 from services.recovery.messages.convert_requests import fields_from_request
 from services.recovery.ports import AdminLogin
@@ -27,13 +31,20 @@ _YEAR: Final = timedelta(days=366)
 _LONGEST_NAME: Final = 255
 _MOST_PATTERNS: Final = 50
 
+ReadSchemas = Callable[[str], Awaitable[Sequence[SchemaComparison]]]
+"""Compares the schemas of the cluster with this id now; returns none if that fails or takes too long."""
+
 
 class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
     """`primacy.recovery.v1.PlannedWorkService`."""
 
-    def __init__(self, work: PlannedWorkRequests, verifier: Verifier) -> None:
+    def __init__(
+        self, work: PlannedWorkRequests, verifier: Verifier, read_schemas: ReadSchemas, health: HealthMonitor
+    ) -> None:
         self._work = work
         self._verifier = verifier
+        self._read_schemas = read_schemas
+        self._health = health
 
     async def Drain(self, request: pb.DrainRequest, context: Any) -> pb.DrainResponse:
         terms = _terms(request, "drain", _span(request, "duration", DEFAULT_DOWNTIME, _YEAR))
@@ -109,7 +120,22 @@ class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
         else:
             progress = await self._verifier.begin(request.cluster, tables, _owner(given))
         verifications = map(verification_to_proto, progress.verifications)
-        return pb.VerifyResponse(verifications=verifications, waits_for=progress.waits_for)
+        response = pb.VerifyResponse(
+            verifications=verifications, waits_for=progress.waits_for, started=progress.started
+        )
+        if not (progress.is_running or request.cancel):
+            await self._add_conclusions(response, progress.cluster_id)
+        return response
+
+    async def _add_conclusions(self, response: pb.VerifyResponse, cluster_id: str) -> None:
+        schemas = {schema.replica: schema for schema in await self._read_schemas(cluster_id)}
+        for replica in (verification.replica for verification in response.verifications):
+            unread = SchemaComparison(replica=replica, not_compared=["the schema (it was not read in time)"])
+            response.schemas.append(schemas.get(replica, unread))
+        await self._health.refresh()
+        health = self._health.clusters.get(cluster_id)
+        if health is not None and (refusal := failover_refusal(health)) is not None:
+            response.failover_refusal.CopyFrom(refusal)
 
 
 def _scope(request: pb.DrainRequest | pb.UndrainRequest) -> Scope:

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 import grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
+from primacy.topology.v1.topology_pb2 import SchemaComparison
 
 from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.errors import DependencyUnavailable
@@ -14,6 +16,8 @@ from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
+_SCHEMAS_TIMEOUT_S: Final = 18.0
+"""With a wait of 10 s for the rows, this is below the default timeout of `primacy verify`."""
 _TIMEOUT_S: Final = 8.0
 """Discovery waits up to 5 s for the other nodes."""
 _REFRESH_TIMEOUT_S: Final = 2.0
@@ -34,6 +38,14 @@ class DiscoveryClient:
                 return False
             raise DependencyUnavailable("discovery", parse_error(error).message) from None
         return True
+
+    async def read_schemas(self, cluster_id: str) -> Sequence[SchemaComparison]:
+        """Compare the schemas of a cluster now. After a timeout, discovery still completes that for its readiness."""
+        request = discovery_pb2.InspectRequest(cluster=cluster_id)
+        try:
+            return list((await self._stub.Inspect(request, timeout=_SCHEMAS_TIMEOUT_S)).schemas)
+        except grpc.aio.AioRpcError:
+            return []
 
     async def discover(self, endpoint: InstanceKey) -> str:
         try:

@@ -98,13 +98,13 @@ class RecoveryNode:
         has_agent, copy_hosts = self.agents.watches(failed), self.agents.copy_host
         return Situation(cluster, failed, now, automatic=automatic, has_agent=has_agent, copy_hosts=copy_hosts)
 
-    async def read_again(self, situation: Situation) -> Situation:
-        """Return a situation with full readings of the servers that respond, apart from its subject.
+    async def read_again(self, situation: Situation, *, with_subject: bool = False) -> Situation:
+        """Return a situation with full readings of the servers that respond, by default without its subject.
 
         Every refusal of a promotion passes here: discovery reads settings and accounts only once a minute. The readings
         also reach the next decision, through the stream of discovery.
         """
-        others = (server for server in situation.servers if server.key != situation.failed)
+        others = (server for server in situation.servers if with_subject or server.key != situation.failed)
         readings = await asyncio.gather(
             *(self.refresh(server.key) for server in others if not server.reading.has_failed)
         )

@@ -164,8 +164,12 @@ class Requests:
         cluster = self._state.cluster_or_standby(cluster) if options.standby else cluster
         self._require_epoch(cluster, expected.epoch)
         primary, _ = self._primary_of(cluster)
+        # Only discovery reads the trace of a skipped transaction, and which scheduled events run.
+        probed = await self._node.read_again(
+            self._node.situation(primary.key), with_subject=kind is RecoveryKind.SWITCHOVER
+        )
         situation = replace(
-            await self._refresh(primary),
+            await self._refresh(probed.snapshot.at(primary.key) or primary, probed.snapshot),
             kind=kind,
             target=self._target(primary, options, expected),
             any_target=options.choose_successor,
@@ -480,9 +484,9 @@ class Requests:
         situation = await self._node.read_again(situation)
         return situation, self._dry_run(situation, options)
 
-    async def _refresh(self, known: Instance) -> Situation:
+    async def _refresh(self, known: Instance, snapshot: TopologySnapshot | None = None) -> Situation:
         """Return the input of a plan for an instance, with all relevant servers read again."""
-        snapshot = self._policies.topology()
+        snapshot = snapshot or self._policies.topology()
         # The primary is read first: replicas may lack what it executes later, but must not seem to have more.
         primary = await self._node.executor.read(known)
         others = await asyncio.gather(*(self._node.executor.read(server) for server in _affected(snapshot, known)))

@@ -11,10 +11,10 @@ import logging
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.cluster.cluster import Cluster
@@ -48,6 +48,8 @@ _PATIENCE_S: Final = 600.0
 """How long a verification waits for a replica that is down, lags or does not replicate."""
 _SHARED_WAIT_S: Final = 10.0
 """How long the other replicas wait with it. Then they go first, at the cost of a second reading of the primary."""
+_POLL_S: Final = 120.0
+"""A request that is repeated within this time, before its caller has seen the result, begins no new verification."""
 _RETRY_S: Final = 1.0
 _MOST_AUTOMATIC: Final = 2
 """No verification begins by itself while this many clusters are being read."""
@@ -58,7 +60,20 @@ class VerifyProgress:
     """The verifications of a request, by replica, and what one of them waits for."""
 
     verifications: Sequence[Verification]
+    cluster_id: str
     waits_for: str = ""
+    started: bool = False
+
+    @property
+    def is_running(self) -> bool:
+        return any(verification.is_running for verification in self.verifications)
+
+
+class _Poll(NamedTuple):
+    """The verifications whose result a caller has not seen yet; `expire_s` is monotonic."""
+
+    begin_time: datetime
+    expire_s: float
 
 
 class Verifier:
@@ -70,17 +85,32 @@ class Verifier:
         self._open_comparer = open_comparer
         self._runs: dict[str, _Run] = {}
         self._requested = asyncio.Event()
+        self._polls: dict[tuple[str, tuple[str, ...], str], _Poll] = {}
+        """By the target, the tables and the owner of a request."""
 
     async def begin(self, target: str, tables: tuple[str, ...], owner: str) -> VerifyProgress:
-        """Begin to verify one replica or all of a cluster; a verification of the same tables continues."""
-        return await self._change(target, partial(rules.requested, tables=tables, owner=owner, now=utc_now()))
+        """Begin to verify one replica or all of a cluster, unless this caller still awaits the same verification."""
+        request, now = (target, tables, owner), utc_now()
+        self._polls = {key: poll for key, poll in self._polls.items() if poll.expire_s > monotonic_s()}
+        progress = await self.follow(target, self._polls[request].begin_time, 0) if request in self._polls else None
+        if progress is None or {verification.tables for verification in progress.verifications} != {tables}:
+            progress = await self._change(target, partial(rules.requested, tables=tables, owner=owner, now=now))
+            progress = replace(progress, started=any(new.begin_time == now for new in progress.verifications))
+        if progress.is_running:
+            begin_time = min(verification.begin_time for verification in progress.verifications)
+            self._polls[request] = _Poll(begin_time, monotonic_s() + _POLL_S)
+        return progress
 
     async def cancel(self, target: str, owner: str) -> VerifyProgress:
         def cancelled(_: Cluster, known: Verifications, replicas: Sequence[Member]) -> Iterable[Verification]:
             running = (verification for verification in _of(replicas, known) if verification.is_running)
             return [rules.ended(verification, utc_now(), f"{owner} has cancelled it") for verification in running]
 
+        self._end_polls(target)
         return await self._change(target, cancelled)
+
+    def _end_polls(self, target: str) -> None:
+        self._polls = {request: poll for request, poll in self._polls.items() if request[0] != target}
 
     async def follow(self, target: str, begin_time: datetime, wait_s: float) -> VerifyProgress:
         """Return the verifications that have begun since a time, when all have ended or the wait has."""
@@ -89,9 +119,12 @@ class Verifier:
             cluster, replicas = self._replicas(target)
             latest = _of(replicas, self._known(cluster))
             own = [verification for verification in latest if verification.begin_time >= begin_time]
-            if monotonic_s() >= deadline_s or not any(verification.is_running for verification in own):
-                run = self._runs.get(cluster.cluster_id)
-                return VerifyProgress(own, run.waits_for if run else "")
+            run = self._runs.get(cluster.cluster_id)
+            progress = VerifyProgress(own, cluster.cluster_id, run.waits_for if run else "")
+            if not progress.is_running:
+                self._end_polls(target)
+            if monotonic_s() >= deadline_s or not progress.is_running:
+                return progress
             await asyncio.sleep(_AGAIN_S)
 
     async def _change(
@@ -103,7 +136,7 @@ class Verifier:
             changed = {verification.replica: verification for verification in change(cluster, known, replicas)}
             if await _write(self._node, self._store, cluster, {**known, **changed}):
                 self._requested.set()
-                return VerifyProgress(list(changed.values()))
+                return VerifyProgress(list(changed.values()), cluster.cluster_id)
             await asyncio.sleep(_AGAIN_S)
 
     def _replicas(self, target: str) -> tuple[Cluster, Sequence[Member]]:
@@ -248,9 +281,9 @@ class _Run:
         }
 
     async def _listed(self, verification: Verification, primary: Instance, member: Member) -> Verification:
-        row_counts: dict[Table, int] = {}
-        for server in filter(None, (member.instance, primary)):
-            row_counts |= await self._comparer.tables(server, self._require_quiet)
+        if member.instance is not None:  # A table that the account may not read would look like a missing one.
+            await self._comparer.tables(member.instance, self._require_quiet)
+        row_counts = await self._comparer.tables(primary, self._require_quiet)
         policy = self._node.policies.policy(self._cluster_id, member.key)
         listed, tables = rules.with_tables(verification, row_counts, policy, utc_now())
         self._tables[listed.replica, listed.begin_time] = tables

@@ -19,6 +19,7 @@ class Sentence(enum.Enum):
     # Now. These follow the name of the cluster.
     WRITES_WORK = "writes work{on_primary}."
     DATA_AT_RISK = "writes work{on_primary}, but data is at risk."
+    WITHOUT_FAILOVER = "writes work{on_primary}, but there is no automatic failover."
     PROTECTION_REDUCED = "writes work{on_primary}, but protection is reduced."
     EVIDENCE_MISSING = "writes work{on_primary}, but some evidence is missing."
     WRITES_CLOSED = "{closure} since {time}."

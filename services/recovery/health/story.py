@@ -198,6 +198,12 @@ def story_of(health: pb.ClusterHealth, facts: ClusterFacts) -> pb.Story:
     return story
 
 
+def failover_refusal(health: pb.ClusterHealth) -> Condition | None:
+    """Return why the dry run of a failover promotes no replica; None: it promotes one, or has not run."""
+    refusals = (cause for cause in causes_of(health.conditions) if cause.reason == "failover-refused")
+    return None if health.rehearsal.successor else next(refusals, None)
+
+
 # Now.
 
 
@@ -218,7 +224,9 @@ def _with_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts: C
     problems, waits = _problems(false, facts), list(_waits(facts))
     if all(cause.reason == _HOLD for cause in false):  # Missing evidence counts only if nothing explains it.
         problems += [_evidence(cause) for cause in alarms if cause not in false][:1]
-    if false and false[0].type == Condition.TYPE_CONSISTENT:
+    if failover_refusal(health) in false and false[0].reason == FindingKind.DATA_DRIFT.code:
+        sentence = Sentence.WITHOUT_FAILOVER
+    elif false and false[0].type == Condition.TYPE_CONSISTENT:
         sentence = Sentence.DATA_AT_RISK
     elif false or waits:
         sentence = Sentence.PROTECTION_REDUCED

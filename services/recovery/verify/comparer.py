@@ -9,6 +9,7 @@ shown, and it differs if the primary keeps its value while the replica applies e
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Hashable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
@@ -53,6 +54,8 @@ _ALTERED: Final = frozenset({1049, 1054, 1146, 1176, 1412})
 _TOO_SLOW: Final = frozenset({1969, 3024})
 _PASSING: Final = frozenset({1040, 1203, 1205, 1213, 1226, 1317})
 """Too many connections, a locked table, and a killed statement."""
+_TRUNCATED: Final = 1301
+"""A function has returned NULL or a prefix, because its result exceeds `max_allowed_packet`. This is only a warning."""
 _MEANWHILE: Final = "it was altered, renamed or dropped meanwhile"
 _WHOLE: Final[Key] = ()
 
@@ -104,10 +107,18 @@ class _Server:
         assert self.instance.flavor is not None
         return Dialect.for_server(self.instance.flavor, self.instance.version)
 
-    async def rows(self, select: str, *, uncommitted: bool = False) -> Sequence[Row]:
+    async def rows(self, select: str) -> Sequence[Row]:
+        self.go_on()
+        return (await self.session.query(select))[0]
+
+    async def _checksum_rows(self, select: str, *, uncommitted: bool) -> Sequence[Row]:
+        """Return rows with checksums, or raise `_Incomparable` if these omit a value."""
         self.go_on()
         isolation = ("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED",) * uncommitted
-        return (await self.session.query(*isolation, select))[-1]
+        *_, rows, warnings = await self.session.query(*isolation, select, "SHOW WARNINGS")
+        if any(warning["Code"] == _TRUNCATED for warning in warnings):
+            raise _Incomparable(f"a value exceeds the max_allowed_packet of {self.session.key}")
+        return rows
 
     async def value(self, select: str) -> Any:
         """Return the last column of the first row."""
@@ -119,11 +130,11 @@ class _Server:
 
     async def sum(self, definition: Definition, span: Range, *, uncommitted: bool = False) -> tuple[int, int]:
         """Return the number of rows in a range, and their checksum."""
-        (row,) = await self.rows(definition.select_sum(span), uncommitted=uncommitted)
+        (row,) = await self._checksum_rows(definition.select_sum(span), uncommitted=uncommitted)
         return int(row["n"]), int(row["crc"] or 0)
 
     async def checksums(self, select: str, *, uncommitted: bool = False) -> dict[Key, int]:
-        return {key_of(row): row["crc"] for row in await self.rows(select, uncommitted=uncommitted)}
+        return {key_of(row): row["crc"] for row in await self._checksum_rows(select, uncommitted=uncommitted)}
 
     async def boundary(self, definition: Definition, span: Range, row_count: int) -> Key:
         """Return the key after this many rows of a range, or the end of the range."""
@@ -160,16 +171,17 @@ class _Pair:
         if await replica.value(wait) != 0:
             raise ComparisonWaits(f"{replica.session.key} lags", replica.session.key)
 
-    async def compare_definitions(self, table: Table, original: Definition | None) -> TableResult | None:
-        async def read(server: _Server, *_: object) -> Mapping[Key, Hashable]:
-            return {_WHOLE: await server.definition(table)}
+    async def confirm_missing(self, original: Definition, missing: str) -> TableResult | None:
+        """Return the result for a table or a column that the replica lacks. Without rows, it lacks no data."""
 
-        copy = await self.replica.definition(table)
-        if copy != original:
-            await self._settle([_WHOLE], read)
-        if self.different:
-            return TableResult(str(table), True, statements.how_it_differs(original, copy))
-        return TableResult(str(table), False, _MEANWHILE) if copy != original or original is None else None
+        async def read(server: _Server, *_: object) -> Mapping[Key, Hashable]:
+            return {_WHOLE: original.missing_in(await server.definition(original.table))}
+
+        if not await self.primary.boundary(original, (_WHOLE, _WHOLE), 1):
+            return None
+        await self._settle([_WHOLE], read)
+        reason = f"the replica lacks {missing}" if self.different else _MEANWHILE
+        return TableResult(str(original.table), bool(self.different), reason)
 
     async def narrow(self, definition: Definition, span: Range, row_count: int) -> None:
         """Find the rows that differ in a range whose sums were unequal; the primary has this many there."""
@@ -285,14 +297,24 @@ class MysqlComparer:
             definition = await source.definition(table)
             if not cursor.last_key:
                 await _require_logged(source, table)
-                for key, pair in list(pairs.items()):
-                    await pair.catch_up()
-                    if result := await pair.compare_definitions(table, definition):
-                        chunks[key] = Chunk(result=result)
-                        del pairs[key]
-            if definition is None or cursor.definition not in ("", definition.digest):
+            if definition is None:
                 raise _Incomparable(_MEANWHILE)
-            return chunks | (await self._compare_rows(source, pairs, definition, cursor) if pairs else {})
+            if volatile_tables({table: definition.engine}):
+                raise _Incomparable("a restart empties a MEMORY table")
+            if not (definition.engine and stores_rows(definition.engine)):
+                return dict.fromkeys(pairs, Chunk())
+            groups = defaultdict[Definition, dict[InstanceKey, _Pair]](dict)
+            for key, pair in pairs.items():
+                await pair.catch_up()
+                copy = await pair.replica.definition(table)
+                if (missing := definition.missing_in(copy)) or copy is None:
+                    chunks[key] = Chunk(result=await pair.confirm_missing(definition, missing))
+                else:
+                    groups[definition.shared_with(copy)][key] = pair
+            # A failure ends the table for the remaining groups, so those with the primary's definition come first.
+            for shared in sorted(groups, key=lambda shared: shared != definition):
+                chunks |= await self._compare_rows(source, groups[shared], shared, cursor)
+            return chunks
         except StatementFailed as error:
             if error.number in _TOO_SLOW and (row_count := self._chunk_rows.get(table, _FIRST_CHUNK_ROWS)) > 1:
                 self._chunk_rows = {table: max(row_count // 10, 1)}
@@ -303,16 +325,14 @@ class MysqlComparer:
             reason = str(error)
         except ValueError:
             reason = "the type of its key is not supported"
-        return chunks | dict.fromkeys(pairs, Chunk(result=TableResult(str(table), False, reason)))
+        return dict.fromkeys(pairs, Chunk(result=TableResult(str(table), False, reason))) | chunks
 
     async def _compare_rows(
         self, source: _Server, pairs: Mapping[InstanceKey, _Pair], definition: Definition, cursor: TableCursor
     ) -> dict[InstanceKey, Chunk]:
         table = definition.table
-        if volatile_tables({table: definition.engine}):
-            raise _Incomparable("a restart empties a MEMORY table")
-        if not (definition.engine and stores_rows(definition.engine)):
-            return dict.fromkeys(pairs, Chunk())
+        if cursor.definition not in ("", definition.digest):
+            raise _Incomparable(_MEANWHILE)
         size = self._chunk_rows.get(table, _FIRST_CHUNK_ROWS) if definition.index else _MOST_ROWS_WITHOUT_KEY + 1
         high = await source.boundary(definition, (cursor.last_key, _WHOLE), size)
         if high and definition.index is None:
@@ -321,14 +341,17 @@ class MysqlComparer:
             raise _Incomparable("the order of its key is not supported")
         await _all(*(pair.catch_up() for pair in pairs.values()))
         span, start_s = (cursor.last_key, high), monotonic_s()
+        rest = replace(cursor, last_key=high, definition=definition.digest) if high else None
         # At the same moment, because each write between two readings costs a split.
         servers = (source, *(pair.replica for pair in pairs.values()))
-        original, *copies = await _all(*(server.sum(definition, span) for server in servers))
+        try:
+            original, *copies = await _all(*(server.sum(definition, span) for server in servers))
+        except _Incomparable as error:  # Later chunks may still show a difference.
+            return dict.fromkeys(pairs, Chunk(0, rest, TableResult(str(table), False, str(error))))
         self._chunk_rows = {table: max(int(size * min(max(_CHUNK_S / (monotonic_s() - start_s), 0.25), 2)), 1)}
         for pair, copy in zip(pairs.values(), copies, strict=True):
             if copy != original:
                 await pair.narrow(definition, span, original[0])
-        rest = replace(cursor, last_key=high, definition=definition.digest) if high else None
         return {key: Chunk(original[0], rest, pair.result(definition)) for key, pair in pairs.items()}
 
 

@@ -10,7 +10,7 @@ import hashlib
 import re
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Final
 
@@ -30,31 +30,33 @@ _FLOATS: Final = frozenset({"float", "double"})
 _ORDINALS: Final = frozenset({"enum", "set", "bit"})
 """Types that an index sorts by their number, and not by their text."""
 _NUMBERS: Final = _INTEGERS | _FLOATS | _ORDINALS | {"decimal", "year"}
+_VALUES: Final = {
+    "float": "CONCAT({}) + 0e0",  # Its text has only six digits.
+    "double": "{} + 0e0",  # A dump loses the sign of -0.
+    "json": "JSON_EXTRACT(CAST({} AS CHAR), '$')",  # A dump turns the DECIMAL 1.50 into the DOUBLE 1.5.
+    "vector": "HEX({})",
+}
+"""The compared value of a type: what a client reads as text, and what a dump therefore preserves."""
 _NUMBER: Final = re.compile(r"-?[0-9.]+(e[-+]?[0-9]+)?")
-_DISPLAY_WIDTH: Final = re.compile(r"^(\w*int|year)\(\d+\)(?!.*zerofill)| /\* mariadb-5\.3 \*/")
-"""MySQL omits it since 8.0.19. The comment names a storage format."""
-_LONGEST_SHOWN: Final = 40
 
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A column, without what only the version of a server changes in its description."""
+    """A column; `is_converted`: a replica stores its text in another character set."""
 
     name: str
     data_type: str
     column_type: str
     is_nullable: bool
     collation: str
-    default: str | None
-    extra: str
-    expression: str
+    is_virtual: bool
+    is_converted: bool = False
 
     @property
     def checksum(self) -> str:
         """A short text that is never NULL: long values would exceed `max_allowed_packet`, and collations do not mix."""
         name = identifier(self.name)
-        value = f"{name} + 0e0" if self.data_type in _FLOATS else name  # The text of a FLOAT has only six digits.
-        value = f"HEX({name})" if self.data_type == "vector" else value
+        value = ("CONVERT({} USING utf8mb4)" if self.is_converted else _VALUES.get(self.data_type, "{}")).format(name)
         text = name if self.data_type in _INTEGERS else f"CRC32({value})"
         return f"IFNULL({text}, 'N')" if self.is_nullable else text
 
@@ -89,7 +91,7 @@ class Column:
             text = f"0x{part}"
         elif self.data_type not in _NUMBERS:
             text = literal(text)
-        return f"{self.name}={text[:_LONGEST_SHOWN]}{'…' if text[_LONGEST_SHOWN:] else ''}"
+        return f"{self.name}={text}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,20 +105,20 @@ class IndexPart:
 
 @dataclass(frozen=True, slots=True)
 class Index:
+    """A unique index."""
+
     name: str
-    is_unique: bool
     parts: tuple[IndexPart, ...]
 
 
 @dataclass(frozen=True)  # No slots: derived values are stored in `__dict__`.
 class Definition:
-    """What is compared of a table beside its rows. A view has no engine."""
+    """What the statements need to know of a table. A view has no engine."""
 
     table: Table
     engine: str
     columns: tuple[Column, ...]
     indexes: tuple[Index, ...]
-    foreign_keys: tuple[tuple[str, ...], ...]
 
     @cached_property
     def digest(self) -> str:
@@ -126,13 +128,36 @@ class Definition:
     def index(self) -> Index | None:
         """The index that identifies rows: the primary key, or a unique one without NULL."""
         names = {column.name for column in self.columns if not column.is_nullable}
-        unique = (index for index in self.indexes if index.is_unique and names >= {p.column for p in index.parts})
+        unique = (index for index in self.indexes if names >= {p.column for p in index.parts})
         return min(unique, key=lambda index: (index.name != "PRIMARY", len(index.parts)), default=None)
 
     @cached_property
     def _key(self) -> list[tuple[Column, bool]]:
         by_name = {column.name: column for column in self.columns}
         return [(by_name[part.column], part.is_descending) for part in (self.index.parts if self.index else ())]
+
+    def missing_in(self, copy: Definition | None) -> str:
+        """Return what a replica lacks to store the values of this table; empty = nothing."""
+        if copy is None:
+            return "it"
+        names = {column.name.lower() for column in copy.columns}
+        missing = (column for column in self.columns if not column.is_virtual and column.name.lower() not in names)
+        return next((f"the column {column.name}" for column in missing), "")
+
+    def shared_with(self, copy: Definition) -> Definition:
+        """Return a definition whose statements read the same values, in the same order, on a replica."""
+        collations = {column.name.lower(): column.collation for column in copy.columns}
+        other = {column.name for column in self.columns if collations.get(column.name.lower()) != column.collation}
+        columns = (
+            replace(column, is_converted=True) if column.name in other and column.collation else column
+            for column in self.columns
+        )
+        indexes = (
+            index
+            for index in self.indexes
+            if index in copy.indexes and other.isdisjoint(part.column for part in index.parts)
+        )
+        return replace(self, columns=tuple(columns), indexes=tuple(indexes))
 
     def select_boundary(self, span: Range, row_count: int) -> str:
         """Selects the key after this many rows of a range; no row if it has fewer."""
@@ -149,7 +174,8 @@ class Definition:
         return self._select_rows(" OR ".join(" AND ".join(self._equal(key)) for key in keys))
 
     def shown(self, key: Key) -> str:
-        return ", ".join(column.shown(part) for (column, _), part in zip(self._key, key, strict=True))
+        """Return a key as an SQL condition."""
+        return " AND ".join(column.shown(part) for (column, _), part in zip(self._key, key, strict=True))
 
     def _select_rows(self, condition: str) -> str:
         return f"SELECT {self._key_text} AS k, {self._checksum} AS crc {self._from(condition)}"
@@ -157,7 +183,7 @@ class Definition:
     @property
     def _checksum(self) -> str:
         """CRC32 is linear, so the same change in two rows could cancel. A second one, of its digits, is not."""
-        stored = (column.checksum for column in self.columns if "virtual" not in column.extra)
+        stored = (column.checksum for column in self.columns if not column.is_virtual)
         return f"CRC32(CRC32(CONCAT_WS(',', {', '.join(stored)})))"
 
     @property
@@ -207,57 +233,37 @@ def select_definition(table: Table) -> tuple[str, ...]:
     where = f"WHERE TABLE_SCHEMA = {literal(table.database)} AND TABLE_NAME = {literal(table.name)}"
     return (
         f"SELECT ENGINE FROM information_schema.tables {where}",
-        "SELECT COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, IS_NULLABLE, COLLATION_NAME, HEX(COLUMN_DEFAULT) AS value, EXTRA,"
-        f" GENERATION_EXPRESSION FROM information_schema.columns {where} ORDER BY ORDINAL_POSITION",
-        "SELECT INDEX_NAME, NON_UNIQUE, COLUMN_NAME, SUB_PART, COLLATION"
-        f" FROM information_schema.statistics {where} ORDER BY SEQ_IN_INDEX",
-        "SELECT COLUMN_NAME, REFERENCED_TABLE_SCHEMA, REFERENCED_TABLE_NAME, REFERENCED_COLUMN_NAME"
-        f" FROM information_schema.key_column_usage {where} AND REFERENCED_TABLE_NAME IS NOT NULL",
+        "SELECT COLUMN_NAME, DATA_TYPE, COLUMN_TYPE, IS_NULLABLE, COLLATION_NAME, EXTRA"
+        f" FROM information_schema.columns {where} ORDER BY ORDINAL_POSITION",
+        "SELECT INDEX_NAME, COLUMN_NAME, SUB_PART, COLLATION"
+        f" FROM information_schema.statistics {where} AND NON_UNIQUE = 0 ORDER BY SEQ_IN_INDEX",
     )
 
 
 def definition_of(table: Table, results: Sequence[Sequence[Row]]) -> Definition | None:
     """Return a definition from the results of `select_definition`; None: there is no such table."""
-    tables, column_rows, index_rows, references = results
+    tables, column_rows, index_rows = results
     if not tables:
         return None
     columns = tuple(map(_column, column_rows))
     names = {"", *(column.name for column in columns)}
-    parts = defaultdict[tuple[str, bool], list[IndexPart]](list)
+    parts = defaultdict[str, list[IndexPart]](list)
     for row in index_rows:
         if (name := _text(row["COLUMN_NAME"])) in names:  # Some versions of MariaDB list the hidden `row_end`.
             part = IndexPart(name, int(row["SUB_PART"] or 0), row["COLLATION"] == "D")
-            parts[_text(row["INDEX_NAME"]), not int(row["NON_UNIQUE"])].append(part)
-    indexes = tuple(Index(*index, tuple(parts[index])) for index in sorted(parts))
-    foreign_keys = tuple(sorted(tuple(map(_text, row.values())) for row in references))
-    return Definition(table, _text(tables[0]["ENGINE"]), columns, indexes, foreign_keys)
-
-
-def how_it_differs(original: Definition | None, copy: Definition | None) -> str:
-    """Return the first difference between the definitions on the primary and on a replica, which are not equal."""
-    if original is None or copy is None:
-        return "the replica lacks it" if copy is None else "only the replica has it"
-    if original.engine != copy.engine:
-        return f"its engine is {copy.engine or 'none'} instead of {original.engine or 'none'}"
-    if columns := set(original.columns) ^ set(copy.columns):
-        return f"its definition differs in the column {min(column.name for column in columns)}"
-    if indexes := set(original.indexes) ^ set(copy.indexes):
-        return f"its definition differs in the index {min(index.name for index in indexes)}"
-    part = "its foreign keys" if original.columns == copy.columns else "the order of its columns"
-    return f"its definition differs in {part}"
+            parts[_text(row["INDEX_NAME"])].append(part)
+    indexes = tuple(Index(index, tuple(parts[index])) for index in sorted(parts))
+    return Definition(table, _text(tables[0]["ENGINE"]), columns, indexes)
 
 
 def _column(row: Row) -> Column:
     return Column(
         _text(row["COLUMN_NAME"]),
         _text(row["DATA_TYPE"]).lower(),
-        _DISPLAY_WIDTH.sub(r"\1", _text(row["COLUMN_TYPE"])),
+        _text(row["COLUMN_TYPE"]),
         row["IS_NULLABLE"] == "YES",
         _text(row["COLLATION_NAME"]).replace("utf8mb3_", "utf8_"),
-        None if row["value"] is None else _text(row["value"]),
-        _text(row["EXTRA"]).lower().replace("default_generated", "").strip(),
-        # A literal has the character set of the session that last rebuilt the table.
-        re.sub(r"_\w+\\'", "'", _text(row["GENERATION_EXPRESSION"])).replace("\\'", "'"),
+        "virtual" in _text(row["EXTRA"]).lower(),
     )
 
 

@@ -151,6 +151,11 @@ class Dialect:
         return self._since(8, 0)
 
     @property
+    def has_check_constraints(self) -> bool:
+        """Whether it enforces and lists CHECK constraints."""
+        return self.mariadb or self._since(8, 0, 16)
+
+    @property
     def shows_error_log(self) -> bool:
         """Whether the performance schema has the last lines of the error log."""
         return self._since(8, 0, 22)

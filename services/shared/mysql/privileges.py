@@ -22,6 +22,7 @@ class Task(Enum):
 
     PROBE = "read the state of a server"
     LIST_EVENTS = "see which scheduled events run on a primary"
+    COMPARE_SCHEMA = "compare the triggers and the queries of views on replicas with those on the primary"
     RECOVER = "change replication and `read_only`"
     FENCE = "stop the writes of administrators, and end an applier that waits for the rest of a transaction"
     EXPORT = "export errant transactions"
@@ -62,6 +63,7 @@ def _mysql_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
     reading = {
         Task.PROBE: ("SELECT", "PROCESS", "REPLICATION CLIENT", "REPLICATION SLAVE"),
         Task.LIST_EVENTS: ("EVENT",),
+        Task.COMPARE_SCHEMA: ("SHOW VIEW", "TRIGGER"),
         Task.EXPORT: ("SELECT", "REPLICATION CLIENT", "REPLICATION SLAVE"),
     }
     if not dialect.divides_super:
@@ -84,6 +86,7 @@ def _mariadb_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
     return {
         Task.PROBE: ("SELECT", "PROCESS", "BINLOG MONITOR", "SLAVE MONITOR", "REPLICATION MASTER ADMIN"),
         Task.LIST_EVENTS: ("EVENT",),
+        Task.COMPARE_SCHEMA: ("SHOW VIEW", "TRIGGER"),
         Task.RECOVER: ("RELOAD", "REPLICATION SLAVE ADMIN", "CONNECTION ADMIN", *read_only),
         Task.FENCE: ("SUPER",),  # The only privilege that permits `SET GLOBAL tx_read_only`.
         Task.EXPORT: ("SELECT", "BINLOG MONITOR", "REPLICATION SLAVE"),

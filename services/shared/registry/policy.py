@@ -9,9 +9,10 @@ from __future__ import annotations
 import enum
 import ipaddress
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from datetime import timedelta
+from fnmatch import fnmatchcase
 from typing import Any, Final
 
 from google.protobuf.json_format import MessageToDict
@@ -281,6 +282,12 @@ def value_text(value: object) -> str:
             return next(whole, f"{seconds:g} s")
         case _:
             return str(value)
+
+
+def matches_table(database: str, table: str, patterns: Iterable[str]) -> bool:
+    """Return whether a pattern such as `logs.*` names a table. One without a dot names a table of any database."""
+    names = ((f"{database}.{table}" if "." in pattern else table, pattern) for pattern in patterns)
+    return any(name == pattern or fnmatchcase(name, pattern) for name, pattern in names)
 
 
 def _matches(item: str, key: InstanceKey) -> bool:

@@ -18,6 +18,7 @@ from services.shared.topology.key import InstanceKey, split_endpoint
 from services.shared.topology.reading_update import ReadingUpdate
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
+from services.shared.topology.shortfall import SchemaComparison
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 
@@ -38,6 +39,7 @@ convert_with(InstanceKey, key_to_proto, key_from_proto)
 flavor_to_proto, flavor_from_proto = enum_mapping(Flavor, pb.Flavor.DESCRIPTOR)
 rule_to_proto, rule_from_proto = enum_mapping(PromotionRule, pb.PromotionRule.DESCRIPTOR, PromotionRule.NEUTRAL)
 drift_from_proto = mapping(Drift, pb.Drift)[1]
+schema_to_proto = mapping(SchemaComparison, pb.SchemaComparison)[0]
 role_to_proto, role_from_proto = enum_mapping(Role, pb.Role.DESCRIPTOR)
 position_to_proto, position_from_proto = mapping(BinlogPosition, pb.BinlogPosition)
 channel_to_proto, channel_from_proto = mapping(ReplicationChannel, pb.ReplicationChannel)

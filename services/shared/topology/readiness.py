@@ -80,6 +80,7 @@ class Effect(NamedTuple):
 _COPY: Final = (
     "copy the account {subject} to {server} (SHOW CREATE USER, SHOW GRANTS); on a replica, with sql_log_bin = 0"
 )
+_UNLOGGED: Final = " without logging it (see docs/how-to/verify.md#repair-the-schema)"
 _RENEW: Final = "renew the TLS certificate of {server}, and reload it (ALTER INSTANCE RELOAD TLS; MariaDB: FLUSH SSL)"
 EFFECTS: Final[Mapping[Flaw | Lack, Effect]] = {
     Flaw.UNREACHABLE: Effect(Grade.UNFIT, hides_age=True),
@@ -107,6 +108,10 @@ EFFECTS: Final[Mapping[Flaw | Lack, Effect]] = {
     Lack.SETTING: Effect(Grade.LAST_RESORT, Harm.OTHER_BEHAVIOUR, "give {subject} the same value on all servers"),
     Lack.CERTIFICATE_EXPIRED: Effect(Grade.LAST_RESORT, Harm.UNTRUSTED, _RENEW),
     Lack.CERTIFICATE_EXPIRES: Effect(Grade.READY, work=_RENEW),
+    Lack.OBJECT: Effect(Grade.LAST_RESORT, Harm.OTHER_BEHAVIOUR, "create the {subject} on {server}" + _UNLOGGED),
+    Lack.DEFINITION: Effect(Grade.LAST_RESORT, Harm.OTHER_BEHAVIOUR, "correct the {subject} on {server}" + _UNLOGGED),
+    Lack.DEFINER: Effect(Grade.LAST_RESORT, Harm.OTHER_BEHAVIOUR, _COPY),
+    Lack.NOTE: Effect(Grade.READY, work="if that is not intended, correct it on {server}"),
     Lack.NOT_CHECKED: Effect(Grade.READY),
     Lack.EARLIER_CONFLICT: Effect(Grade.READY),
     Lack.UNKNOWN: Effect(Grade.LAST_RESORT, Harm.OTHER_BEHAVIOUR, "correct that on {server}"),

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import enum
 from dataclasses import dataclass
+from typing import Final
+
+from services.shared.topology.key import InstanceKey
 
 
 class Lack(enum.Enum):
@@ -19,9 +22,17 @@ class Lack(enum.Enum):
     SETTING = "setting"
     CERTIFICATE_EXPIRED = "certificate-expired"
     CERTIFICATE_EXPIRES = "certificate-expires"
+    OBJECT = "object"
+    DEFINITION = "definition"
+    DEFINER = "definer"
+    NOTE = "note"
     NOT_CHECKED = "not-checked"
     EARLIER_CONFLICT = "earlier-conflict"
     """Only in instances that 0.1.0 has stored."""
+
+
+OF_SCHEMA: Final = (Lack.OBJECT, Lack.DEFINITION)
+"""The differences between two schemas that applications would notice."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,12 +41,21 @@ class Shortfall:
 
     Attributes:
         text: A clause for people, in which "it" is the server.
-        subject: The account as `user@host`, or the variable; empty for other kinds.
+        subject: The account as `user@host`, the variable, or the object; empty for other kinds.
     """
 
     lack: Lack
     text: str
     subject: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class SchemaComparison:
+    """How the schema of a replica differs from that of its primary; fields as in `topology.proto`."""
+
+    replica: InstanceKey
+    differences: tuple[Shortfall, ...] = ()
+    not_compared: tuple[str, ...] = ()
 
 
 def check_stretch(server_count: int) -> float:

@@ -13,6 +13,7 @@ import pytest
 import pytest_asyncio
 
 from lab import Fleet, Lab, LabInstance
+from lab.dump import reload_from_dump
 from lab.eventually import eventually
 from lab.replication import change_unlogged
 from services.recovery.core.model.verification import TableCursor
@@ -37,7 +38,7 @@ _KEYS: Final = {
     "time": ("a TIMESTAMP(3), b DECIMAL(30, 20)", "a, b", "FROM_UNIXTIME(1000000 + n % 9 / 8), n / 3"),
 }
 _VALUES: Final = {
-    "FLOAT": ("1.0000001", "1.0000002"),
+    "FLOAT": ("1.00001", "1.00002"),
     "DOUBLE": ("1e-300", "2e-300"),
     "DECIMAL(40, 30)": ("1", "1.000000000000000000000000000001"),
     "INT": ("NULL", "0"),
@@ -125,17 +126,46 @@ async def test_smallest_change_of_any_type_is_found(fleet: Fleet) -> None:
         ("INSERT INTO t VALUES (-1, 0), (9999, 0)", ("rows differ", "id=-1", "id=9999")),
         ("DELETE FROM t", ("rows differ", *(f"id={number}" for number in range(1, 11)))),
         ("INSERT INTO t SELECT n + 5000, 0 FROM numbers", ("rows differ", *(f"id={n}" for n in range(5001, 5011)))),
-        ("ALTER TABLE t MODIFY a BIGINT", ("its definition differs in the column a",)),
-        ("ALTER TABLE t DROP KEY by_a", ("its definition differs in the index by_a",)),
-        ("ALTER TABLE t ENGINE MyISAM", ("its engine is MyISAM instead of InnoDB",)),
+        ("ALTER TABLE t MODIFY a BIGINT FIRST, ADD b INT, ENGINE MyISAM", ()),
+        ("ALTER TABLE t ADD KEY extra (a, id); UPDATE t SET a = 0 WHERE id = 7", ("rows differ", "id=7")),
+        ("ALTER TABLE t DROP PRIMARY KEY", ()),
+        ("ALTER TABLE t DROP PRIMARY KEY; DELETE FROM t WHERE id = 7", ("rows differ",)),
+        ("ALTER TABLE t DROP a", ("the replica lacks the column a",)),
         ("DROP TABLE t", ("the replica lacks it",)),
     ],
 )
 async def test_difference_is_named(fleet: Fleet, change: str, expected: tuple[str, ...]) -> None:
     definition = "CREATE TABLE t (id INT PRIMARY KEY, a INT, KEY by_a (a))"
     await create(fleet, "DROP TABLE IF EXISTS t", definition, "INSERT INTO t SELECT n, n FROM numbers")
-    await change_unlogged(fleet["r"], "USE d", change)
+    await change_unlogged(fleet["r"], "USE d", *change.split("; "))
     assert await outcome(fleet, "t") == [expected, ()]
+
+
+async def test_what_a_client_reads_alike_is_equal(fleet: Fleet) -> None:
+    await create(
+        fleet,
+        *("CREATE DATABASE dumped COLLATE utf8mb4_general_ci", "USE dumped", "CREATE TABLE unused (id INT)"),
+        "CREATE TABLE t (id INT PRIMARY KEY, f FLOAT, z DOUBLE, j JSON, a VARCHAR(9) CHARACTER SET latin1)",
+        "INSERT INTO t SELECT n, n / 7e0, -0e0, JSON_OBJECT('a', 1.50, 'b', NOW(), 'c', n / 7), 'é' FROM d.numbers",
+        "CREATE VIEW v AS SELECT CONCAT(a, ' ', id) AS label FROM t",
+    )
+    await reload_from_dump(fleet["r"], fleet["p"], "dumped")
+    await change_unlogged(fleet["r"], "ALTER TABLE dumped.t MODIFY a TEXT CHARSET utf8mb4", "DROP TABLE dumped.unused")
+    for table in ("t", "v", "unused"):
+        assert await outcome(fleet, table, "dumped") == [(), ()], table
+
+
+@pytest.mark.parametrize("column", ["JSON", "LONGTEXT", "LONGBLOB"])
+async def test_different_values_above_the_packet_limit_are_not_equal(fleet: Fleet, column: str) -> None:
+    table, value = f"long_{column.lower()}", "JSON_ARRAY(REPEAT('x', 2000000), {})"
+    insert = f"INSERT INTO {table} VALUES (1, {value.format(1)})"
+    await create(fleet, f"CREATE TABLE {table} (id INT PRIMARY KEY, v {column})", insert)
+    await change_unlogged(fleet["r"], f"UPDATE d.{table} SET v = {value.format(2)}")
+    await asyncio.gather(*(server.execute("SET GLOBAL max_allowed_packet = 1048576") for server in fleet))
+    changed, same = await outcome(fleet, table)
+    await asyncio.gather(*(server.execute("SET GLOBAL max_allowed_packet = DEFAULT") for server in fleet))
+    assert changed == ("rows differ", "id=1") or "max_allowed_packet" in changed[0]
+    assert "rows differ" not in same
 
 
 async def test_table_that_cannot_be_compared_is_not_equal(fleet: Fleet) -> None:

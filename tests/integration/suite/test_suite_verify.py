@@ -4,20 +4,30 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import re
+import shlex
+import signal
 from functools import partial
 from pathlib import Path
 
 import pytest
 from primacy.analysis.v1 import analysis_pb2
 from primacy.consensus.v1.cluster_pb2 import Verification
+from primacy.recovery.v1.planned_work_pb2 import VerifyRequest
+from primacy.recovery.v1.planned_work_pb2_grpc import PlannedWorkServiceStub
+from primacy.recovery.v1.recovery_pb2 import Loss
 
-from lab import Lab, Writer
+from lab import Lab, LabInstance, Writer
+from lab.dump import client_program, option_file, reload_from_dump, run_program, toolkit_program
 from lab.eventually import eventually
-from lab.nodes.operator import named_shop, suite_of
+from lab.nodes.command_line import primacy
+from lab.nodes.operator import Operator, named_shop, suite_of
 from lab.nodes.suite import SuiteNode
-from lab.replication import change_unlogged
+from lab.replication import change_unlogged, executed_gtids
+from services.shared.runtime.nodes import Service
 from services.shared.topology.server import Flavor
+from tests.support.recovery.lab_world import rows
 
 pytestmark = pytest.mark.timeout(400)
 FLAVORS = [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)]
@@ -31,8 +41,25 @@ async def with_drift(node: SuiteNode) -> list[str]:
     return [member.endpoint for member in (await node.health("shop")).clusters[0].members if member.drift]
 
 
+async def skip_by_sql(primary: LabInstance, replica: LabInstance, first_id: int = 1) -> None:
+    """Let a replica fail at a transaction of two rows, and skip it at once. It then lacks the second row."""
+
+    async def has_failed() -> bool:
+        return bool((await replica.query("SHOW REPLICA STATUS"))[0]["Last_SQL_Errno"])
+
+    await change_unlogged(replica, f"INSERT INTO app.writes (id) VALUES ({first_id})")
+    await primary.execute(f"INSERT INTO app.writes (id) VALUES ({first_id}), ({first_id + 1})")
+    await eventually(has_failed, within=30)
+    skip = ["SET GLOBAL sql_slave_skip_counter = 1", "START ALL SLAVES"]
+    if replica.flavor is Flavor.MYSQL:
+        number = re.split("[-:]", await primary.variable("gtid_executed"))[-1]
+        gtid = f"{await primary.variable('server_uuid')}:{number}"
+        skip = [f"SET gtid_next = '{gtid}'", "BEGIN", "COMMIT", "SET gtid_next = AUTOMATIC", "START REPLICA"]
+    await replica.execute("STOP REPLICA", *skip)
+
+
 @pytest.mark.parametrize("flavor", FLAVORS)
-async def test_difference_is_drift_until_all_tables_are_equal(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+async def test_difference_is_drift_until_its_tables_are_equal(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor, options_for={"b": ["--replicate-wild-ignore-table=sh_p.ord%"]})
     p, a, b = fleet
     async with suite_of(fleet, tmp_path) as suite:
@@ -54,9 +81,9 @@ async def test_difference_is_drift_until_all_tables_are_equal(lab: Lab, tmp_path
         assert "no table matches ordres" in await operator.run("verify {b} --tables ordres", code=5)
 
         await change_unlogged(a, "UPDATE shop.orders SET card = 'secret'")
-        await operator.run("verify {a} --tables orders")
+        await operator.run("verify {a} --tables writes")
         await operator.run("switchover shop --to {a}", code=1)
-        (result,) = json.loads(await operator.run("verify {a} --output json"))["verifications"]
+        (result,) = json.loads(await operator.run("verify {a} --tables orders --output json"))["verifications"]
         assert result["state"] == "STATE_EQUAL"
         await eventually(partial(has_drift, b.endpoint), within=30)
         await operator.run("switchover shop --to {a}")
@@ -105,25 +132,19 @@ async def test_mended_conflict_needs_no_operator_and_a_failover_overtakes_a_veri
 async def test_skip_that_no_probe_has_seen_is_found(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor)
     p, a, _ = fleet
-
-    async def has_failed() -> bool:
-        return bool((await a.query("SHOW REPLICA STATUS"))[0]["Last_SQL_Errno"])
-
-    await change_unlogged(a, "INSERT INTO app.writes (id) VALUES (1)")
-    await p.execute("INSERT INTO app.writes (id) VALUES (1), (2)")
-    await eventually(has_failed, within=30)
-    if flavor is Flavor.MARIADB:
-        await a.execute("STOP REPLICA", "SET GLOBAL sql_slave_skip_counter = 1", "START REPLICA")
-    else:
-        gtid = await p.variable("server_uuid") + ":" + re.split("[-:]", await p.variable("gtid_executed"))[-1]
-        await a.execute("STOP REPLICA", f"SET gtid_next = '{gtid}'", "BEGIN", "COMMIT", "SET gtid_next = AUTOMATIC")
+    await skip_by_sql(p, a)
+    if flavor is Flavor.MYSQL:
         await a.restart()
         await a.execute("START REPLICA")
     async with suite_of(fleet, tmp_path) as suite:
         await named_shop(suite, fleet)
         assert await eventually(partial(with_drift, suite.node(1)), within=120) == [a.endpoint]
-        work = (await suite.node(1).health("shop")).clusters[0].planned_work
-        assert [verification.replica for verification in work.verifications] == [a.endpoint]
+
+        async def verified_replicas() -> list[str]:
+            work = (await suite.node(1).health("shop")).clusters[0].planned_work
+            return [verification.replica for verification in work.verifications]
+
+        assert await eventually(verified_replicas, within=60) == [a.endpoint]
 
 
 @pytest.mark.mariadb
@@ -143,3 +164,154 @@ async def test_lagging_replica_is_compared_after_the_others(lab: Lab, tmp_path: 
             command = asyncio.create_task(operator.run("verify shop", within_s=180))
             assert await eventually(equal_replicas, within=60) == [b.endpoint]
         assert f"{a.endpoint} equals {p.endpoint}" in await command
+
+
+async def make_strict(operator: Operator, node: SuiteNode) -> None:
+    async def is_lossless() -> bool:
+        return (await node.health("shop")).clusters[0].rehearsal.loss.state == Loss.STATE_PROVEN_NONE
+
+    await operator.run("policy set shop --durability strict --reason test")
+    await eventually(is_lossless, within=60)
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_skip_counts_before_any_comparison(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    p, a, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator, node = await named_shop(suite, fleet), suite.node(1)
+        discovery = node.processes[Service.DISCOVERY]
+        await operator.run("policy set shop --no-verify-drift --reason test")
+        await operator.run("server rule set {a} prefer")
+        await make_strict(operator, node)
+
+        discovery.signal(signal.SIGSTOP)
+        await skip_by_sql(p, a)
+        discovery.signal(signal.SIGCONT)
+        assert "may have skipped" in await operator.run("switchover shop --to {a}", code=1)
+        await change_unlogged(a, "INSERT INTO app.writes (id) VALUES (2)")
+        await operator.run("acknowledge --same-data {a} --reason repaired")
+        await suite.caught_up()
+        assert not await with_drift(node), "the same trace counts only once"
+
+        discovery.signal(signal.SIGSTOP)
+        await skip_by_sql(p, a, 3)
+        await fleet.caught_up()
+        p.kill()
+        discovery.signal(signal.SIGCONT)
+        await operator.await_roles("shop", {"p": "deposed", "a": "replica", "b": "primary"})
+        assert (await rows(b), await with_drift(node)) == ([1, 2, 3, 4], [a.endpoint])
+
+
+def store_below(directory: Path) -> Path:
+    return next(directory.rglob("consensus.db"))
+
+
+@pytest.mark.parametrize("dies_first", [False, True], ids=["published", "primary dies first"])
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_drift_outlasts_a_restore_of_the_group(
+    lab: Lab, tmp_path: Path, flavor: Flavor, dies_first: bool
+) -> None:
+    p, a, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
+    await p.execute("INSERT INTO app.writes (id) VALUES (1), (2)")
+    async with suite_of(fleet, tmp_path) as suite:
+        operator, node = await named_shop(suite, fleet), suite.node(1)
+        await operator.run("server rule set {a} prefer")
+        await change_unlogged(a, "DELETE FROM app.writes WHERE id = 2")
+        await operator.run("verify", code=5, within_s=120)
+
+        node.kill()
+        store = f"sqlite:///{store_below(tmp_path)}"
+        assert (await primacy("node", "force-new-group", "--store", store, "--i-accept-loss")).code == 0
+        if dies_first:
+            p.kill()
+        node.start()
+        if dies_first:
+            await eventually(partial(operator.run, "failover {p} --plan"), within=60)
+            await operator.run("failover {p}")
+        else:
+            await suite.settled(fleet)
+            await operator.run("setting set recoveries on --reason restored")
+            await make_strict(operator, node)
+            assert "rows differ at id=2" in await operator.run("status shop --full", code=None)
+            p.kill()
+        await operator.await_roles("shop", {"p": "deposed", "a": "replica", "b": "primary"})
+        assert (await rows(b), await with_drift(node)) == ([1, 2], [a.endpoint])
+
+
+async def repair_rows(primary: LabInstance, replica: LabInstance, directory: Path, *arguments: str) -> None:
+    """Run the documented script with the lab's clients."""
+    for name in ("mysql", "mysqldump"):
+        program = shlex.join(await asyncio.to_thread(client_program, primary, name))
+        (directory / name).write_text(f'#!/bin/sh\nexec {program} "$@"\n')
+        (directory / name).chmod(0o700)
+    script = str(Path(__file__).parents[3] / "examples/repair-rows.sh")
+    environment = "env", f"--chdir={directory}", f"PATH={directory}:{os.environ['PATH']}"
+    await run_program([*environment, script, primary.endpoint, replica.endpoint, *arguments])
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_replica_from_a_default_dump_is_repaired_as_advised(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    p, a = fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator, node = await named_shop(suite, fleet), suite.node(1)
+        procedure = "CREATE PROCEDURE shop.refund() DO 1"
+        await p.execute(
+            "CREATE TABLE shop.pages (site INT, url VARCHAR(200), hits INT, PRIMARY KEY (site, url))",
+            "INSERT INTO shop.pages VALUES (1, CONCAT(REPEAT('ü/', 70), 'it''s'), 1)",
+            "CREATE VIEW shop.labels AS SELECT CONCAT(url, ' ', site) AS label FROM shop.pages",
+            "INSERT INTO app.writes (id) VALUES (-1), (-2)",
+            procedure,
+        )
+        await fleet.caught_up()
+        await reload_from_dump(a, p, "shop")
+        await change_unlogged(a, "ALTER TABLE shop.pages ADD KEY extra (hits)")
+        await make_strict(operator, node)
+
+        assert "not ready: it lacks the procedure shop.refund" in await operator.run("verify", code=5, within_s=120)
+        assert "shop.refund" in await operator.run("switchover shop --to {a}", code=1)
+        assert (await node.health("shop")).clusters[0].rehearsal.successor == a.endpoint
+        await change_unlogged(a, procedure)
+        assert "note: it has the additional index extra" in await operator.run("verify", within_s=120)
+
+        changes = "UPDATE app.writes SET id = -3 WHERE id = -2", "UPDATE app.writes SET writer = 'x'"
+        await change_unlogged(a, *changes, "UPDATE shop.pages SET hits = 2")
+        with Writer([p], pause_s=0.02):
+            output = await operator.run("verify", code=5, within_s=120)
+            assert (
+                output.index("There is no automatic failover") < output.index("repair-rows") < output.index("differs")
+            )
+            await suite.caught_up()
+            health = (await node.health("shop")).clusters[0]
+            assert "there is no automatic failover" in health.story.now
+            for result in health.planned_work.verifications[0].results:
+                await repair_rows(p, a, tmp_path, *result.table.split("."), " OR ".join(result.keys))
+            command = health.story.advice.options[0].steps[-1].request.command
+            assert command.endswith("--tables app.writes,shop.pages")
+            assert "no automatic failover" not in await operator.run(command, within_s=120)
+        await operator.run("switchover shop --to {a}")
+
+        await suite.caught_up()
+        stub, starts = PlannedWorkServiceStub(node.channel(Service.RECOVERY)), list[bool]()
+
+        async def poll() -> bool:
+            response = await stub.Verify(VerifyRequest(), timeout=60)
+            starts.append(response.started)
+            return bool(response.verifications[0].state == Verification.STATE_EQUAL)
+
+        await eventually(poll, within=60)
+        await poll()
+        assert starts == [True, *[False] * (len(starts) - 2), True]
+
+
+@pytest.mark.mariadb
+async def test_pt_table_sync_repairs_many_rows_under_writes(lab: Lab) -> None:
+    p, a = fleet = await lab.deploy("p -> a", flavor=Flavor.MARIADB)
+    await p.execute("INSERT INTO app.writes (id) SELECT -CAST(seq AS SIGNED) FROM app.seq_1_to_3000")
+    await fleet.caught_up()
+    await change_unlogged(a, "UPDATE app.writes SET id = id - 5000 WHERE id % 50 = 0")
+    program = await asyncio.to_thread(toolkit_program, "pt-table-sync")
+    with Writer([p], pause_s=0.02):
+        source = f"h={a.host},P={a.port},D=app,t=writes,F={option_file(a)}"
+        await run_program([*program, "--no-version-check", "--execute", "--sync-to-master", source], codes=[2])
+    await fleet.caught_up()
+    assert (await rows(a), await executed_gtids(a)) == (await rows(p), await executed_gtids(p))

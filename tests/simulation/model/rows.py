@@ -299,6 +299,7 @@ _RESULTS: Final[Mapping[str, Callable[[Server], Row | Rows]]] = {
     "oldest_events": lambda server: log_head(server, server.data.files[0].name),
     "semi_sync": lambda server: _named(_semi_sync_variables(server, server.variables)),
     "status": _status,
+    "thread_starts": lambda server: _named({"Com_start_slave": str(server.skip_s)}),  # Only those after a skip.
     "skip_trace": lambda server: [{"trace": server.skip_s}],
     "settings": _settings,
 }

@@ -28,6 +28,7 @@ SKIPPED, DIFFERENT = Drift(Cause.SKIPPED), Drift(Cause.DIFFERENT_ROWS)
 CLEAN = record_of(UP, A, B)
 IN_DOUBT = with_facts(CLEAN, A, drift=(SKIPPED,))
 DIFFERS, UNCOMPARED = TableResult("d.t", True, "rows differ", ("id=1",)), TableResult("d.t", False, "no key")
+OTHER = replace(DIFFERS, table="d.u")
 
 
 def cluster_with(record: ClusterRecord, *servers: Instance, last: Verification | None = None) -> Cluster:
@@ -56,8 +57,38 @@ def drift_after(cluster: Cluster, *verifications: Verification) -> dict[str, tup
         pytest.param(running(results=(DIFFERS,)), {"a": (SKIPPED, DIFFERENT)}, id="a difference counts at once"),
     ],
 )
-def test_only_equality_in_all_tables_ends_drift(verification: Verification, expected: object) -> None:
+def test_only_equality_in_all_tables_ends_drift_that_is_not_located(
+    verification: Verification, expected: object
+) -> None:
     assert drift_after(cluster_with(IN_DOUBT), verification) == expected
+
+
+@pytest.mark.parametrize(
+    ("before", "steps", "ends"),
+    [
+        pytest.param(CLEAN, [((), [DIFFERS, OTHER]), (("t",), [])], False, id="one of two tables"),
+        pytest.param(CLEAN, [((), [DIFFERS, OTHER]), (("t",), []), (("d.u",), [])], True, id="one after the other"),
+        pytest.param(CLEAN, [((), [OTHER, UNCOMPARED]), (("u",), [])], True, id="another one is never compared"),
+        pytest.param(CLEAN, [((), [DIFFERS]), (("t",), [UNCOMPARED])], False, id="it was not compared again"),
+        pytest.param(IN_DOUBT, [((), [DIFFERS]), (("t",), [])], True, id="a skip that was located"),
+        pytest.param(IN_DOUBT, [(("t",), [DIFFERS]), (("t",), [])], False, id="a skip may affect other tables"),
+        pytest.param(IN_DOUBT, [((), [OTHER, UNCOMPARED]), (("u",), [])], False, id="or one that was not compared"),
+    ],
+)
+def test_drift_ends_where_it_was_found(before: ClusterRecord, steps: Any, ends: bool) -> None:
+    cluster = cluster_with(before)
+    for tables, results in steps:
+        begun = rules.begun(cluster, cluster.others[0], NOW, tables=tables)
+        update = rules.record_update(cluster, {A.key: rules.ended(replace(begun, results=tuple(results)), NOW)})
+        assert update.planned_work is not None
+        drift = next(iter(update.notes), cluster.others[0].record).drift
+        cluster = cluster_with(with_facts(CLEAN, A, drift=drift), last=update.planned_work.verifications[0])
+    assert (not cluster.others[0].record.drift) is ends
+
+
+def test_long_keys_are_fewer_but_whole() -> None:
+    chunk = Chunk(1, TableCursor("d", "t", ("32",)), replace(DIFFERS, keys=("x" * 1000,) * 5))
+    assert rules.after_chunk(running(), chunk, None, NOW).results[0].keys == ("x" * 1000,) * 2
 
 
 def test_earlier_result_does_not_end_later_drift() -> None:

@@ -313,6 +313,7 @@ FULL = Instance(
     resolves_elsewhere=True,
     drift=(Drift(Cause.SKIPPED, "0-2-3"),),
     shortfalls=(Shortfall(Lack.ACCOUNT, "the account app@% is missing", "app@%"),),
+    skip_trace="1700000000/3",
     has_complete_log=True,
     state_before_writes="0-1-5",
     role=Role.REPLICA,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from services.recovery.core.advice import rehearsed, rejoin
 from services.recovery.core.advice.problem import Problem
+from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.errant import ErrantContent, is_harmless, takes_injection
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.decision import verification
@@ -13,11 +14,15 @@ from services.recovery.core.model import advised
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
+    ByHand,
+    Request,
     WaitUntil,
 )
 from services.shared.topology.drift import drift_text
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
+
+_HOW_TO_REPAIR = "see docs/how-to/verify.md#repair-rows"
 
 
 def of_errant(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
@@ -85,14 +90,34 @@ def of_drift(_: Problem, replica: Instance, known: DecisionInput) -> Advice:
     if cluster.record is None or member is None or why_drift_returns(cluster.record, cluster.servers, replica):
         return rebuild
     confirmation = Advice.of(advised.confirm_data(replica.key), when="its rows are known to equal the primary's")
-    if verification.why_incomparable(cluster, member):
-        return rebuild | confirmation
+    if way := end_of_drift(cluster, member):
+        return way | rebuild
     last = verification.recorded(cluster).get(member.record.endpoint)
-    comparison = Advice.of(advised.verify(replica.key).that("compares its rows, and ends the drift if they are equal"))
-    if last is not None and last.differs:
-        return rebuild | comparison.when("you have corrected the tables that differ")
-    if last is not None and last.is_running:
-        return Advice.of(WaitUntil("primacy has compared its rows with those of the primary")) | rebuild
-    if last is None or last.tables or last.problem or last.drift != member.record.drift:
-        return comparison | rebuild
+    if last is not None and last.differs and not verification.why_incomparable(cluster, member):
+        return rebuild | Advice.of(_comparison(cluster, member), when="you have corrected the tables that differ")
     return rebuild | confirmation
+
+
+def end_of_drift(cluster: Cluster, member: Member) -> Advice:
+    """Return the comparison, or the repair of a few rows, that would end the drift of a replica; none if neither."""
+    if cluster.record is None or member.instance is None or verification.why_incomparable(cluster, member):
+        return NO_ADVICE
+    if why_drift_returns(cluster.record, cluster.servers, member.instance):
+        return NO_ADVICE
+    last = verification.recorded(cluster).get(member.record.endpoint)
+    if last is not None and last.is_running:
+        return Advice.of(WaitUntil(f"primacy has compared the rows of {member.key} with those of the primary"))
+    if last is not None and (different := [result for result in last.results if result.differs]):
+        if not all(result.keys and verification.lists_all_keys(result) for result in different):
+            return NO_ADVICE
+        tables = ", ".join(result.table for result in different)
+        repair = f"save the differing rows of {tables} on {member.key}, and overwrite them ({_HOW_TO_REPAIR})"
+        return Advice.of(ByHand(repair), _comparison(cluster, member))
+    if last is None or last.problem or last.drift != member.record.drift or (last.tables and not last.results):
+        return Advice.of(_comparison(cluster, member))
+    return NO_ADVICE  # Some tables cannot be compared.
+
+
+def _comparison(cluster: Cluster, member: Member) -> Request:
+    request = advised.verify(member.key, verification.drift_tables(cluster, member) or ())
+    return request.that("compares its rows, and ends the drift if they are equal")

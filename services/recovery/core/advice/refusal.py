@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from services.recovery.core.advice import outage, rehearsed, rejoin, split_brain
+from services.recovery.core.advice.divergence import end_of_drift
 from services.recovery.core.advice.replica import why_not_start
+from services.recovery.core.cluster.classify import State
+from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.decision import evidence
@@ -30,6 +33,7 @@ from services.shared.advice.advice import (
 from services.shared.advice.replication import stopped_thread_remedy
 from services.shared.registry.items import moment
 from services.shared.registry.policy import Durability, LossRule
+from services.shared.topology.drift import handling_of
 from services.shared.topology.key import InstanceKey
 
 
@@ -109,11 +113,26 @@ def of_rehearsal(situation: Situation, plan: Plan) -> Advice:
         return _of_no_candidate(situation.failed)
     if situation.cluster.is_degraded:
         return by_hand("bring a replica back into service, and let it catch up")
+    if advice := _of_drift_everywhere(situation.cluster, plan):
+        return advice
     if situation.policy.is_strict or situation.primary.semi_sync.source_enabled:
         if any(server.reading.has_failed for server in situation.servers):
             return by_hand("start the replicas that are down; one that has just started counts after a few seconds")
         return by_hand("wait a few seconds if a replica has just started; else check that each one is monitored")
     return by_hand("set a strict durability, or relax the loss rule")
+
+
+def _of_drift_everywhere(cluster: Cluster, plan: Plan) -> Advice:
+    """Return how one replica becomes a candidate again, if drift is the reason for a refused loss; else none."""
+    refused = {candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.LOSS}
+    drifted = [member for member in cluster.responding if handling_of(member.record.drift).hides_loss]
+    drifted = [member for member in drifted if handling_of(member.record.drift).is_alarm]
+    if not any(member.key in refused for member in drifted):
+        return NO_ADVICE
+    starts = [rehearsed.start_with_data(member) for member in cluster.others if member.state is State.SILENT]
+    repair = next(filter(None, (end_of_drift(cluster, member) for member in drifted)), NO_ADVICE)
+    rebuild = by_hand(f"back up {drifted[0].key}, and rebuild it")
+    return (Advice.of(*starts) if starts else NO_ADVICE) | (repair or rebuild)
 
 
 def why_refused(plan: Plan) -> str:

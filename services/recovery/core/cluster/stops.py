@@ -8,9 +8,8 @@ from services.recovery.core.cluster.classify import new_setback
 from services.recovery.core.cluster.record import MemberRecord, StopCause
 from services.recovery.core.steps.operations import NO_THREADS, Threads
 from services.shared.topology.channel import (
-    AFTER_OTHER_WORKER,
-    LOCK_ERRORS,
     NETWORK_ERRORS,
+    NO_CONFLICT_ERRORS,
     SHORTEST_RETRY_PERIOD,
     TOO_MANY_CONNECTIONS,
     ReplicationChannel,
@@ -23,18 +22,11 @@ from services.shared.topology.sources import SLOWEST_RETRY
 
 STOPPED: Final = "an operator has stopped its replication"
 _BY_HAND: Final = (StopCause.OPERATOR, StopCause.BACKUP)
-_NO_CONFLICT: Final = LOCK_ERRORS | AFTER_OTHER_WORKER | {
-    3, 1021, 1114,  # A disk or a table is full.
-    1053, 1317, 1756, 1927,  # The applier was killed.
-    1290, 1792, 1836,  # The server is fenced.
-    1594, 1872, 13121, 13124,  # The relay log cannot be read.
-}  # fmt: skip
-"""Errors of an applier that no skipped transaction would end."""
 
 
 def has_conflict(replica: Instance) -> bool:
     """Return whether an applier has stopped at a transaction that does not fit its rows, tables or accounts."""
-    return any(channel.applier_errors - _NO_CONFLICT for channel in replica.channels)
+    return any(channel.applier_errors - NO_CONFLICT_ERRORS for channel in replica.channels)
 
 
 def has_passed_conflict(record: MemberRecord, replica: Instance) -> bool:

@@ -6,10 +6,9 @@ compared counts only while the replica has the same process, drift and last conf
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
-from fnmatch import fnmatchcase
 from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
@@ -27,7 +26,7 @@ from services.recovery.core.model.verification import (
 )
 from services.recovery.core.servers.inventory import Table
 from services.recovery.core.servers.replicate_from import configured_delay, filters_of
-from services.shared.registry.policy import Policy
+from services.shared.registry.policy import Policy, matches_table
 from services.shared.topology.drift import Cause, Drift, handling_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -42,7 +41,8 @@ _AGAIN: Final = timedelta(hours=1)
 _DAY: Final = timedelta(days=1)
 _MOST_RESULTS: Final = 20
 _MOST_RESULTS_WITH_KEYS: Final = 5
-"""Both limit the size of the record, which every node watches."""
+_MAX_KEY_CHARACTERS: Final = 1500
+"""These limit the size of the record, which every node watches."""
 _DIFFERENT_ROWS: Final = Drift(Cause.DIFFERENT_ROWS)
 
 
@@ -80,7 +80,7 @@ def begun(
     cluster: Cluster, member: Member, now: datetime, owner: str = "primacy", tables: tuple[str, ...] = ()
 ) -> Verification:
     assert cluster.record is not None
-    record = member.record
+    record, located = member.record, drift_tables(cluster, member)
     return Verification(
         record.endpoint,
         cluster.record.endpoint,
@@ -90,7 +90,19 @@ def begun(
         record.process,
         record.drift,
         _conflict(member.instance),
+        drift_located=located is not None,
+        drift_tables=located or (),
     )
+
+
+def drift_tables(cluster: Cluster, member: Member) -> tuple[str, ...] | None:
+    """Return the tables to which verifications have confined the drift of a replica; None = it may affect any."""
+    last = recorded(cluster).get(member.record.endpoint)
+    if not member.record.drift:
+        return ()
+    if last is None or last.drift != member.record.drift or _has_new_conflict(member.instance, last):
+        return None
+    return _unresolved(last, is_complete=False)
 
 
 def needs_attention(
@@ -229,9 +241,9 @@ def _may_have_changed(member: Member, verification: Verification) -> bool:
 def with_tables(
     verification: Verification, row_counts: Mapping[Table, int], policy: Policy, now: datetime
 ) -> tuple[Verification, list[Table]]:
-    """Return a verification with a cursor, and its tables in order, given those of both servers."""
-    selected = [table for table in row_counts if not verification.tables or _matches(table, verification.tables)]
-    tables = sorted(table for table in selected if not _matches(table, policy.verify_ignore_tables))
+    """Return a verification with a cursor, and its tables in order, given those of the primary."""
+    selected = [table for table in row_counts if not verification.tables or matches_table(*table, verification.tables)]
+    tables = sorted(table for table in selected if not matches_table(*table, policy.verify_ignore_tables))
     if verification.cursor is not None:
         return verification, tables
     estimate = sum(row_counts[table] for table in tables)
@@ -239,15 +251,9 @@ def with_tables(
     if selected and not tables:
         return ended(verification, now, "no table is left to compare"), tables
     for pattern in verification.tables:
-        if not any(_matches(table, [pattern]) for table in tables):
+        if not any(matches_table(*table, [pattern]) for table in tables):
             return ended(verification, now, f"no table matches {pattern}"), tables
     return _at_table(verification, next(iter(tables), None), now), tables
-
-
-def _matches(table: Table, patterns: Collection[str]) -> bool:
-    """A pattern without a dot names a table of any database."""
-    names = ((str(table) if "." in pattern else table.name, pattern) for pattern in patterns)
-    return any(name == pattern or fnmatchcase(name, pattern) for name, pattern in names)
 
 
 def excluded(cluster: Cluster, member: Member, table: Table) -> Chunk | None:
@@ -267,14 +273,14 @@ def after_chunk(verification: Verification, chunk: Chunk, following: Table | Non
     verification = replace(
         verification,
         row_count=verification.row_count + chunk.row_count,
-        results=(*others, result) if result else others,
+        results=(*others, _bounded(result)) if result else others,
     )
-    if chunk.rest is not None and (result is None or len(result.keys) < MOST_KEYS):
+    if chunk.rest is not None and (result is None or lists_all_keys(result)):
         return replace(verification, cursor=chunk.rest)
     if result is None:
         return _at_table(replace(verification, equal_table_count=verification.equal_table_count + 1), following, now)
     alike_count = sum(other.differs is result.differs for other in others)
-    kept = result if alike_count < _MOST_RESULTS_WITH_KEYS else replace(result, keys=())
+    kept = _bounded(result) if alike_count < _MOST_RESULTS_WITH_KEYS else replace(result, keys=())
     verification = replace(
         verification,
         results=(*others, kept) if alike_count < _MOST_RESULTS else others,
@@ -282,6 +288,18 @@ def after_chunk(verification: Verification, chunk: Chunk, following: Table | Non
         uncompared_table_count=verification.uncompared_table_count + (not result.differs),
     )
     return _at_table(verification, following, now)
+
+
+def lists_all_keys(result: TableResult) -> bool:
+    """Return whether a result has room for another key. If not, the rest of its table is not compared."""
+    return len(result.keys) < MOST_KEYS and sum(map(len, result.keys)) < _MAX_KEY_CHARACTERS
+
+
+def _bounded(result: TableResult) -> TableResult:
+    """Return a result with fewer keys if they are long. No key is cut, because a repair needs all of it."""
+    while not lists_all_keys(shorter := replace(result, keys=result.keys[:-1])):
+        result = shorter
+    return result
 
 
 def _combined(earlier: TableResult | None, later: TableResult | None) -> TableResult | None:
@@ -304,11 +322,33 @@ def ended(verification: Verification, now: datetime, problem: str = "") -> Verif
     """Return a verification with its result; `problem` is why it ends before its last table."""
     state = VerificationState.INCOMPLETE if problem or verification.results else VerificationState.EQUAL
     state = VerificationState.DIFFERENT if verification.differs else state
+    tables = _unresolved(verification, is_complete=not problem)
+    verification = replace(verification, drift_located=tables is not None, drift_tables=tables or ())
     return replace(verification, state=state, end_time=now, problem=problem, cursor=None)
 
 
+def _unresolved(verification: Verification, *, is_complete: bool) -> tuple[str, ...] | None:
+    """Return the tables that may differ after the results so far; None = any may."""
+    listed = {result.table for result in verification.results}
+    if len(listed) < verification.different_table_count + verification.uncompared_table_count:
+        return None
+    if not verification.drift_located:
+        return tuple(sorted(listed)) if is_complete and not verification.tables else None
+    tables = {result.table for result in verification.results if result.differs}
+    for name in verification.drift_tables:
+        database, _, table = name.partition(".")
+        if name in listed or not (is_complete and matches_table(database, table, verification.tables or ["*"])):
+            tables.add(name)
+    return tuple(sorted(tables)) if len(tables) <= 2 * _MOST_RESULTS else None
+
+
+def _ends_drift(verification: Verification) -> bool:
+    is_complete = not (verification.is_running or verification.problem)
+    return is_complete and verification.drift_located and not verification.drift_tables
+
+
 def record_update(cluster: Cluster, known: Verifications) -> RecordUpdate:
-    """Return the update that stores verifications: a difference is drift, and equality in all tables ends drift."""
+    """Return the update that stores verifications: a difference is drift, and equality wherever it may be ends it."""
     assert cluster.record is not None
     stored, known = recorded(cluster), dict(known)
     notes: dict[str, MemberRecord] = {}
@@ -319,7 +359,7 @@ def record_update(cluster: Cluster, known: Verifications) -> RecordUpdate:
         if verification.differs:
             record = record.with_drift(_DIFFERENT_ROWS)
             known[verification.replica] = replace(verification, drift=record.drift)
-        elif verification.state is VerificationState.EQUAL and not verification.tables and member.instance is not None:
+        elif _ends_drift(verification) and member.instance is not None:
             members = tuple(notes.get(other.server_uuid, other) for other in cluster.record.members)
             if not why_drift_returns(replace(cluster.record, members=members), cluster.servers, member.instance):
                 record = record.with_data_of_primary()

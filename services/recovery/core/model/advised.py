@@ -6,6 +6,7 @@ A test runs each command, and compares what it sends with the request. An effect
 from __future__ import annotations
 
 import enum
+from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final
 
@@ -65,8 +66,10 @@ def confirm_data(server: InstanceKey) -> Request:
     return Request.of(_CLUSTER + "ConfirmData", {"instance": server}, "acknowledge", "--same-data", server, *_WHY)
 
 
-def verify(replica: InstanceKey) -> Request:
-    return Request.of("primacy.recovery.v1.PlannedWorkService/Verify", {"cluster": replica}, "verify", replica)
+def verify(replica: InstanceKey, tables: Sequence[str] = ()) -> Request:
+    fields, option = ({"tables": list(tables)}, ("--tables", ",".join(tables))) if tables else ({}, ())
+    method = "primacy.recovery.v1.PlannedWorkService/Verify"
+    return Request.of(method, {"cluster": replica, **fields}, "verify", replica, *option)
 
 
 def acknowledge_setback(server: InstanceKey) -> Request:

@@ -64,6 +64,8 @@ class Verification:
     row_count: int = 0
     estimated_row_count: int = 0
     cursor: TableCursor | None = None
+    drift_located: bool = False
+    drift_tables: tuple[str, ...] = ()
 
     @property
     def is_running(self) -> bool:

@@ -1,0 +1,321 @@
+"""The statements that read the schema of a server, and the parsers of their rows. Pure.
+
+A server can have a hundred thousand columns and indexes. So it first returns only a checksum for each *bucket* of
+tables and routines, and then the objects of those buckets in which two servers differ.
+"""
+
+from __future__ import annotations
+
+import enum
+import hashlib
+import re
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+from services.discovery.core.replica_reports import Rows
+from services.shared.mysql.dialect import SYSTEM_DATABASES, Dialect
+from services.shared.mysql.privileges import Task, missing_privileges
+
+_BUCKET_COUNT: Final = 64
+_MAX_BATCH_ROWS: Final = 10_000
+"""Half of the rows that a result may have."""
+_BY_VERSION: Final = re.compile(
+    r"(?:(?<=int)|(?<=year))\(\d+\)(?!.*zerofill)|(?<=utf8)mb3|DEFAULT_GENERATED ?| /\* mariadb-5\.3 \*/"
+)
+"""What only the version of a server adds to a type, such as a display width."""
+_BY_DUMP: Final = re.compile(
+    r"""(?:\b_[a-z0-9]+)?('(?:[^'\\]|\\.)*+'?|"(?:[^"\\]|\\.)*+"?|`[^`]*+`?)"""
+    r"|/\*.*?(?:\*/|\Z)|(?:--(?=\s)|\#)[^\n]*|NO_AUTO_CREATE_USER,?|\s+",
+    re.DOTALL,
+)
+"""Comments, spaces and the character sets of literals, which depend on the client. The group is quoted text."""
+_CONVERSION: Final = re.compile(r"convert\(| using \w+\)")
+"""A server adds these to a stored expression, depending on the character set of the session."""
+
+
+class Kind(enum.Enum):
+    """A kind of object. The value is its name for people."""
+
+    DATABASE = "database"
+    TABLE = "table"
+    VIEW = "view"
+    PROCEDURE = "procedure"
+    FUNCTION = "function"
+    PACKAGE = "package"
+    EVENT = "event"
+    LOADABLE_FUNCTION = "loadable function"
+    TIME_ZONES = "content of"
+    COLUMN = "column"
+    UNIQUE_KEY = "unique key"
+    INDEX = "index"
+    FOREIGN_KEY = "foreign key"
+    CHECK = "check constraint"
+    PARTITION = "partition"
+    TRIGGER = "trigger"
+
+
+class ObjectName(NamedTuple):
+    """Identifies an object. For a column, a trigger and the like, `name` is that of its table and `part` its own."""
+
+    kind: Kind
+    database: str
+    name: str
+    part: str = ""
+
+    def __str__(self) -> str:
+        qualified = ".".join(filter(None, (self.database, self.name)))
+        return f"{self.kind.value} {self.part} of {qualified}" if self.part else f"{self.kind.value} {qualified}"
+
+
+class Definition(NamedTuple):
+    """Digests of an object, without what a dump and a restore change.
+
+    Attributes:
+        structure: Of what every version describes alike, such as types.
+        code: Of bodies, defaults and other SQL text, which can be compared only within one release series.
+        position: Of a column in its table, from 1; otherwise 0.
+    """
+
+    structure: str
+    code: str = ""
+    position: int = 0
+
+
+@dataclass(frozen=True, slots=True)
+class SchemaSummary:
+    """The result of `select_summary`.
+
+    Attributes:
+        gtid_set: What the server had executed before the reading.
+        checksums, row_counts: By bucket; an empty bucket is absent.
+        definers: For each account (`user@host`) with whose privileges objects run, the name of one such object.
+        missing_privileges: Without these, the server silently omits objects or their code.
+    """
+
+    gtid_set: str
+    checksums: Mapping[int, int]
+    row_counts: Mapping[int, int]
+    definers: Mapping[str, str]
+    missing_privileges: frozenset[str] = frozenset()
+
+    def differing_buckets(self, other: SchemaSummary) -> set[int]:
+        return {bucket for bucket, _ in self.checksums.items() ^ other.checksums.items()}
+
+
+@dataclass(frozen=True, slots=True)
+class SchemaObjects:
+    """The result of `select_objects`: the objects by bucket, and what the server had executed after the reading."""
+
+    gtid_set: str
+    buckets: Mapping[int, Mapping[ObjectName, Definition]]
+
+    def within(self, buckets: Collection[int]) -> dict[ObjectName, Definition]:
+        return {name: value for bucket in buckets for name, value in self.buckets.get(bucket, {}).items()}
+
+
+@dataclass(frozen=True, slots=True)
+class _Source:
+    """A system table that describes objects, in any number of rows each. All other fields are SQL expressions."""
+
+    table: str
+    kind: str
+    database: str = "TABLE_SCHEMA"
+    name: str = "TABLE_NAME"
+    part: str = "''"
+    structure: tuple[str, ...] = ()
+    code: tuple[str, ...] = ()
+    position: str = "0"
+    definer: str = "''"
+    condition: str = "TRUE"
+
+    @property
+    def bucket(self) -> str:
+        return f"CRC32({_joined(self.database, self.name)}) % {_BUCKET_COUNT}"
+
+    @property
+    def rows(self) -> str:
+        table = self.table if "." in self.table else f"information_schema.{self.table}"
+        return f"FROM {table} WHERE {self.database} NOT IN {SYSTEM_DATABASES} AND {self.condition}"
+
+
+def _joined(*expressions: str, separator: str = "\\n") -> str:
+    """Return expressions as one text. System tables have various collations, which a statement cannot mix."""
+    texts = (f"IFNULL(CONVERT({sql} USING utf8mb4) COLLATE utf8mb4_bin, 'NULL')" for sql in expressions or ("''",))
+    return f"CONCAT_WS('{separator}', {', '.join(texts)})"
+
+
+def _sources(dialect: Dialect) -> Iterator[_Source]:
+    yield _Source("SCHEMATA", "'database'", "SCHEMA_NAME", "''", structure=("DEFAULT_COLLATION_NAME",))
+    yield from _sources_of_tables(dialect)
+    yield from _sources_of_code()
+    yield _Source("mysql.func", "'loadable function'", "''", "name")
+    zones = "(SELECT 1 FROM mysql.time_zone_name LIMIT 1) AS zones"  # Without them, CONVERT_TZ returns NULL.
+    yield _Source(zones, "'content of'", "''", "'mysql.time_zone_name'")
+
+
+def _sources_of_tables(dialect: Dialect) -> Iterator[_Source]:
+    is_table = "TABLE_TYPE NOT IN ('VIEW', 'TEMPORARY')"
+    yield _Source("TABLES", "'table'", structure=("TABLE_TYPE", "ENGINE"), condition=is_table)
+    yield _Source(
+        "COLUMNS",
+        "'column'",
+        part="COLUMN_NAME",
+        structure=("COLUMN_TYPE", "IS_NULLABLE", "COLLATION_NAME", "EXTRA"),
+        code=("QUOTE(COLUMN_DEFAULT)", "GENERATION_EXPRESSION"),
+        position="ORDINAL_POSITION",
+    )
+    yield _Source(
+        "STATISTICS",
+        "IF(NON_UNIQUE, 'index', 'unique key')",
+        part="INDEX_NAME",
+        structure=("SEQ_IN_INDEX", "COLUMN_NAME", "SUB_PART", "INDEX_TYPE = 'FULLTEXT'"),
+        code=("EXPRESSION", "IS_VISIBLE") if dialect.has_check_constraints and not dialect.mariadb else (),
+        condition="NOT COLUMN_NAME <=> 'row_end'",  # Only some versions of MariaDB list this hidden column.
+    )
+    yield _Source(
+        "KEY_COLUMN_USAGE",
+        "'foreign key'",
+        part="CONSTRAINT_NAME",
+        structure=("COLUMN_NAME", "REFERENCED_TABLE_SCHEMA", "REFERENCED_TABLE_NAME", "REFERENCED_COLUMN_NAME"),
+        condition="REFERENCED_TABLE_NAME IS NOT NULL",
+    )
+    actions = tuple(f"REPLACE({rule}, 'NO ACTION', 'RESTRICT')" for rule in ("UPDATE_RULE", "DELETE_RULE"))
+    yield _Source("REFERENTIAL_CONSTRAINTS", "'foreign key'", "CONSTRAINT_SCHEMA", part="CONSTRAINT_NAME", code=actions)
+    if dialect.has_check_constraints:
+        with_table = "information_schema.CHECK_CONSTRAINTS NATURAL JOIN information_schema.TABLE_CONSTRAINTS"
+        yield _Source(
+            "CHECK_CONSTRAINTS" if dialect.mariadb else with_table,
+            "'check constraint'",
+            "CONSTRAINT_SCHEMA",
+            # MariaDB keeps the name of a column's constraint when the column is renamed, but a dump does not.
+            part="CHECK_CLAUSE" if dialect.mariadb else "CONSTRAINT_NAME",
+            code=() if dialect.mariadb else ("ENFORCED", "CHECK_CLAUSE"),
+        )
+    yield _Source(
+        "PARTITIONS",
+        "'partition'",
+        part="PARTITION_NAME",
+        code=("PARTITION_METHOD", "REPLACE(PARTITION_EXPRESSION, '`', '')", "PARTITION_DESCRIPTION"),
+        condition="PARTITION_NAME IS NOT NULL",
+    )
+
+
+def _sources_of_code() -> Iterator[_Source]:
+    definer, routine = "IF(SECURITY_TYPE = 'DEFINER', DEFINER, '')", "LOWER(SUBSTRING_INDEX(ROUTINE_TYPE, ' ', 1))"
+    yield _Source(
+        "VIEWS", "'view'", structure=("CHECK_OPTION", "SECURITY_TYPE"), code=("VIEW_DEFINITION",), definer=definer
+    )
+    yield _Source(
+        "ROUTINES",
+        routine,
+        "ROUTINE_SCHEMA",
+        "ROUTINE_NAME",
+        structure=("SECURITY_TYPE",),
+        code=("SQL_MODE", "ROUTINE_DEFINITION"),
+        definer=definer,
+    )
+    signature = ("ORDINAL_POSITION", "PARAMETER_MODE", "PARAMETER_NAME", "DTD_IDENTIFIER")
+    yield _Source("PARAMETERS", routine, "SPECIFIC_SCHEMA", "SPECIFIC_NAME", structure=signature)
+    yield _Source(
+        "TRIGGERS",
+        "'trigger'",
+        "EVENT_OBJECT_SCHEMA",
+        "EVENT_OBJECT_TABLE",
+        "TRIGGER_NAME",
+        structure=("ACTION_TIMING", "EVENT_MANIPULATION", "ACTION_ORDER"),
+        code=("SQL_MODE", "ACTION_STATEMENT"),
+        definer="DEFINER",
+    )
+    yield _Source(
+        "EVENTS",
+        "'event'",
+        "EVENT_SCHEMA",
+        "EVENT_NAME",
+        structure=("INTERVAL_VALUE", "INTERVAL_FIELD"),
+        code=("EVENT_DEFINITION",),
+        definer="DEFINER",
+    )
+
+
+def _select_position(dialect: Dialect) -> str:
+    return f"SELECT @@GLOBAL.{'gtid_current_pos' if dialect.mariadb else 'gtid_executed'} AS position"
+
+
+@lru_cache(maxsize=16)
+def select_summary(dialect: Dialect) -> tuple[str, ...]:
+    """Return the statements whose results `summary_of` takes."""
+
+    def select(source: _Source) -> str:
+        name = _joined(source.database, source.name, separator=".")
+        row = _joined(source.kind, name, source.part, source.position, *source.structure, *source.code)
+        return (
+            f"SELECT {source.bucket} AS bucket, {_joined(source.definer)} AS account, COUNT(*) AS n,"
+            f" SUM(CRC32(CRC32({row}))) AS crc, MIN({name}) AS example {source.rows} GROUP BY 1, 2"
+        )
+
+    return "SHOW GRANTS", _select_position(dialect), " UNION ALL ".join(map(select, _sources(dialect)))
+
+
+def summary_of(dialect: Dialect, grants: Rows, position: Rows, groups: Rows) -> SchemaSummary:
+    """Return a summary; raise `LookupError`, `TypeError` or `ValueError` for rows of another shape."""
+    checksums, row_counts = Counter[int](), Counter[int]()
+    for group in groups:
+        checksums[int(group["bucket"])] += int(group["crc"])
+        row_counts[int(group["bucket"])] += int(group["n"])
+    definers = {str(group["account"]): str(group["example"]) for group in groups if group["account"]}
+    statements = [str(*row.values()) for row in grants]
+    missing = missing_privileges(statements, [Task.PROBE, Task.LIST_EVENTS, Task.COMPARE_SCHEMA], dialect)
+    return SchemaSummary(_gtid_set(position), checksums, row_counts, definers, frozenset(missing))
+
+
+def select_objects(dialect: Dialect, row_counts: Mapping[int, int]) -> list[str]:
+    """Return the statements for `objects_of`, given the wanted buckets with their expected numbers of rows."""
+
+    def select(source: _Source, buckets: Collection[int]) -> str:
+        return (
+            f"SELECT {source.bucket} AS bucket, {_joined(source.kind)} AS kind, {_joined(source.database)} AS db,"
+            f" {_joined(source.name)} AS name, {_joined(source.part)} AS part, {source.position} AS position,"
+            f" {_joined(*source.structure)} AS structure, {_joined(*source.code)} AS code"
+            f" {source.rows} AND {source.bucket} IN ({', '.join(map(str, buckets))})"
+        )
+
+    batches, total = defaultdict[int, list[int]](list), 0
+    for bucket, row_count in sorted(row_counts.items()):
+        batches[(total := total + row_count) // _MAX_BATCH_ROWS].append(bucket)
+    unions = (" UNION ALL ".join(select(source, batch) for source in _sources(dialect)) for batch in batches.values())
+    return [*unions, _select_position(dialect)]
+
+
+def objects_of(*results: Rows) -> SchemaObjects:
+    """Return the objects in the results of `select_objects`; raise the errors of `summary_of`."""
+    *batches, position = results
+    parts = defaultdict[tuple[int, ObjectName], list[tuple[str, str, int]]](list)
+    for row in (row for batch in batches for row in batch):
+        name = ObjectName(Kind(row["kind"]), str(row["db"]), str(row["name"]), str(row["part"]))
+        structure, code = _BY_VERSION.sub("", str(row["structure"])), _normalized(name.kind, str(row["code"]))
+        parts[int(row["bucket"]), name].append((structure, code, int(row["position"])))
+    buckets = defaultdict[int, dict[ObjectName, Definition]](dict)
+    for (bucket, name), rows in parts.items():
+        structures, codes, positions = zip(*rows, strict=True)
+        # The types of a view's columns are derived from its query, and from the session that has created it.
+        is_of_view = name.part and (bucket, ObjectName(Kind.VIEW, name.database, name.name)) in parts
+        digests = ("", "") if is_of_view else (_digest(structures), _digest(codes))
+        buckets[bucket][name] = Definition(*digests, max(positions))
+    return SchemaObjects(_gtid_set(position), buckets)
+
+
+def _normalized(kind: Kind, code: str) -> str:
+    if kind in (Kind.COLUMN, Kind.CHECK, Kind.INDEX, Kind.UNIQUE_KEY, Kind.VIEW):  # The server has printed this text.
+        return _CONVERSION.sub("", re.sub(r"\b_[a-z0-9]+(?=\\*')", "", code))
+    return _BY_DUMP.sub(r"\1", code).rstrip(";")
+
+
+def _digest(texts: Collection[str]) -> str:
+    return hashlib.blake2s(repr(sorted(filter(None, texts))).encode(), digest_size=8).hexdigest()
+
+
+def _gtid_set(position: Rows) -> str:
+    return "".join(str(position[0]["position"] or "").split())

@@ -1,0 +1,98 @@
+"""Reads and compares the schemas of one cluster; `core/schema_differences.py` has the rules."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
+from typing import Final
+
+from services.discovery.core.schema import SchemaObjects, SchemaSummary
+from services.discovery.core.schema_differences import coverage_of, expected_on, schema_differences
+from services.discovery.core.shortfalls import Confirmations, SchemaResult, published_schema
+from services.discovery.ports import ProfileReader
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.shortfall import Lack
+
+_ROWS_PER_PERIOD: Final = 1000
+"""The columns, indexes and other objects of about 80 tables. A larger schema is read less often, in proportion."""
+_MAX_PERIODS: Final = 60
+_NO_OBJECTS: Final = SchemaObjects("", {})
+
+
+class _NotRead(Exception):
+    """A server has not returned its schema; the text is the reason."""
+
+
+class ClusterSchemas:
+    """The comparisons of one cluster. Servers are read one after another, so that a large schema takes one thread.
+
+    Attributes:
+        results: The last one of each server.
+        period_count: How many periods of the other comparisons should pass before the next one.
+    """
+
+    def __init__(self, reader: ProfileReader, ignored_tables: Callable[[InstanceKey], Collection[str]]) -> None:
+        self._reader = reader
+        self._ignored_tables = ignored_tables
+        self.confirmations = Confirmations()
+        self.results: dict[InstanceKey, SchemaResult] = {}
+        self.period_count = 1
+
+    async def compare(self, primary: Instance, replicas: Sequence[Instance]) -> None:
+        """Replace `results`. A server that cannot be read keeps its differences."""
+        self.confirmations.begin([replica.key for replica in replicas])
+        try:
+            summary = await self._summary(primary)
+            self.period_count = min(1 + sum(summary.row_counts.values()) // _ROWS_PER_PERIOD, _MAX_PERIODS)
+            results = {primary.key: await self._of_primary(primary, summary)}
+        except _NotRead as error:
+            self.period_count = min(2 * self.period_count, _MAX_PERIODS)  # It may be too large for the time limit.
+            self.results = {server.key: self._unread(server, error) for server in (primary, *replicas)}
+            return
+        originals = _NO_OBJECTS
+        for replica in replicas:
+            try:
+                own = await self._summary(replica)
+                buckets = own.differing_buckets(summary)
+                if unread := buckets - originals.buckets.keys():
+                    further = await self._objects(primary, summary, unread)
+                    originals = replace(further, buckets={**originals.buckets, **further.buckets})
+                copies = await self._objects(replica, own, buckets)
+            except _NotRead as error:
+                results[replica.key] = self._unread(replica, error)
+                continue
+            coverage, ignored = coverage_of(primary, replica, summary, own), self._ignored_tables(replica.key)
+            sides = (expected_on(replica, side.within(buckets), coverage, ignored) for side in (originals, copies))
+            differences = list(schema_differences(*sides))
+            confirmed = self.confirmations.confirmed(replica, differences, own.gtid_set, originals.gtid_set)
+            pending = ("objects that may still be replicating",) if len(confirmed) < len(differences) else ()
+            results[replica.key] = SchemaResult(confirmed, own.definers, (*coverage.gaps, *pending))
+        self.results = results
+
+    async def _of_primary(self, primary: Instance, summary: SchemaSummary) -> SchemaResult:
+        """Return the objects that a primary has lacked since it was a replica. No other server may have them now."""
+        missing = [shortfall for shortfall in primary.shortfalls if shortfall.lack is Lack.OBJECT]
+        buckets = summary.checksums.keys() if missing else ()
+        present = set(map(str, (await self._objects(primary, summary, buckets)).within(buckets)))
+        return SchemaResult([shortfall for shortfall in missing if shortfall.subject not in present], summary.definers)
+
+    def _unread(self, server: Instance, error: _NotRead) -> SchemaResult:
+        last = self.results.get(server.key) or replace(published_schema(server), error=str(error))
+        return replace(last, gaps=(f"the schema ({error})",))
+
+    async def _summary(self, server: Instance) -> SchemaSummary:
+        if not isinstance(result := await self._reader.read_schema_summary(server), SchemaSummary):
+            raise _not_read(server, result)
+        return result
+
+    async def _objects(self, server: Instance, summary: SchemaSummary, buckets: Collection[int]) -> SchemaObjects:
+        row_counts = {bucket: summary.row_counts.get(bucket, 0) for bucket in buckets}
+        result = await self._reader.read_schema_objects(server, row_counts) if buckets else _NO_OBJECTS
+        if not isinstance(result, SchemaObjects):
+            raise _not_read(server, result)
+        return result
+
+
+def _not_read(server: Instance, error: str | None) -> _NotRead:
+    return _NotRead(f"{server.key}: {error or 'no response in time'}")
