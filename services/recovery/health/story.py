@@ -28,7 +28,7 @@ from services.recovery.core.safety.loss import with_actual_loss
 from services.recovery.core.steps.operations import dialect_of
 from services.recovery.health.readiness import RECOVERY_BLOCKED
 from services.recovery.health.sentences import LossPhrase, Sentence, age_text, names_text, span_text
-from services.recovery.health.verdict import PENDING_FOR, cause_of, causes_of
+from services.recovery.health.verdict import PENDING_FOR, cause_of, causes_of, is_accepted_without_failover
 from services.shared.advice.advice import NO_ADVICE, Advice, Cost, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.items import moment
@@ -233,7 +233,9 @@ def _with_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts: C
     else:
         sentence = Sentence.EVIDENCE_MISSING if alarms else Sentence.WRITES_WORK
     on_primary = f" on {facts.name(facts.cluster.record.endpoint)}" if facts.cluster.record else ""
-    accepted = {cause.accepted: _accepted(cause, facts) for cause in causes if cause.accepted}
+    # The headline has only the first reason, and must not omit that there is no automatic failover.
+    by_weight = sorted(causes, key=lambda cause: not is_accepted_without_failover(cause))
+    accepted = {cause.accepted: _accepted(cause, facts) for cause in by_weight if cause.accepted}
     running = list(_running(facts))
     why = [*problems[:1], *running, *waits, *problems[1:], *_lowered_durability(facts), *accepted.values()]
     if sentence is not Sentence.DATA_AT_RISK:  # "Would lose nothing" must not follow a loss.

@@ -28,6 +28,7 @@ _CONSEQUENCE_PENDING_FOR: Final = timedelta(seconds=20)
 _MOST_FURTHER_CAUSES: Final = 10
 DATA_CENTER_LOST: Final = "data-center-lost"
 NODE_DOWN: Final = "node-down"
+_WITHOUT_FAILOVER: Final = frozenset({"policy", "downtime", "no-replica", "failover-refused"})
 _FIRST_REPORT: Final = Advice.of(WaitUntil("analysis has reported")) | by_hand("see its log").when("this lasts")
 OF_ANALYSIS: Final = (
     Condition.TYPE_MONITORED,
@@ -93,6 +94,12 @@ def is_explained_by(cause: Condition, group: Iterable[Condition]) -> bool:
     """Return whether the alarm about the group covers a problem of a cluster. It never covers a critical one."""
     reasons = {condition.reason for condition in group}
     return cause.severity != SEVERITY_CRITICAL and not reasons.isdisjoint((cause.reason, DATA_CENTER_LOST))
+
+
+def is_accepted_without_failover(condition: Condition) -> bool:
+    """Return whether a condition raises no alarm although a failed primary would not be replaced."""
+    is_accepted = condition.type == Condition.TYPE_FAILOVER_READY and bool(condition.accepted)
+    return is_accepted and any(cause.reason in _WITHOUT_FAILOVER for cause in causes_of([condition]))
 
 
 def type_name(condition: Condition) -> str:
@@ -221,4 +228,6 @@ def fleet_health(conditions: Sequence[Condition], clusters: Collection[pb.Cluste
         verdict, summary = max(verdict, worst.verdict), headline_of(worst)
     elif verdict == pb.VERDICT_HEALTHY:
         summary = f"the group and {len(clusters)} {'cluster' if len(clusters) == 1 else 'clusters'} are healthy"
+        if count := sum(any(map(is_accepted_without_failover, cluster.conditions)) for cluster in clusters):
+            summary += f", but {count} {'has' if count == 1 else 'have'} no automatic failover"
     return pb.FleetHealth(verdict=verdict, summary=summary, conditions=conditions)

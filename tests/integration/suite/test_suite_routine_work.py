@@ -79,6 +79,34 @@ async def test_replica_with_a_dump_hands_over_the_last_write(flavor: Flavor, tmp
         assert await threads_of(dumped) == (a.endpoint, "Yes", "Yes")
 
 
+@pytest.mark.mysql
+async def test_replica_with_a_physical_backup_stays_stopped_and_acknowledges(tmp_path: Path) -> None:
+    async with strict("p -> copied b", Flavor.MYSQL, tmp_path) as (suite, (p, copied, b)):
+        with copied.connect() as backup:  # The statements of `xtrabackup --safe-slave-backup`.
+            backup.query("STOP REPLICA SQL_THREAD")
+            backup.query("LOCK INSTANCE FOR BACKUP")
+            await insert(p, 2)
+            await eventually(lambda: has_rows(b, 1, 2), within=30)
+            p.kill()
+            assert (await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)).successor == b.endpoint
+            await insert(b, 3)
+            assert await threads_of(copied) == (b.endpoint, "Yes", "No")
+            backup.query("UNLOCK INSTANCE")
+            backup.query("START REPLICA SQL_THREAD")
+        await eventually(lambda: has_rows(copied, 1, 2, 3), within=30)
+
+
+@pytest.mark.mariadb
+async def test_switchover_reads_a_corrected_replica_again(lab: Lab, tmp_path: Path) -> None:
+    p, r = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+    await r.execute("SET GLOBAL time_zone = '+05:00'")
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await eventually(lambda: status_has(suite, "No replica is ready"), within=90)
+        await r.execute(f"SET GLOBAL time_zone = '{await p.variable('time_zone')}'")
+        await operator.run("switchover shop --to {r}")
+
+
 @pytest.mark.mariadb
 async def test_switchover_ends_the_downtime_of_its_target(lab: Lab, tmp_path: Path) -> None:
     p, a, b = fleet = await lab.deploy("p -> a b", flavor=Flavor.MARIADB)

@@ -14,7 +14,7 @@ from services.recovery.core.cluster.record import MemberRecord, Pause
 from services.recovery.core.decision.gates import GATES, first_blocker, gate_states, passed_gates
 from services.recovery.core.decision.registry_gates import Brake, GateContext, brake_of
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
-from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery
+from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.advice.advice import by_hand
 from services.shared.registry.items import FLEET, Registry, Scope
@@ -254,6 +254,11 @@ def test_a_finding_without_a_recovery_says_what_leads_out_of_it() -> None:
     blocked = first_blocker(replace(FINDING, actionable=False, advice=by_hand("a replica that responds")), seen())
     assert blocked is not None
     assert blocked.advice.text == "a replica that responds"
+
+
+@pytest.mark.parametrize("facts", [{"started_by": "ann"}, {"options": RecoveryOptions(successor=P)}])
+def test_requested_failover_or_adoption_starts_no_cooldown(facts: dict[str, Any]) -> None:
+    assert ask(records=(replace(PROMOTED, recovery=replace(PROMOTED.recovery, **facts)),)) is None
 
 
 def test_flapping_says_until_when() -> None:

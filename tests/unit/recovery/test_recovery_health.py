@@ -27,7 +27,7 @@ from services.recovery.health.group import GroupView, why_blind
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.health.readiness import login_failed
 from services.recovery.health.sentences import Sentence
-from services.recovery.health.verdict import OF_ANALYSIS
+from services.recovery.health.verdict import OF_ANALYSIS, cluster_health, fleet_health
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_to_proto
 from services.shared.registry.items import FLEET
@@ -349,3 +349,11 @@ async def test_story_names_the_refused_login_that_hides_whether_writes_work() ->
     story = scene.monitor.clusters[CLUSTER].story
     assert (story.now, story.action) == (Sentence.WRITES_MAY_FAIL(), "correct the account")
     assert story.why[0] == Sentence.EVIDENCE(evidence=evidence)
+
+
+def test_summary_of_a_healthy_fleet_counts_the_clusters_without_a_failover() -> None:
+    gate = Condition(
+        type=Condition.TYPE_FAILOVER_READY, status=Condition.STATUS_FALSE, reason="downtime", accepted="ann"
+    )
+    fleet = fleet_health([Condition(status=Condition.STATUS_TRUE)], [cluster_health("id", "shop", [gate])])
+    assert fleet.summary.endswith("are healthy, but 1 has no automatic failover")
