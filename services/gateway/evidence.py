@@ -66,7 +66,7 @@ def evidence_about(
         max_age: Older readings prove nothing, either way.
         grace: How long a possible successor may miss its probes before that is a reason for doubt.
         lost_before: A server that has not responded since before this time failed independently of the quorum. It is
-            ignored, provided that another replica still receives from the primary.
+            ignored, provided that another replica still receives from the primary; otherwise its grace begins then.
     """
     members, now = snapshot.instances, snapshot.snapshot_time.ToDatetime(UTC)
     successors = possible_successors(primary, members)
@@ -89,7 +89,9 @@ def evidence_about(
         if channel.io_state == topology_pb2.THREAD_STATE_ON and plain(channel.source) in names
     ]
     if not connected_times:
-        return Evidence("no reachable replica is connected to it")
+        # Replicas that were stopped or lost before the quorum would not be connected to a working primary either.
+        is_explained = all(map(_is_stopped, watched)) and (len(watched) == len(successors) or now - lost_before < grace)
+        return Evidence() if is_explained else Evidence("no reachable replica is connected to it")
     return Evidence(followed_time=min([max(connected_times), *map(_seen_time, watched)]))
 
 
@@ -115,6 +117,12 @@ def _names(member: topology_pb2.Instance) -> set[str]:
 
 def _is_promoted(member: topology_pb2.Instance) -> bool:
     return member.reading.last_check_valid and not member.read_only and not _is_replica(member)
+
+
+def _is_stopped(member: topology_pb2.Instance) -> bool:
+    """Return whether a read-only replica runs neither thread. A failover stops only the IO thread of its candidate."""
+    states = {state for channel in member.channels for state in (channel.io_state, channel.sql_state)}
+    return member.read_only and states == {topology_pb2.THREAD_STATE_OFF}
 
 
 def _is_replica(member: topology_pb2.Instance) -> bool:

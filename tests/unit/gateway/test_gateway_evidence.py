@@ -78,6 +78,21 @@ def test_old_reading_without_a_missed_probe_proves_nothing(member: pb.Instance) 
     assert evidence_of(overdue(member), server("b")) == Evidence()
 
 
+def test_replicas_that_an_operator_has_stopped_are_no_sign_of_a_failover() -> None:
+    stopped, frozen = server("a", io="OFF", read_only=True), server("b", io="OFF", read_only=True)
+    stopped.channels[0].sql_state, frozen.channels[0].sql_state = pb.THREAD_STATE_OFF, pb.THREAD_STATE_ON
+    assert evidence_of(stopped) == Evidence()
+    assert evidence_of(stopped, frozen).doubt
+    assert evidence_of(stopped, server("b", silent_s=60)).doubt
+    stopped.read_only = False
+    assert evidence_of(stopped).doubt
+
+
+def test_grace_period_of_a_replica_that_failed_earlier_begins_with_the_loss_of_the_quorum() -> None:
+    assert evidence_of(server("a", silent_s=600), grace_s=51) == Evidence()
+    assert evidence_of(server("a", silent_s=600), grace_s=50).doubt
+
+
 def test_evidence_is_as_old_as_its_oldest_reading() -> None:
     assert evidence_of(overdue(server("a"), 3), server("b")).followed_time == NOW - 3 * SECOND
 
