@@ -16,7 +16,7 @@ from services.shared.topology.server import WaitCause
 BACKUP_LOCK: Final = "Waiting for backup lock"
 """MariaDB's state under a global read lock. On MySQL only DDL has it."""
 
-_SHORTEST_WAIT_S: Final = 2
+MIN_WAIT_S: Final = 2
 _STATES: Final = {  # Commits queue behind one that waits for a replica or for space, so the first match is the cause.
     WaitCause.SEMI_SYNC: ("Waiting for semi-sync",),
     WaitCause.DISK_FULL: ("Waiting for disk space", "Waiting for someone to free space"),
@@ -78,7 +78,7 @@ def _waiting(sessions: Sequence[Row], cause: WaitCause) -> list[Row]:
 
 
 def _slow(sessions: Sequence[Row]) -> list[Row]:
-    return [session for session in active(sessions) if int(session["Time"] or 0) >= _SHORTEST_WAIT_S]
+    return [session for session in active(sessions) if int(session["Time"] or 0) >= MIN_WAIT_S]
 
 
 def wait_cause(sessions: Sequence[Row], *, log_locked: bool) -> WaitCause | None:

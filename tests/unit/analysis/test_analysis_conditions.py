@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from datetime import timedelta
 from typing import Any
 
 import pytest
@@ -190,6 +191,14 @@ def test_commits_that_keep_waiting_are_an_outage_whatever_the_cause(analyst: Ana
     readings = {now: replace(a_primary(seconds=now), commit_wait=CommitWait(at(0), cause)) for now in (2, 3, 8)}
     reasons = [untrue(analyst, now, server, a_replica(1, seconds=now))["writable"] for now, server in readings.items()]
     assert reasons == ["no-evidence pending", "no-writable-primary pending", "no-writable-primary"]
+
+
+@pytest.mark.parametrize(("timeout_s", "reason"), [(10, "no-evidence pending"), (60, "no-writable-primary")])
+def test_old_reading_of_a_wait_counts_until_its_timeout(analyst: Analyst, timeout_s: int, reason: str) -> None:
+    semi_sync, wait = SemiSync(timeout=timedelta(seconds=timeout_s)), CommitWait(at(0), WaitCause.SEMI_SYNC)
+    untrue(analyst, 3, replace(a_primary(seconds=3), commit_wait=wait, semi_sync=semi_sync), a_replica(1, seconds=3))
+    analyst.matured(at(3), at(9))
+    assert untrue(analyst, 9, a_replica(1, seconds=9))["writable"] == reason
 
 
 def test_co_primaries_are_healthy(analyst: Analyst) -> None:

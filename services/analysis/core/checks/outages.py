@@ -29,6 +29,7 @@ from services.shared.advice.advice import (
     by_hand,
 )
 from services.shared.advice.login import refused_login_remedy
+from services.shared.mysql.commit_waits import MIN_WAIT_S
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, lost_own, never_sent
 from services.shared.registry.durability import (
     commits_without_members,
@@ -118,7 +119,12 @@ def _commits_wait(primary: Instance, view: ClusterView) -> bool:
     wait, seen_time = primary.commit_wait, primary.reading.last_seen_time
     # A failed disk has its own finding, and without a known cause the session may only be slow.
     if wait and seen_time and not wait.cause.is_failure and wait.cause is not WaitCause.UNKNOWN:
-        return seen_time - wait.begin_time >= _LONGEST_COMMIT_WAIT or _lacks_acknowledgers(primary, view)
+        # A node that reads late must not raise an alarm for a wait that the server has ended since.
+        timeout = primary.semi_sync.timeout if wait.cause is WaitCause.SEMI_SYNC else None
+        start_time = wait.begin_time - timedelta(seconds=MIN_WAIT_S)
+        has_timed_out = timeout is not None and seen_time - start_time < timeout <= view.context.now - start_time
+        if seen_time - wait.begin_time >= _LONGEST_COMMIT_WAIT and not has_timed_out:
+            return True
     return _lacks_acknowledgers(primary, view)
 
 
