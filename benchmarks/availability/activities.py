@@ -179,7 +179,10 @@ async def after_policy(cluster: Cluster) -> AsyncIterator[None]:
 
 
 async def after_rebuild(cluster: Cluster) -> AsyncIterator[None]:
-    await cluster.command(f"server rebuild {cluster.replica}")
+    """The only replica of a semi-synchronous primary is drained for it, as the refusal of its rebuild advises."""
+    needs_drain = cluster.setup.is_pair and not cluster.setup.is_strict
+    async with contextlib.asynccontextmanager(drain)(cluster) if needs_drain else contextlib.nullcontext():
+        await cluster.command(f"server rebuild {cluster.replica}")
     yield
 
 

@@ -51,7 +51,7 @@ from services.shared.mysql.extra_transactions import (
     written_as_replica,
 )
 from services.shared.mysql.gtid import MysqlGtidSet
-from services.shared.registry.policy import Policy
+from services.shared.registry.policy import Durability, Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.drift import drift_text
 from services.shared.topology.instance import Instance
@@ -275,10 +275,10 @@ def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Re
     if server.cluster_id != primary.cluster_id and (replicas or set(server.sources) - {primary.key}):
         return PlanRefusal.VETO, f"{server.key} belongs to another cluster than {primary.key}"
     if _is_awaited(server, primary, situation) and not _may_degrade(primary, situation):
-        return PlanRefusal.VETO, (
-            f"commits on {primary.key} would wait for {server.key} during the copy:"
-            f" add a replica that acknowledges, {_WITHOUT_REPLICA}"
-        )
+        remedy = f"add a replica that acknowledges, {_WITHOUT_REPLICA}"
+        if situation.policy.durability is Durability.SEMI_SYNC and len(situation.servers) == 2:
+            remedy = f"run `primacy drain {server.key}` first, which ends that wait, and undrain it afterwards"
+        return PlanRefusal.VETO, f"commits on {primary.key} would wait for {server.key} during the copy: {remedy}"
     return None
 
 
