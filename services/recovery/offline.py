@@ -151,6 +151,7 @@ _OF_HEALTHY: Final = (
     RecoveryKind.READ_ONLY_PRIMARY,
     RecoveryKind.RESTARTED_PRIMARY,
     RecoveryKind.RECONCILE,
+    RecoveryKind.DEGRADE,
 )
 """Kinds that are planned for a running primary."""
 

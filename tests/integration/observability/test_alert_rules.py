@@ -33,6 +33,10 @@ CASES: Final[dict[str, Case]] = {
         node("n1", leads=True, group=3, shop=3) | CUT_OFF,
         [("PrimacyGroupUnhealthy", ""), ("PrimacyClusterUnhealthy", "shop")],
     ),
+    "degraded": (
+        node("n1", leads=True) | {f'primacy_recovery_degraded_seconds{{{SHOP},instance="n1"}}': "1000"},
+        [("PrimacyClusterDegraded", "shop")],
+    ),
     "no quorum": (CUT_OFF, [("PrimacyGroupCritical", "")]),
     "no node": ({"up": "0"}, [("PrimacyNoVerdict", "")]),
 }

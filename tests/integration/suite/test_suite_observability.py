@@ -27,10 +27,11 @@ pytestmark = [pytest.mark.timeout(120), pytest.mark.mysql]
 ELSEWHERE = (
     "primacy_recovery_store_seconds",
     "primacy_recovery_store_right",
+    "primacy_recovery_degraded_seconds",
     "primacy_recovery_cluster_explained",
     "primacy_consensus_peer_match_lag",
 )
-"""Metrics that exist only with key-value stores, with a problem of the group, or with several nodes."""
+"""Metrics that exist only with key-value stores, with a problem of the group or a pair, or with several nodes."""
 
 
 async def scrape(port: int) -> str:

@@ -136,6 +136,7 @@ async def test_commits_do_not_wait_for_a_replica_that_catches_up(lab: Lab, tmp_p
     async with pair_of(lab, tmp_path, flavor) as pair:
         primary, replica = pair.fleet
         await primary.execute("CREATE TABLE shop.backlog (id SERIAL, payload LONGBLOB)")
+        await pair.fleet.caught_up()
         replica.kill()
         await pair.until(pair.is_degraded)  # Also without a commit that waits.
         await primary.execute(*["INSERT shop.backlog (payload) VALUES (REPEAT('x', 1e5))"] * 30, timeout_s=30)

@@ -227,28 +227,28 @@ class LabWorld:
         return (await run.finish(await run.register(timedelta()))).recovery
 
     async def execute_by_two(
-        self, recovery: Recovery, boundary: StepKind, *, after: bool, policy: Policy = DEFAULT_POLICY
+        self, recovery: Recovery, boundary: StepKind, *, after: bool, policy: Policy = DEFAULT_POLICY, **facts: Any
     ) -> Recovery:
         """Let one leader begin a recovery, and the next one go on; return it as that one ended it.
 
         The first one loses its lease right before the first step of a kind, or, with `after`, once that was carried out
         and before anybody could write so.
         """
-        token = recovery.fencing_token
+        token, cluster = recovery.fencing_token, cluster_of(policy=policy, **facts)
         lease = FakeLease(token)
 
         async def lose_lease() -> None:
             lease.lose()
 
         (self.after if after else self.before)[boundary] = lose_lease
-        first = self.run(RecoveryMachine(recovery, cluster=cluster_of(policy=policy)), lease)
+        first = self.run(RecoveryMachine(recovery, cluster=cluster), lease)
         with pytest.raises(LeaseLost):
             await first.finish(await first.register(timedelta()))
         assert not self.before, f"there was no {boundary}"
         assert not self.after, f"there was no {boundary}"
         await self.look()  # The next leader sees what the first one has changed.
         record = await self.consensus.resume(recovery.recovery_id, token + 1)
-        resumed = RecoveryMachine(replace(record.recovery, fencing_token=token + 1), cluster=cluster_of(policy=policy))
+        resumed = RecoveryMachine(replace(record.recovery, fencing_token=token + 1), cluster=cluster)
         second = self.run(resumed, FakeLease(token + 1))
         return (await second.finish(second.take_over())).recovery
 

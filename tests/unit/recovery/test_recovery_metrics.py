@@ -89,3 +89,13 @@ def test_verification_has_an_age_and_is_equal_only_for_all_tables(
     ((labels, age_s),) = re.findall(r"primacy_recovery_verification_age_seconds\{(.*)\} (.*)", metrics.text().decode())
     assert labels == f'cluster="shop",replica="a:3306",result="{result}"'
     assert timedelta(seconds=float(age_s)).days == age_days
+
+
+def test_only_a_degraded_cluster_has_a_time_of_degradation() -> None:
+    metrics, clusters = Metrics(), [ClusterHealth(name="shop"), ClusterHealth(name="blog")]
+    clusters[0].degrade_time.FromDatetime(utc_now() - timedelta(days=2))
+    add_health_gauges(metrics.meter("recovery"), NodeState(), FleetHealth, lambda: clusters)
+
+    ((labels, age_s),) = re.findall(r"primacy_recovery_degraded_seconds\{(.*)\} (.*)", metrics.text().decode())
+    assert 'cluster="shop"' in labels
+    assert timedelta(seconds=float(age_s)).days == 2

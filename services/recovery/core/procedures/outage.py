@@ -15,7 +15,7 @@ from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.procedures.logins import has_moved
 from services.recovery.core.procedures.promotion import awaited_count, will_acknowledge
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.steps.operations import WaitForClients
+from services.recovery.core.steps.operations import Degrade, WaitForClients
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import STALE_AFTER
 
@@ -101,5 +101,6 @@ def _commit_time(run: Run) -> datetime | None:
     }
     connected = sorted(end for key, end in end_times.items() if key and will_acknowledge(run, key))
     if len(connected) < count:
-        return None if run.receiving else run.now
+        releases = (step for step in recovery.steps if step.state is StepState.DONE and step.operations_of(Degrade))
+        return next((step.end_time for step in releases), None if run.receiving else run.now)
     return max([published, *connected[:count]])

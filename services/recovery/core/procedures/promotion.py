@@ -348,7 +348,7 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[timed
 def _degrade_if_alone(run: Run) -> Procedure[None]:
     """End the wait of a published primary if no replica will acknowledge its commits, and policy allows that."""
     is_done = any(step.state is StepState.DONE and step.operations_of(Degrade) for step in run.recovery.steps)
-    if may_degrade(run.situation()) and not (is_done or _acknowledging_count(run)):
+    if may_degrade(run.situation()) and awaited_count(run) and not (is_done or _acknowledging_count(run)):
         yield from execute(step_on(run.successor, StepKind.SEMI_SYNC, [Degrade()]))
 
 
