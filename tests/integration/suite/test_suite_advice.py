@@ -202,6 +202,7 @@ async def test_start_of_the_old_primary_precedes_work_on_the_last_replica(
 
         unlock, lock = ([f"SET GLOBAL super_read_only = {value}"] * (flavor is Flavor.MYSQL) for value in ("OFF", "ON"))
         await b.execute(*unlock, "INSERT INTO app.writes (id) VALUES (5)", *lock)
-        await status_with(operator, "data is at risk", f"To do: start mysqld at {p.endpoint}")
+        status = await status_with(operator, "data is at risk", f"start mysqld at {p.endpoint}")
+        assert commands(status) in ([], [f"server errant export {b.endpoint}"])
         b.kill()
         await status_with(operator, "writes FAIL", "To do: start mysqld at")
