@@ -40,6 +40,7 @@ class Record:
     Attributes:
         return_time: When fault and activity had ended, so that all servers ran.
         write_times: When each write was acknowledged, in order.
+        errors: When a write or a login failed, and how.
         primary_changes: How often the next write was acknowledged by another server.
         statuses: What a node reported, about once a second.
         person_needed: Why the cell did not end with a healthy cluster; empty = it did.
@@ -50,7 +51,7 @@ class Record:
     return_time: float = 0
     end_time: float = 0
     write_times: list[float] = field(default_factory=list)
-    errors: list[str] = field(default_factory=list)
+    errors: list[tuple[float, str]] = field(default_factory=list)
     lost_count: int = 0
     primary_changes: int = 0
     statuses: list[tuple[float, ClusterHealth]] = field(default_factory=list)
@@ -96,7 +97,7 @@ def failures(cell: Cell, record: Record) -> Iterator[str]:
     if not FAULTS[cell.fault].kills_primary:
         switchover_count = int(ACTIVITIES[cell.activity].moves_primary)
         if len(record.errors) > switchover_count * CONNECTION_COUNT:
-            yield f"{len(record.errors)} errors although the primary worked, the last: {record.errors[-1]}"
+            yield f"{len(record.errors)} errors although the primary worked, the last: {record.errors[-1][1]}"
         if record.primary_changes > switchover_count:
             yield "a working primary was replaced"
     if record.lost_count:
@@ -117,8 +118,8 @@ def false_status(cell: Cell, record: Record) -> str:
         text = f"after {time - record.start_time:.0f} s: {' '.join((story.now, *story.why))}"
         is_alarm = story.writes == Story.WRITES_FAIL or (health.verdict == VERDICT_CRITICAL and not may_be_critical)
         since_time = max(time - _ALARM_DELAY_S, record.start_time)
-        follows_crash = fault.kills_primary and since_time <= record.fault_time <= time
-        if is_alarm and not follows_crash and record.longest_pause_s(since_time, time) < 1:
+        has_errors = any(since_time <= error_time <= time for error_time, _ in record.errors)
+        if is_alarm and not has_errors and record.longest_pause_s(since_time, time) < 1:
             return f"a false alarm {text}"
         last_write_time = max((write for write in record.write_times if write < time), default=record.start_time)
         if story.writes == Story.WRITES_WORK and time - last_write_time > _STATUS_DELAY_S:

@@ -70,7 +70,7 @@ async def save_evidence(sites: Sites, cell: Cell, record: Record) -> Path:
     """Return a new directory with all logs, the latest recoveries, and the timeline of a cell."""
     directory = sites.copy_logs(str(cell).replace("/", "-"))
     events = [(record.start_time, "start"), (record.fault_time, "fault"), (record.return_time, "all servers run")]
-    events += (error for error in sites.ledger.errors if error[0] > record.start_time)
+    events += record.errors
     for earlier, later in itertools.pairwise((*record.write_times, record.end_time)):
         if later - earlier > 1:
             events.append((earlier, f"no write for {later - earlier:.1f} s"))
@@ -155,7 +155,7 @@ async def _read_ledger(sites: Sites, record: Record) -> None:
     record.end_time = time.time()
     writes = sites.ledger.since(record.start_time)
     record.write_times = sorted(write.acknowledge_time for write in writes)
-    record.errors = [text for error_time, text in sites.ledger.errors if error_time > record.start_time]
+    record.errors = [error for error in sites.ledger.errors if error[0] > record.start_time]
     record.primary_changes = sum(earlier.server != later.server for earlier, later in itertools.pairwise(writes))
     try:
         rows = await (await sites.primary()).rows()

@@ -41,10 +41,10 @@ def test_a_pattern_without_cells_is_an_error() -> None:
     [
         pytest.param(QUIET, paused(0), "", id="steady writes"),
         pytest.param(QUIET, paused(4), "no write for 4.0 s", id="pause beside a working primary"),
-        pytest.param(QUIET, replace(paused(0), errors=["2013"]), "1 errors", id="closed connection"),
+        pytest.param(QUIET, replace(paused(0), errors=[(10, "2013")]), "1 errors", id="closed connection"),
         pytest.param(QUIET, replace(paused(0), primary_changes=1), "a working primary", id="needless failover"),
         pytest.param(QUIET, replace(paused(0), statuses=[(30, CRITICAL)]), "a false alarm", id="false alarm"),
-        pytest.param(CRASH, replace(paused(4), errors=["2013"], primary_changes=1), "", id="failover"),
+        pytest.param(CRASH, replace(paused(4), errors=[(10, "2013")], primary_changes=1), "", id="failover"),
         pytest.param(CRASH, paused(20), "no write for 20.0 s", id="no failover during a dump"),
         pytest.param(CRASH, replace(paused(1), lost_count=3), "3 acknowledged writes", id="loss"),
         pytest.param(NO_CANDIDATE, paused(20), "", id="wait for the primary"),
