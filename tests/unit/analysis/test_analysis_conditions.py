@@ -196,9 +196,10 @@ def test_commits_that_keep_waiting_are_an_outage_whatever_the_cause(analyst: Ana
 @pytest.mark.parametrize(("timeout_s", "reason"), [(10, "no-evidence pending"), (60, "no-writable-primary")])
 def test_old_reading_of_a_wait_counts_until_its_timeout(analyst: Analyst, timeout_s: int, reason: str) -> None:
     semi_sync, wait = SemiSync(timeout=timedelta(seconds=timeout_s)), CommitWait(at(0), WaitCause.SEMI_SYNC)
-    untrue(analyst, 3, replace(a_primary(seconds=3), commit_wait=wait, semi_sync=semi_sync), a_replica(1, seconds=3))
+    waiting = replace(a_primary(seconds=3), commit_wait=wait, semi_sync=semi_sync)
+    untrue(analyst, 3, waiting, a_replica(1, seconds=3))
     analyst.matured(at(3), at(9))
-    assert untrue(analyst, 9, a_replica(1, seconds=9))["writable"] == reason
+    assert untrue(analyst, 9, waiting, a_replica(1, seconds=9))["writable"] == reason
 
 
 def test_co_primaries_are_healthy(analyst: Analyst) -> None:
