@@ -221,7 +221,7 @@ async def test_planned_work_ends_the_wait_beforehand(lab: Lab, tmp_path: Path, f
     async with pair_of(lab, tmp_path, flavor, policy) as pair:
         (primary, replica), operator = pair.fleet, pair.operator
         with pair.writing() as writer:
-            assert "only one copy" in " ".join((await operator.run("drain {r}")).split())
+            assert "only one copy" in " ".join((await operator.run("drain {r}", within_s=90)).split())
             assert not await waits_for_replica(primary)
             await replica.restart()
             await operator.run("undrain {r}", within_s=90)
