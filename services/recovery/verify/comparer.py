@@ -56,6 +56,8 @@ _PASSING: Final = frozenset({1040, 1203, 1205, 1213, 1226, 1317})
 """Too many connections, a locked table, and a killed statement."""
 _TRUNCATED: Final = 1301
 """A function has returned NULL or a prefix, because its result exceeds `max_allowed_packet`. This is only a warning."""
+_INVALID_JSON: Final = 3141
+"""The text of a JSON value cannot be parsed again, which follows from such a truncation."""
 _MEANWHILE: Final = "it was altered, renamed or dropped meanwhile"
 _WHOLE: Final[Key] = ()
 
@@ -115,9 +117,13 @@ class _Server:
         """Return rows with checksums, or raise `_Incomparable` if these omit a value."""
         self.go_on()
         isolation = ("SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED",) * uncommitted
-        *_, rows, warnings = await self.session.query(*isolation, select, "SHOW WARNINGS")
+        too_long = _Incomparable(f"a value exceeds the max_allowed_packet of {self.session.key}")
+        try:
+            *_, rows, warnings = await self.session.query(*isolation, select, "SHOW WARNINGS")
+        except StatementFailed as error:
+            raise too_long if error.number == _INVALID_JSON else error from None
         if any(warning["Code"] == _TRUNCATED for warning in warnings):
-            raise _Incomparable(f"a value exceeds the max_allowed_packet of {self.session.key}")
+            raise too_long
         return rows
 
     async def value(self, select: str) -> Any:

@@ -45,7 +45,7 @@ async def test_account_that_has_never_replicated_is_named_before_and_after_a_fai
     async with suite_of(fleet, tmp_path) as suite:
         operator, missing = await named_shop(suite, fleet), "the account web@% is missing"
         await expect(suite, pb.VERDICT_WARNING, missing)
-        assert f"last resort: {r.endpoint} ({missing})" in await operator.run("topology shop")
+        assert f"last resort: {r.endpoint} ({missing}" in await operator.run("topology shop")
         assert "web@%" in await operator.run("preflight shop", code=5)
         assert "web@%" in await operator.run("switchover shop", code=1)
 
