@@ -95,6 +95,8 @@ def benchmarks_page() -> str:
         yield from paragraphs(_where(lines, section=section))
         if run is not machine:
             yield f"These figures are from a separate run, of commit {run['commit']} on {run['date']}."
+        if "remark" in run:
+            yield run["remark"]
 
     blocks = (
         *_introduction(machine),
