@@ -16,7 +16,7 @@ from typing import Final
 
 from lab import Fleet, Lab
 from services.discovery.core.model import ProbeDepth, ProbeResult
-from services.discovery.core.schedule import Slot
+from services.discovery.core.scheduling.schedule import Slot
 from services.discovery.probe.prober import PymysqlProber
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -33,7 +33,7 @@ from benchmarks.consensus_parts import inprocess, snapshot, start
 from benchmarks.report import progress, report, report_value
 from lab import Lab
 from lab.nodes.consensus_group import Group, MemberProcess, acquire, consensus_group, new_id
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.status import parse_error
 
 BENCH: Final = "consensus"
 _CLIENTS: Final = (1, 16)

@@ -23,8 +23,8 @@ from benchmarks.report import progress, report_value
 from lab import Lab
 from lab.nodes.agent import agent_of
 from lab.nodes.suite import Suite, SuiteNode
+from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.interpreter import PYTHON
-from services.shared.runtime.nodes import Service
 
 BENCH: Final = "idle"
 MODE: Final = "poll"

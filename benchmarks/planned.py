@@ -51,7 +51,7 @@ from lab.pooled_application import PooledApplication, through_proxy, with_client
 from lab.supervised import supervised
 from services.agent.settings import FILE_VARIABLE
 from services.shared.registry.policy import Durability, Mode
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 
 BENCH: Final = "planned"
 METRICS: Final = (

@@ -9,7 +9,7 @@ from typing import Final
 from uuid import NAMESPACE_DNS, uuid5
 
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeResult
-from services.discovery.core.schedule import Slot
+from services.discovery.core.scheduling.schedule import Slot
 from services.discovery.ports import Clock
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance

@@ -15,7 +15,7 @@ from typing import Final
 from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2_grpc
 
-from services.shared.runtime.grpc_client import open_channel
+from services.shared.runtime.rpc.grpc_client import open_channel
 
 JOINING: Final = 4
 """Streams that get their snapshot at a time."""

@@ -26,7 +26,7 @@ from services.discovery.settings import DiscoverySettings
 from services.discovery.store import SqlStore, StoreWriter
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.clock import SteadyClock
-from services.shared.runtime.grpc_server import GrpcServer
+from services.shared.runtime.rpc.grpc_server import GrpcServer
 
 
 async def measure_watchers(bench: str, instances: int, watchers: int, runs: int) -> None:

@@ -15,7 +15,7 @@ from typing import Final
 from uuid import NAMESPACE_DNS, uuid5
 
 from benchmarks.recorded import Cells, Recorder, Result, framed, status
-from services.discovery.core.statements import SELECT_DUMP_UUIDS
+from services.discovery.core.probes.statements import SELECT_DUMP_UUIDS
 
 PORT: Final = 13306
 CENTERS: Final = 4

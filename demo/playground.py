@@ -28,7 +28,7 @@ from services.ctl.client import Suite
 from services.ctl.failure import CtlError
 from services.ctl.text import bad, columns, good, line, strong, warn
 from services.ctl.views.recoveries import recovery_cells
-from services.shared.runtime.nodes import NodeAddress, Service
+from services.shared.runtime.config.nodes import NodeAddress, Service
 
 _TOPOLOGY: Final = "db1 -> db2 db3"
 _CLUSTER: Final = "shop"

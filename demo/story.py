@@ -25,7 +25,7 @@ from services.ctl.text import Line, bad, columns, good, line, strong
 from services.ctl.views.recoveries import recovery_cells
 from services.ctl.views.status import nodes_lines
 from services.ctl.views.topology import topology_lines
-from services.shared.runtime.nodes import NodeAddress, Service
+from services.shared.runtime.config.nodes import NodeAddress, Service
 from services.shared.topology.snapshot import TopologySnapshot
 
 TOPOLOGY: Final = "p -> r1 r2 r3"

@@ -21,7 +21,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.nodes import parse_nodes
 from services.ctl.text import strong
 from services.ctl.up.processes import child_command
-from services.shared.runtime.nodes import NodeAddress
+from services.shared.runtime.config.nodes import NodeAddress
 
 NODE_COUNT: Final = 3
 POLICY: Final = (

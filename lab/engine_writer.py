@@ -16,7 +16,7 @@ from lab import Fleet
 from lab.eventually import eventually
 from lab.haproxy import RoutedWriter
 from lab.nodes.suite import Suite
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 
 _PAUSE_S = 0.002
 _WARM_WRITES = 200

@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, settings
 
 import services
 from lab import Flavor, Lab
-from services.shared.runtime.values import CONFIG_VARIABLE
+from services.shared.runtime.config.values import CONFIG_VARIABLE
 
 _UNIT_TESTS = Path(__file__).parent / "unit"
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from services.recovery.core.decision.decision import Row
-from services.recovery.core.decision.rules import TABLES, Rule
+from services.recovery.core.rules.rules import TABLES, Rule
 
 ROLES_PAGE: Final = Path(__file__).parents[1] / "concepts" / "roles.md"
 _GENERATED: Final = re.compile(r"(<!-- From rules.py: `make docs` -->).*?(<!-- End of rules.py -->)", re.DOTALL)

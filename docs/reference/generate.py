@@ -20,10 +20,10 @@ from docs.reference.wrap import GENERATED_MARK
 from services.ctl.app import load_commands, overview
 from services.ctl.configuration import KINDS, SETTINGS, default_of
 from services.ctl.failure import EXIT_CODES
-from services.shared.runtime.configuration import service_of, setting_keys
-from services.shared.runtime.contract import contract_comments, public_files
-from services.shared.runtime.roles import REQUIRED
-from services.shared.runtime.values import ALL_SERVICES
+from services.shared.runtime.config.configuration import service_of, setting_keys
+from services.shared.runtime.config.values import ALL_SERVICES
+from services.shared.runtime.rpc.contract import contract_comments, public_files
+from services.shared.runtime.security.roles import REQUIRED
 
 HERE: Final = Path(__file__).parent
 

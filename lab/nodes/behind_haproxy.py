@@ -17,7 +17,7 @@ from lab.nodes.suite import Suite
 from lab.packages import PackageSource
 from lab.ports import ports_in_a_row
 from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 
 _WARM_WRITES = 200
 

@@ -11,12 +11,12 @@ from primacy.consensus.v1 import registry_pb2, state_pb2
 
 from services.ctl import certificates
 from services.ctl.certificates import Certificate
+from services.shared.mapping import time_to_proto
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.mapping import time_to_proto
-from services.shared.runtime.roles import Grant
-from services.shared.runtime.settings import ServiceSettings
-from services.shared.runtime.trust import token_digest
-from services.shared.runtime.trust_source import TrustSource
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.rpc.trust_source import TrustSource
+from services.shared.runtime.security.roles import Grant
+from services.shared.runtime.security.trust import token_digest
 
 __all__ = ["Authority", "Certificate", "bearer_token", "trust_of", "trust_state"]
 

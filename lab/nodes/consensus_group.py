@@ -31,7 +31,7 @@ from lab.nodes.forked import ForkedProcess
 from lab.ports import PortLease, lease_port
 from lab.proxy import TcpProxy
 from lab.uplink import Uplink
-from services.shared.runtime.grpc_client import open_channel
+from services.shared.runtime.rpc.grpc_client import open_channel
 
 LEASE: Final = "recovery"
 NOT_FORWARDED: Final = ("primacy-forward", "never")

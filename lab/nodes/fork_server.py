@@ -19,8 +19,8 @@ import sys
 from typing import Any, Final
 
 from services.ctl.configuration import KINDS
-from services.shared.runtime.configuration import internal_names, service_of
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.configuration import internal_names, service_of
+from services.shared.runtime.config.nodes import Service
 
 _MODULES: Final = (
     *(f"services.{service.label}.__main__" for service in Service),

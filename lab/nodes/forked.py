@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from services.shared.runtime.values import CONFIG_VARIABLE
+from services.shared.runtime.config.values import CONFIG_VARIABLE
 
 REPOSITORY: Final = Path(__file__).parents[2]
 

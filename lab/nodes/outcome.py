@@ -13,7 +13,7 @@ from lab import Fleet, LabInstance
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
 from lab.nodes.suite import Suite, SuiteNode
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.server import Flavor
 
 ENDED_WELL = (recovery_pb2.Recovery.STATE_SUCCEEDED, recovery_pb2.Recovery.STATE_SUCCEEDED_WITH_LOSSES)

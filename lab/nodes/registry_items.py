@@ -9,13 +9,13 @@ from typing import Any
 from google.protobuf.message import Message
 from primacy.consensus.v1 import registry_pb2 as pb
 
+from services.shared.mapping import time_to_proto
 from services.shared.registry.items import Registry, Scope
 from services.shared.registry.policy import (
     LossRule,
     Mode,
     stored_policy,
 )
-from services.shared.runtime.mapping import time_to_proto
 from services.shared.topology.convert import key_to_proto, rule_to_proto
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.key import InstanceKey

@@ -25,7 +25,7 @@ from services.gateway.rpc import Method, all_methods
 from services.gateway.settings import GatewaySettings
 from services.shared.advice.advice import NO_ADVICE, Advice
 from services.shared.advice.convert import advice_to_proto
-from services.shared.runtime.grpc_server import server_credentials
+from services.shared.runtime.rpc.grpc_server import server_credentials
 from services.shared.topology.convert import key_from_proto
 
 

@@ -49,10 +49,10 @@ from lab.uplink import Uplink
 from services.ctl.up.layout import PORT_STEP, ProcessSpec, SuiteOptions, nodes_of, suite_processes
 from services.discovery.publisher import GATHER_S
 from services.shared.registry.items import FLEET
-from services.shared.runtime.grpc_client import open_channel
+from services.shared.runtime.config.nodes import LAST_OFFSET, RAFT_OFFSET, NodeAddress, Service
+from services.shared.runtime.config.values import ALL_SERVICES, CONFIG_VARIABLE
 from services.shared.runtime.interpreter import PYTHON
-from services.shared.runtime.nodes import LAST_OFFSET, RAFT_OFFSET, NodeAddress, Service
-from services.shared.runtime.values import ALL_SERVICES, CONFIG_VARIABLE
+from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.topology.convert import instance_from_proto
 
 _CALL_TIMEOUT_S: Final = 5.0

@@ -35,7 +35,7 @@ from lab.sites.server import PORT, SQL_ERRORS, Layout, Server
 from lab.template import find_template
 from lab.topology import InstanceSpec
 from services.ctl.certificates import Authority
-from services.shared.runtime.certificates import AGENT
+from services.shared.runtime.security.certificates import AGENT
 
 _SERVER_IDS: Final = range(11, 20)
 """Also the last part of their addresses."""

@@ -12,8 +12,8 @@ from pathlib import Path
 from services.agent.app import Agent
 from services.agent.memory import Memory
 from services.agent.settings import AgentSettings, read_settings, settings_file
+from services.shared.runtime.config.values import EXIT_CONFIG
 from services.shared.runtime.logs import start_logging
-from services.shared.runtime.values import EXIT_CONFIG
 
 log = logging.getLogger(__name__)
 

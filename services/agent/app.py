@@ -21,8 +21,8 @@ from services.agent.server import Addresses, Server
 from services.agent.settings import AgentSettings
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.errors import DependencyUnavailable
-from services.shared.runtime.grpc_client import client_pings, follow, open_channel
 from services.shared.runtime.private_files import replace_file
+from services.shared.runtime.rpc.grpc_client import client_pings, follow, open_channel
 
 log = logging.getLogger(__name__)
 

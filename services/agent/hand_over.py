@@ -19,7 +19,7 @@ from primacy.recovery.v1 import agent_pb2_grpc
 
 from services.agent.memory import Memory
 from services.agent.settings import AgentSettings, read_settings, settings_file
-from services.shared.runtime.grpc_client import open_channel
+from services.shared.runtime.rpc.grpc_client import open_channel
 
 _LIMIT_S: Final = 30.0
 """A switchover waits up to 10 s for its target, and up to 5 s with writes blocked."""

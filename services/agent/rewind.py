@@ -27,11 +27,11 @@ from services.agent.errors import Refused
 from services.agent.memory import Facts, Memory
 from services.agent.process import Process, own_age_s
 from services.agent.settings import AgentSettings, ServerSettings, read_settings, settings_file
-from services.shared.runtime.assembly import OpenChannel
 from services.shared.runtime.clock import boottime_ns
 from services.shared.runtime.errors import DependencyUnavailable
-from services.shared.runtime.grpc_client import follow, open_channel
 from services.shared.runtime.private_files import replace_file
+from services.shared.runtime.rpc.assembly import OpenChannel
+from services.shared.runtime.rpc.grpc_client import follow, open_channel
 
 LIMIT_S: Final = 4.5
 """From the start of the process. The drop-in kills it after 5 s, in case it is stuck in a system call."""

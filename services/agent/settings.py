@@ -9,7 +9,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from services.shared.runtime.nodes import NodeAddress, Service
+from services.shared.runtime.config.nodes import NodeAddress, Service
 
 _FILE: Final = Path("/etc/primacy-agent/agent.toml")
 FILE_VARIABLE: Final = "PRIMACY_AGENT_CONFIG"

@@ -14,17 +14,17 @@ from services.analysis.core.changelog import Past, Unwritten
 from services.analysis.metrics import make_gauges
 from services.analysis.settings import AnalysisSettings
 from services.analysis.store import ChangelogStore
-from services.shared.runtime.audit_trail import to_consensus
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.grpc_client import open_channel, open_wide_channel
-from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener, stop_signal
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.settings import start_service
+from services.shared.runtime.config.values import EXIT_CONFIG
 from services.shared.runtime.process import tune_for_latency
-from services.shared.runtime.settings import start_service
+from services.shared.runtime.rpc.audit_trail import to_consensus
+from services.shared.runtime.rpc.grpc_client import open_channel, open_wide_channel
+from services.shared.runtime.rpc.grpc_server import GrpcServer, UnsafeListener, stop_signal
+from services.shared.runtime.rpc.trust_source import TrustFollower
 from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable, load_or_rebuild
-from services.shared.runtime.telemetry import Telemetry
-from services.shared.runtime.trust_source import TrustFollower
-from services.shared.runtime.values import EXIT_CONFIG
+from services.shared.runtime.telemetry.providers import Telemetry
 
 log = logging.getLogger(__name__)
 

@@ -27,8 +27,8 @@ from services.analysis.ports import Health, TopologySource
 from services.shared.registry.client import RegistryClient
 from services.shared.registry.items import Registry
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, InstanceUnknown, InvalidField
-from services.shared.runtime.grpc_client import resubscribe
-from services.shared.runtime.paging import page_of
+from services.shared.runtime.rpc.grpc_client import resubscribe
+from services.shared.runtime.rpc.paging import page_of
 from services.shared.runtime.watching import WatchEnded, Watchers
 from services.shared.topology.key import InstanceKey
 

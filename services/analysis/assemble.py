@@ -15,10 +15,10 @@ from services.analysis.core.changelog import Past, Unwritten
 from services.analysis.server import ERROR_DOMAIN, ERRORS, SERVICE_NAME, AnalysisServicer, VerdictServicer
 from services.analysis.settings import AnalysisSettings
 from services.shared.registry.client import RegistryClient
-from services.shared.runtime.assembly import Api, OpenChannel, SetServing
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.peers import Peers
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.rpc.assembly import Api, OpenChannel, SetServing
+from services.shared.runtime.rpc.peers import Peers
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,12 +21,12 @@ from services.analysis.convert import event_from_proto, peer_message_from_proto
 from services.analysis.core.analyst import TopologyEvent
 from services.analysis.core.model import PeerMessage
 from services.analysis.core.registry import Consequences, EndedRecovery, RivalLoss
-from services.shared.runtime.callers import forwarded_caller
+from services.shared.mapping import time_from_proto
 from services.shared.runtime.errors import DependencyUnavailable
-from services.shared.runtime.grpc_client import follow
-from services.shared.runtime.mapping import time_from_proto
-from services.shared.runtime.peers import Peers
-from services.shared.runtime.status import transport_message
+from services.shared.runtime.rpc.grpc_client import follow
+from services.shared.runtime.rpc.peers import Peers
+from services.shared.runtime.rpc.status import transport_message
+from services.shared.runtime.security.callers import forwarded_caller
 from services.shared.topology.convert import key_from_proto, key_to_proto
 from services.shared.topology.follower import TopologyFollower
 from services.shared.topology.key import InstanceKey

@@ -29,10 +29,11 @@ from services.analysis.core.model import (
 from services.analysis.core.replica import InstanceType, ReplicaCounts
 from services.analysis.core.view import ClusterContext, ClusterView
 from services.shared.advice.convert import advice_to_proto
+from services.shared.mapping import duration_from_proto, duration_to_proto, enum_mapping, mapping, time_to_proto
 from services.shared.mysql.auth_plugins import AuthPlugin
 from services.shared.mysql.inspection import AUTH_PLUGINS, EXEMPT
 from services.shared.registry.observers import Observer, ObserverStanding
-from services.shared.runtime.mapping import duration_from_proto, duration_to_proto, enum_mapping, mapping, time_to_proto
+from services.shared.runtime.rpc.requests import fields_from_request
 from services.shared.topology.convert import (
     cluster_from_proto,
     instance_from_proto,
@@ -44,7 +45,6 @@ from services.shared.topology.convert import (
 )
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.requests import fields_from_request
 
 _delta_from_proto = mapping(TopologyDelta, discovery_pb2.TopologyDelta)[1]
 _counts_to_proto = mapping(ReplicaCounts, pb.ReplicaCounts)[0]

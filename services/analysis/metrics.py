@@ -8,7 +8,7 @@ from typing import Final
 from opentelemetry.metrics import Meter, Observation
 
 from services.analysis.app import AnalysisApp
-from services.shared.runtime.telemetry import add_gauge
+from services.shared.runtime.telemetry.providers import add_gauge
 
 PREFIX: Final = "primacy_analysis_"
 

@@ -38,13 +38,8 @@ from services.analysis.core.kinds import NOTICES, Notice, consequence_of
 from services.analysis.core.model import AnalysisLimits, Finding, InstanceMemory
 from services.analysis.core.registry import limits_with_policy
 from services.analysis.core.view import with_clusters
-from services.shared.runtime.clock import utc_now
-from services.shared.runtime.mapping import duration_from_proto, time_from_proto
-from services.shared.topology.channel import BinlogPosition
-from services.shared.topology.findings import FindingKind
-from services.shared.topology.instance import Instance
-from services.shared.topology.key import InstanceKey
-from services.shared.topology.offline_file import (
+from services.shared.mapping import duration_from_proto, time_from_proto
+from services.shared.offline.offline_file import (
     MEMORY,
     POLICY,
     SETTINGS,
@@ -54,8 +49,13 @@ from services.shared.topology.offline_file import (
     read_text,
     taken_time,
 )
+from services.shared.offline.snapshot_file import Path, SnapshotFile, SnapshotFileError, wrong_time
+from services.shared.runtime.clock import utc_now
+from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.findings import FindingKind
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
-from services.shared.topology.snapshot_file import Path, SnapshotFile, SnapshotFileError, wrong_time
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from primacy.analysis.v1 import analysis_pb2_grpc, verdict_pb2, verdict_pb2_grpc
 
 from services.analysis import convert
 from services.analysis.app import AnalysisApp
-from services.shared.runtime.status import ErrorTable
+from services.shared.runtime.rpc.status import ErrorTable
 
 SERVICE_NAME: Final = pb.DESCRIPTOR.services_by_name["AnalysisService"].full_name
 ERROR_DOMAIN: Final = "analysis.primacy"

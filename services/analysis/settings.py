@@ -7,9 +7,9 @@ from typing import ClassVar
 from pydantic_settings import SettingsConfigDict
 
 from services.analysis.core.model import AnalysisLimits
-from services.shared.runtime.configuration import Internal
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.settings import (
+from services.shared.runtime.config.configuration import Internal
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.settings import (
     Duration,
     HostPort,
     OptionalHostPort,
@@ -18,7 +18,7 @@ from services.shared.runtime.settings import (
     local_endpoint,
     metrics_listener,
 )
-from services.shared.runtime.values import parse_duration
+from services.shared.runtime.config.values import parse_duration
 
 
 class AnalysisSettings(ServiceSettings):

@@ -27,11 +27,11 @@ from services.consensus.settings import ConsensusSettings
 from services.consensus.store.loading import StoreIdentity
 from services.consensus.store.store import StoreOptions, open_store
 from services.consensus.store_health import StoreStatistics
-from services.shared.runtime.grpc_server import UnsafeListener, stop_signal
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.settings import PRIVATE, load_settings
+from services.shared.runtime.config.values import EXIT_CONFIG
 from services.shared.runtime.logs import start_logging
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.settings import PRIVATE, load_settings
-from services.shared.runtime.values import EXIT_CONFIG
+from services.shared.runtime.rpc.grpc_server import UnsafeListener, stop_signal
 
 log = logging.getLogger("services.consensus")
 

@@ -37,11 +37,11 @@ from services.consensus.member_loop import MemberLoop
 from services.consensus.member_trust import MemberTrust
 from services.consensus.server import DOMAIN, ERRORS, FORWARDED_SERVICES, SERVICES
 from services.consensus.settings import ConsensusSettings, nanoseconds
-from services.shared.runtime.assembly import Api, OpenChannel
-from services.shared.runtime.audit_trail import Send
 from services.shared.runtime.clock import boot_id, boottime_ns, wall_clock_ms
 from services.shared.runtime.errors import NotLeader
-from services.shared.runtime.forwarding import Carry, ForwardInterceptor
+from services.shared.runtime.rpc.assembly import Api, OpenChannel
+from services.shared.runtime.rpc.audit_trail import Send
+from services.shared.runtime.rpc.forwarding import Carry, ForwardInterceptor
 
 _ADD_RECORDS: Final = "/primacy.consensus.v1.StateService/AddAuditRecords"
 

@@ -19,9 +19,9 @@ from services.consensus.core.state.trust import trust_state
 from services.consensus.member_loop import MemberLoop
 from services.consensus.member_view import ChangeSignal
 from services.consensus.settings import ConsensusSettings
+from services.shared.runtime.config.values import JOINED_FILE
 from services.shared.runtime.errors import DomainError
-from services.shared.runtime.trust_source import TrustSource
-from services.shared.runtime.values import JOINED_FILE
+from services.shared.runtime.rpc.trust_source import TrustSource
 
 _CURRENT_NS: Final = 10_000_000_000
 """How long the state counts as current without contact with a leader: longer than elections between regions take."""
@@ -64,7 +64,7 @@ class MemberTrust:
         if self._settings.tls_cert_file is None:
             return None
         # Imported here because only TLS needs `cryptography`, which takes 10 MB.
-        from services.shared.runtime.certificates import NodeKeys, signer_record
+        from services.shared.runtime.security.certificates import NodeKeys, signer_record
 
         keys = NodeKeys.of(self._settings.tls_cert_file)
         if keys is None:

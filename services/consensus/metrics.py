@@ -31,9 +31,9 @@ from services.consensus.core.raft.status import lag, name_of
 from services.consensus.core.state.commands import Command
 from services.consensus.lease_holders import LeaseHolders
 from services.consensus.store_health import StoreStatistics
-from services.shared.runtime.metrics import Metrics
-from services.shared.runtime.settings import ServiceSettings
-from services.shared.runtime.telemetry import COUNTS, SECONDS, conventional
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.telemetry.metrics import Metrics
+from services.shared.runtime.telemetry.providers import COUNTS, SECONDS, conventional
 
 PREFIX: Final = "primacy_consensus_"
 SECOND: Final = 1e9

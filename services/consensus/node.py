@@ -31,13 +31,13 @@ from services.consensus.transport.handshake import group_versions
 from services.shared.group_version import FIRST_GROUP_VERSION
 from services.shared.runtime.clock import boot_id, boottime_ns, wall_clock_ms
 from services.shared.runtime.errors import DomainError
-from services.shared.runtime.grpc_client import open_channel
 from services.shared.runtime.process import tune_for_latency
+from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.runtime.system import in_thread, random_bits
 
 if TYPE_CHECKING:
     from services.consensus.metrics import MemberMetrics
-    from services.shared.runtime.tracing import Tracing
+    from services.shared.runtime.telemetry.tracing import Tracing
 
 log = logging.getLogger(__name__)
 
@@ -236,7 +236,7 @@ def _metrics(settings: ConsensusSettings) -> MemberMetrics:
 
 
 def _tracing(settings: ConsensusSettings) -> Tracing | None:
-    from services.shared.runtime.telemetry import tracing_of
+    from services.shared.runtime.telemetry.providers import tracing_of
 
     return tracing_of(settings, "consensus")
 

@@ -39,9 +39,9 @@ from services.consensus.store.rescue import (
     read_only,
     recover,
 )
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.settings import load_settings
-from services.shared.runtime.values import EXIT_CONFIG
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.settings import load_settings
+from services.shared.runtime.config.values import EXIT_CONFIG
 
 EXIT_NOT_ACCEPTED: Final = 64
 """Exit code of `recover` when the loss was not accepted (sysexits.h, EX_USAGE)."""

@@ -14,13 +14,13 @@ from services.consensus.app import ConsensusApp
 from services.consensus.core import errors
 from services.consensus.settings import ConsensusSettings
 from services.consensus.transport.handshake import MemberRemoved, PeerRefused, StoreForgotten, VersionMismatch
-from services.shared.runtime.assembly import Api
-from services.shared.runtime.audit_trail import Send
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import EpochChanged, InvalidField, NoLeader, RecordChanged
-from services.shared.runtime.grpc_server import GrpcServer
-from services.shared.runtime.status import COMMON_ERRORS, ErrorRule, ErrorTable
-from services.shared.runtime.trust_source import TrustSource
+from services.shared.runtime.rpc.assembly import Api
+from services.shared.runtime.rpc.audit_trail import Send
+from services.shared.runtime.rpc.grpc_server import GrpcServer
+from services.shared.runtime.rpc.status import COMMON_ERRORS, ErrorRule, ErrorTable
+from services.shared.runtime.rpc.trust_source import TrustSource
 
 _REGISTRY: Final = "/primacy.consensus.v1.RegistryService/"
 

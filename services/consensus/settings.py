@@ -20,9 +20,9 @@ from services.consensus.core.raft.model import (
     configuration_of,
 )
 from services.shared.group_version import FIRST_GROUP_VERSION, MAX_GROUP_VERSION
-from services.shared.runtime.configuration import Internal
-from services.shared.runtime.nodes import NodeAddress, Service
-from services.shared.runtime.settings import (
+from services.shared.runtime.config.configuration import Internal
+from services.shared.runtime.config.nodes import NodeAddress, Service
+from services.shared.runtime.config.settings import (
     Duration,
     HostPort,
     OptionalHostPort,

@@ -45,7 +45,7 @@ from services.consensus.core.raft.model import (
 from services.consensus.core.raft.outputs import Output, PersistBatch
 from services.consensus.core.state.commands import Command
 from services.consensus.ports import Clock, WallClock
-from services.shared.runtime.trace_context import running_span
+from services.shared.runtime.telemetry.trace_context import running_span
 
 _KEPT: Final = 256
 """Number of batches whose times are remembered."""

@@ -6,7 +6,7 @@ import os
 import sys
 from collections.abc import Sequence
 
-from services.shared.runtime.values import ALL_SERVICES, config_path
+from services.shared.runtime.config.values import ALL_SERVICES, config_path
 
 _SETTINGS = "PRIMACY_CTL_"
 _INTERRUPTED = 130

@@ -13,10 +13,10 @@ import typer
 from google.protobuf import duration_pb2
 
 from services.ctl.failure import CtlError, Exit
+from services.shared.runtime.config.values import parse_duration, read_secret
+from services.shared.runtime.rpc.requests import SERVER_FIELDS
 from services.shared.runtime.system import new_uuid
-from services.shared.runtime.values import parse_duration, read_secret
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.requests import SERVER_FIELDS
 
 RequestIdOption = Annotated[
     str, typer.Option(metavar="UUID", help="Id of the request. Repeat the id to retry without doing anything twice.")

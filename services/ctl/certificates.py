@@ -12,10 +12,10 @@ from typing import Annotated, Final
 import typer
 
 from services.ctl.failure import CtlError, Exit
-from services.shared.runtime.certificates import Signer, key_pem, new_key
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.private_files import create_private, replace_file
-from services.shared.runtime.roles import Grant
+from services.shared.runtime.security.certificates import Signer, key_pem, new_key
+from services.shared.runtime.security.roles import Grant
 
 
 @dataclass(frozen=True, slots=True)

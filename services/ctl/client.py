@@ -46,11 +46,11 @@ from services.ctl.failure import CtlError, Exit, delay_text, describe
 from services.ctl.nodes import union
 from services.ctl.output import ListT, PageT, all_pages
 from services.shared.runtime.clock import monotonic_s
-from services.shared.runtime.forwarding import NEVER
-from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.nodes import NodeAddress, Service
-from services.shared.runtime.status import RemoteError, parse_error
-from services.shared.runtime.values import ALL_SERVICES, config_path
+from services.shared.runtime.config.nodes import NodeAddress, Service
+from services.shared.runtime.config.values import ALL_SERVICES, config_path
+from services.shared.runtime.rpc.forwarding import NEVER
+from services.shared.runtime.rpc.grpc_client import open_channel
+from services.shared.runtime.rpc.status import RemoteError, parse_error
 
 if TYPE_CHECKING:
     from services.ctl.settings import CtlSettings
@@ -189,7 +189,7 @@ def load_ctl_settings() -> CtlSettings | None:
     if not has_variables and config_path(os.environ) is None:
         return None
     from services.ctl.settings import CtlSettings
-    from services.shared.runtime.settings import load_settings
+    from services.shared.runtime.config.settings import load_settings
 
     return load_settings(CtlSettings, os.environ)
 

@@ -18,7 +18,7 @@ from services.ctl.settings import CtlSettings
 from services.discovery.settings import DiscoverySettings
 from services.gateway.settings import GatewaySettings
 from services.recovery.settings import RecoverySettings
-from services.shared.runtime.configuration import (
+from services.shared.runtime.config.configuration import (
     Given,
     InvalidSettings,
     Mistake,
@@ -27,8 +27,8 @@ from services.shared.runtime.configuration import (
     service_of,
     setting_keys,
 )
-from services.shared.runtime.nodes import NodeAddress
-from services.shared.runtime.settings import ServiceSettings, bound
+from services.shared.runtime.config.nodes import NodeAddress
+from services.shared.runtime.config.settings import ServiceSettings, bound
 
 KINDS: Final[tuple[type[ServiceSettings], ...]] = (
     DiscoverySettings,

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
 from services.ctl.failure import CtlError, Exit
-from services.shared.runtime.values import read_secret
+from services.shared.runtime.config.values import read_secret
 
 SUFFIX: Final = ".encrypted"
 _SALT: Final = 16

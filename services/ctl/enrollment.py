@@ -15,8 +15,10 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from services.ctl.failure import CtlError, Exit
-from services.shared.runtime.certificates import PrivateKey, private_key
-from services.shared.runtime.enrollment import (
+from services.shared.runtime.config.nodes import NodeAddress, Service
+from services.shared.runtime.rpc.status import shown
+from services.shared.runtime.security.certificates import PrivateKey, private_key
+from services.shared.runtime.security.enrollment import (
     KEY_REFUSED,
     PATH,
     Enrollment,
@@ -24,8 +26,6 @@ from services.shared.runtime.enrollment import (
     Invitation,
     authority_pin,
 )
-from services.shared.runtime.nodes import NodeAddress, Service
-from services.shared.runtime.status import shown
 
 _TIMEOUT_S: Final = 30.0
 _LONGEST_RESPONSE: Final = 4 << 20

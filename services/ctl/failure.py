@@ -9,8 +9,8 @@ from typing import Final
 
 import grpc
 
-from services.shared.runtime.status import RemoteError
-from services.shared.runtime.values import config_path, is_loopback
+from services.shared.runtime.config.values import config_path, is_loopback
+from services.shared.runtime.rpc.status import RemoteError
 
 
 class Exit(enum.IntEnum):

@@ -25,7 +25,12 @@ from services.ctl.encrypted_keys import SUFFIX, decrypt
 from services.ctl.failure import CtlError, Exit
 from services.ctl.program import run_program
 from services.shared.mysql.privileges import accounts_script
-from services.shared.runtime.certificates import (
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.config.configuration import DATA_DIR
+from services.shared.runtime.config.nodes import DEFAULT_BASE_PORT, NodeAddress
+from services.shared.runtime.config.values import CONFIG_VARIABLE, JOINED_FILE, config_path_to_write, read_secret
+from services.shared.runtime.private_files import GROUP_READABLE, replace_file
+from services.shared.runtime.security.certificates import (
     NODE_LIFETIME,
     NodeKeys,
     Signer,
@@ -36,14 +41,9 @@ from services.shared.runtime.certificates import (
     private_key,
     read_key,
 )
-from services.shared.runtime.clock import utc_now
-from services.shared.runtime.configuration import DATA_DIR
-from services.shared.runtime.enrollment import Enrollment
-from services.shared.runtime.nodes import DEFAULT_BASE_PORT, NodeAddress
-from services.shared.runtime.private_files import GROUP_READABLE, replace_file
-from services.shared.runtime.roles import Grant, Role
-from services.shared.runtime.trust import FIRST_MEMBER_ID, member_id_of
-from services.shared.runtime.values import CONFIG_VARIABLE, JOINED_FILE, config_path_to_write, read_secret
+from services.shared.runtime.security.enrollment import Enrollment
+from services.shared.runtime.security.roles import Grant, Role
+from services.shared.runtime.security.trust import FIRST_MEMBER_ID, member_id_of
 
 _OF_ONE_NODE: Final = (
     "tls",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from services.shared.runtime.nodes import (
+from services.shared.runtime.config.nodes import (
     DEFAULT_BASE_PORT,
     NodeAddress,
 )

@@ -10,8 +10,8 @@ from pathlib import Path
 import typer
 
 from services.ctl.failure import Exit
-from services.shared.runtime.identification import group_names
 from services.shared.runtime.interpreter import PYTHON
+from services.shared.runtime.security.identification import group_names
 
 
 def run_program(

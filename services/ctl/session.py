@@ -24,7 +24,7 @@ from services.ctl.nodes import DEFAULT_NODES, parse_nodes
 from services.ctl.output import OutputFormat, json_line
 from services.ctl.render import Renderer
 from services.ctl.text import Line, wrapped
-from services.shared.runtime.nodes import NodeAddress
+from services.shared.runtime.config.nodes import NodeAddress
 
 if TYPE_CHECKING:
     from services.ctl.settings import CtlSettings

@@ -7,8 +7,8 @@ from pathlib import Path
 from pydantic import Field, SecretStr, field_validator
 from pydantic_settings import SettingsConfigDict
 
-from services.shared.runtime.settings import ServiceSettings
-from services.shared.runtime.values import is_loopback, read_secret
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.config.values import is_loopback, read_secret
 
 
 class CtlSettings(ServiceSettings):

@@ -21,17 +21,17 @@ from services.discovery.resolver import SystemResolver
 from services.discovery.settings import DiscoverySettings
 from services.discovery.store import SqlStore, StoreWriter
 from services.shared.mysql.connect import ConnectionSettings
-from services.shared.runtime.audit_trail import to_consensus
 from services.shared.runtime.clock import SteadyClock
-from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener, stop_signal
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.settings import start_service
+from services.shared.runtime.config.values import EXIT_CONFIG
 from services.shared.runtime.process import tune_for_latency
-from services.shared.runtime.settings import start_service
+from services.shared.runtime.rpc.audit_trail import to_consensus
+from services.shared.runtime.rpc.grpc_client import open_channel
+from services.shared.runtime.rpc.grpc_server import GrpcServer, UnsafeListener, stop_signal
+from services.shared.runtime.rpc.trust_source import TrustFollower
 from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable, load_or_rebuild
-from services.shared.runtime.telemetry import Telemetry
-from services.shared.runtime.trust_source import TrustFollower
-from services.shared.runtime.values import EXIT_CONFIG
+from services.shared.runtime.telemetry.providers import Telemetry
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)

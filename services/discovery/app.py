@@ -18,10 +18,7 @@ from typing import Final
 
 from services.discovery.background_tasks import Classifier, NameRefresher, WriteProber
 from services.discovery.comparisons import Comparer
-from services.discovery.core.classification import Classifiers
-from services.discovery.core.feed import Revised
-from services.discovery.core.frontier import IgnoreFilters
-from services.discovery.core.history import HistoryEvent, HistoryExpired, HistoryQuery, of_cluster, past_topology
+from services.discovery.core.clusters.classification import Classifiers
 from services.discovery.core.model import (
     AccountRefused,
     AmbiguousCluster,
@@ -34,20 +31,29 @@ from services.discovery.core.model import (
     Remembered,
     Status,
 )
-from services.discovery.core.naming import HostName, Naming
-from services.discovery.core.selection import InstanceFilter
-from services.discovery.core.topology import Topology
+from services.discovery.core.scheduling.frontier import IgnoreFilters
+from services.discovery.core.topology.feed import Revised
+from services.discovery.core.topology.history import (
+    HistoryEvent,
+    HistoryExpired,
+    HistoryQuery,
+    of_cluster,
+    past_topology,
+)
+from services.discovery.core.topology.naming import HostName, Naming
+from services.discovery.core.topology.selection import InstanceFilter
+from services.discovery.core.topology.topology import Topology
 from services.discovery.polling import Poller
 from services.discovery.ports import Clock, History, Prober, ProfileReader, QueryRunner, Resolver, Store
 from services.discovery.publisher import Publisher
 from services.discovery.settings import DiscoverySettings
 from services.shared.registry.items import Registry
+from services.shared.replication.readiness import verdict_on
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown
 from services.shared.runtime.system import in_thread
 from services.shared.runtime.watching import Watcher
 from services.shared.topology.instance import Instance, cluster_of_member
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.readiness import verdict_on
 from services.shared.topology.reading import FailureKind, SuspicionCause
 from services.shared.topology.shortfall import OF_SCHEMA
 from services.shared.topology.snapshot import Cluster, TopologySnapshot

@@ -14,19 +14,19 @@ import grpc
 from primacy.discovery.v1 import discovery_pb2_grpc
 
 from services.discovery.app import DiscoveryApp, HistoryQueries
-from services.discovery.core.classification import LAG, Classifiers, label_queries
-from services.discovery.core.frontier import IgnoreFilters, parse_allowed
+from services.discovery.core.clusters.classification import LAG, Classifiers, label_queries
 from services.discovery.core.model import Remembered
-from services.discovery.core.naming import Naming
+from services.discovery.core.scheduling.frontier import IgnoreFilters, parse_allowed
+from services.discovery.core.topology.naming import Naming
 from services.discovery.group_stream import follow_consensus
 from services.discovery.inspection import Inspector
 from services.discovery.peers import PeersInterceptor, learn
 from services.discovery.ports import Clock, History, Prober, ProfileReader, QueryRunner, Resolver, Store
 from services.discovery.server import DOMAIN, ERRORS, SERVICE, DiscoveryServicer
 from services.discovery.settings import DiscoverySettings
-from services.shared.runtime.assembly import Api, OpenChannel, SetServing
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.peers import Peers
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.rpc.assembly import Api, OpenChannel, SetServing
+from services.shared.runtime.rpc.peers import Peers
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import SuspicionCause
 

@@ -8,11 +8,11 @@ from collections.abc import Awaitable
 from datetime import timedelta
 from typing import Final
 
-from services.discovery.core.classification import LAG, Classifiers
+from services.discovery.core.clusters.classification import LAG, Classifiers
 from services.discovery.core.model import ProbeDepth, ProbeResult
-from services.discovery.core.naming import LookupResult
-from services.discovery.core.schedule import is_published
-from services.discovery.core.topology import Topology
+from services.discovery.core.scheduling.schedule import is_published
+from services.discovery.core.topology.naming import LookupResult
+from services.discovery.core.topology.topology import Topology
 from services.discovery.ports import Clock, QueryRunner, Resolver
 from services.discovery.publisher import Publisher
 from services.discovery.settings import DiscoverySettings

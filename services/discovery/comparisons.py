@@ -9,8 +9,8 @@ from functools import partial
 from typing import Final, NoReturn
 
 from services.discovery.background_tasks import guarded
-from services.discovery.core.shortfalls import ClusterComparison
-from services.discovery.core.topology import Topology
+from services.discovery.core.detectors.shortfalls import ClusterComparison
+from services.discovery.core.topology.topology import Topology
 from services.discovery.ports import Clock, ProfileReader
 from services.discovery.publisher import Publisher
 from services.discovery.schemas import ClusterSchemas

@@ -14,10 +14,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from services.discovery.core.detectors.suspicion import Burst, evidence_of, is_equivalent, with_evidence
 from services.discovery.core.model import ProbeFailure, ProbeResult
-from services.discovery.core.schedule import Rank, rank_of
-from services.discovery.core.suspicion import Burst, evidence_of, is_equivalent, with_evidence
-from services.discovery.core.topology import Topology
+from services.discovery.core.scheduling.schedule import Rank, rank_of
+from services.discovery.core.topology.topology import Topology
 from services.discovery.ports import Clock
 from services.discovery.settings import DiscoverySettings
 from services.shared.topology.instance import Instance

@@ -11,11 +11,11 @@ from primacy.consensus.v1 import journal_pb2
 from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
-from services.discovery.core.history import HistoryEvent
 from services.discovery.core.model import DirectoryEntry, ForgottenMember, PoolState, RecordedMember, Status
-from services.discovery.core.naming import HostName
-from services.discovery.core.selection import InstanceFilter
-from services.shared.runtime.mapping import duration_to_proto, mapping, time_from_proto
+from services.discovery.core.topology.history import HistoryEvent
+from services.discovery.core.topology.naming import HostName
+from services.discovery.core.topology.selection import InstanceFilter
+from services.shared.mapping import duration_to_proto, mapping, time_from_proto
 from services.shared.topology.convert import (
     drift_from_proto,
     instance_from_proto,

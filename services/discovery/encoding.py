@@ -18,10 +18,10 @@ from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.topology.v1 import topology_pb2
 
 from services.discovery.convert import endpoints_to_proto, instance_to_bytes, progress_to_response
-from services.discovery.core.change import has_only_moved
-from services.discovery.core.feed import Revised
 from services.discovery.core.model import Delta, TopologyTooLarge
-from services.shared.runtime.mapping import duration_to_proto
+from services.discovery.core.topology.change import has_only_moved
+from services.discovery.core.topology.feed import Revised
+from services.shared.mapping import duration_to_proto
 from services.shared.topology.convert import cluster_to_proto, reading_update_to_proto, snapshot_to_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

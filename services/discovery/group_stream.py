@@ -14,8 +14,8 @@ from services.discovery.app import DiscoveryApp
 from services.discovery.convert import directory_entry_from_proto
 from services.discovery.core.model import DirectoryEntry
 from services.shared.registry.client import RegistryClient
-from services.shared.runtime.assembly import OpenChannel
-from services.shared.runtime.grpc_client import follow, resubscribe
+from services.shared.runtime.rpc.assembly import OpenChannel
+from services.shared.runtime.rpc.grpc_client import follow, resubscribe
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)

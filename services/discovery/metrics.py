@@ -9,7 +9,7 @@ from typing import Final
 from opentelemetry.metrics import Meter, Observation
 
 from services.discovery.app import DiscoveryApp
-from services.shared.runtime.telemetry import add_gauge
+from services.shared.runtime.telemetry.providers import add_gauge
 from services.shared.topology.instance import Instance
 
 PREFIX: Final = "primacy_discovery_"

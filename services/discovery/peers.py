@@ -21,10 +21,10 @@ from primacy.discovery.v1 import discovery_pb2_grpc as pb_grpc
 from primacy.topology.v1.topology_pb2 import TopologySnapshot
 
 from services.discovery.core.model import Remembered
-from services.shared.runtime.callers import forwarded_caller
-from services.shared.runtime.forwarding import NEVER
-from services.shared.runtime.interceptors import HandlerInterceptor
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.forwarding import NEVER
+from services.shared.runtime.rpc.interceptors import HandlerInterceptor
+from services.shared.runtime.rpc.status import parse_error
+from services.shared.runtime.security.callers import forwarded_caller
 from services.shared.topology.convert import instance_from_proto, key_from_proto
 
 log = logging.getLogger(__name__)

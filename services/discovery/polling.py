@@ -22,13 +22,7 @@ from typing import Final
 
 from services.discovery.background_tasks import Classifier, WriteProber, guarded
 from services.discovery.confirmation_probes import ConfirmationProbes
-from services.discovery.core.baseline import Response
-from services.discovery.core.change import is_urgent
-from services.discovery.core.endpoints import is_from
-from services.discovery.core.first_round import FirstRound
-from services.discovery.core.freshness import unseen_since
-from services.discovery.core.frontier import Frontier, IgnoreFilters
-from services.discovery.core.identity import why_foreign
+from services.discovery.core.detectors.suspicion import suspects
 from services.discovery.core.model import (
     Delta,
     ForgottenMember,
@@ -37,8 +31,11 @@ from services.discovery.core.model import (
     ProbeResult,
     Status,
 )
-from services.discovery.core.result_merger import ResultMerger
-from services.discovery.core.schedule import (
+from services.discovery.core.probes.freshness import unseen_since
+from services.discovery.core.scheduling.baseline import Response
+from services.discovery.core.scheduling.first_round import FirstRound
+from services.discovery.core.scheduling.frontier import Frontier, IgnoreFilters
+from services.discovery.core.scheduling.schedule import (
     DEAD_POLL_FIRST_NS,
     LONGEST_STRETCH,
     NoSlot,
@@ -52,8 +49,11 @@ from services.discovery.core.schedule import (
     place_of,
     rank_of,
 )
-from services.discovery.core.suspicion import suspects
-from services.discovery.core.topology import Topology
+from services.discovery.core.topology.change import is_urgent
+from services.discovery.core.topology.endpoints import is_from
+from services.discovery.core.topology.identity import why_foreign
+from services.discovery.core.topology.result_merger import ResultMerger
+from services.discovery.core.topology.topology import Topology
 from services.discovery.ports import Clock, Prober
 from services.discovery.probe_calls import ProbeCalls, log_refused, not_understood
 from services.discovery.publisher import Publisher

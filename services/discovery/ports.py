@@ -8,13 +8,13 @@ from typing import Protocol
 
 from primacy.discovery.v1.discovery_pb2 import ResolveResponse
 
-from services.discovery.core.baseline import Response
-from services.discovery.core.history import HistoryEvent, HistoryQuery
 from services.discovery.core.model import Answers, PoolState, ProbeDepth, ProbeResult
-from services.discovery.core.naming import LookupResult
-from services.discovery.core.profile import Profile
-from services.discovery.core.schedule import Slot
+from services.discovery.core.probes.profile import Profile
+from services.discovery.core.scheduling.baseline import Response
+from services.discovery.core.scheduling.schedule import Slot
 from services.discovery.core.schema import SchemaObjects, SchemaSummary
+from services.discovery.core.topology.history import HistoryEvent, HistoryQuery
+from services.discovery.core.topology.naming import LookupResult
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

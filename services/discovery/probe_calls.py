@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
-from services.discovery.core.schedule import LONG_S, NoSlot, Slot
+from services.discovery.core.scheduling.schedule import LONG_S, NoSlot, Slot
 from services.discovery.ports import Clock, Prober
 from services.discovery.settings import DiscoverySettings
 from services.shared.topology.key import InstanceKey

@@ -9,10 +9,10 @@ from contextlib import AbstractContextManager
 from itertools import chain
 from typing import Final, Protocol
 
-from services.discovery.core.feed import Feed, Gathered, Revised, ShownPart, merged
-from services.discovery.core.history import Chronicle
 from services.discovery.core.model import Delta, Remembered
-from services.discovery.core.topology import Topology
+from services.discovery.core.topology.feed import Feed, Gathered, Revised, ShownPart, merged
+from services.discovery.core.topology.history import Chronicle
+from services.discovery.core.topology.topology import Topology
 from services.discovery.ports import Clock, Store
 from services.shared.runtime.watching import Watcher, Watchers
 from services.shared.topology.instance import Instance

@@ -18,8 +18,8 @@ from typing import Final
 from primacy.discovery.v1.discovery_pb2 import ResolveResponse
 
 from services.discovery.core.model import NameNotResolved
-from services.discovery.core.naming import LookupResult
-from services.shared.runtime.mapping import duration_to_proto
+from services.discovery.core.topology.naming import LookupResult
+from services.shared.mapping import duration_to_proto
 from services.shared.topology.key import InstanceKey
 
 THREADS: Final = 4

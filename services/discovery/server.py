@@ -19,8 +19,6 @@ from services.discovery.convert import (
     refused_to_proto,
     status_to_proto,
 )
-from services.discovery.core.feed import ClusterSubscription, Revised
-from services.discovery.core.history import HistoryExpired, HistoryQuery
 from services.discovery.core.model import (
     AccountRefused,
     AmbiguousCluster,
@@ -30,6 +28,8 @@ from services.discovery.core.model import (
     NameNotResolved,
     TopologyTooLarge,
 )
+from services.discovery.core.topology.feed import ClusterSubscription, Revised
+from services.discovery.core.topology.history import HistoryExpired, HistoryQuery
 from services.discovery.encoding import (
     EncodedInstances,
     change_in_parts,
@@ -40,16 +40,16 @@ from services.discovery.encoding import (
 )
 from services.discovery.inspection import Inspector
 from services.discovery.ports import Resolver
-from services.shared.runtime.callers import current_caller
+from services.shared.mapping import time_to_proto
 from services.shared.runtime.errors import DependencyUnavailable, InvalidField
-from services.shared.runtime.mapping import time_to_proto
-from services.shared.runtime.paging import Place, foreign_token, format_token, page_of
-from services.shared.runtime.roles import Role
-from services.shared.runtime.status import ErrorRule, ErrorTable
+from services.shared.runtime.rpc.paging import Place, foreign_token, format_token, page_of
+from services.shared.runtime.rpc.requests import fields_from_request, key_from_request
+from services.shared.runtime.rpc.status import ErrorRule, ErrorTable
+from services.shared.runtime.security.callers import current_caller
+from services.shared.runtime.security.roles import Role
 from services.shared.runtime.watching import WatchEnded, Watcher
 from services.shared.topology.convert import cluster_to_proto, instance_to_proto, key_to_proto, snapshot_to_proto
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.requests import fields_from_request, key_from_request
 from services.shared.topology.snapshot import TopologySnapshot
 
 SERVICE: Final = pb.DESCRIPTOR.services_by_name["DiscoveryService"].full_name

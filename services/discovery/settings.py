@@ -11,15 +11,15 @@ from typing import Annotated, ClassVar
 from pydantic import AfterValidator
 from pydantic_settings import SettingsConfigDict
 
-from services.discovery.core.classification import PATTERN_LABELS
+from services.discovery.core.clusters.classification import PATTERN_LABELS
 from services.discovery.core.model import Limits
-from services.discovery.core.naming import NameMethod
-from services.discovery.core.schedule import Pool
+from services.discovery.core.scheduling.schedule import Pool
+from services.discovery.core.topology.naming import NameMethod
 from services.shared.mysql.access import MysqlAccess
 from services.shared.mysql.connect import ConnectionSettings
-from services.shared.runtime.configuration import Internal
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.settings import (
+from services.shared.runtime.config.configuration import Internal
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.settings import (
     Duration,
     HostPort,
     OptionalHostPort,

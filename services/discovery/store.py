@@ -22,8 +22,8 @@ from primacy.discovery.v1.discovery_pb2 import HistoryEvent as HistoryMessage
 from sqlalchemy.exc import SQLAlchemyError
 
 from services.discovery.convert import event_from_proto, event_to_proto, instance_from_bytes, instance_to_bytes
-from services.discovery.core.history import HistoryEvent, HistoryQuery
 from services.discovery.core.model import Remembered
+from services.discovery.core.topology.history import HistoryEvent, HistoryQuery
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.sql_store import open_store, reason_of, unusable
 from services.shared.topology.instance import Instance

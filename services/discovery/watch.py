@@ -16,11 +16,11 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from services.discovery.core.baseline import Response, origin_of, split_newest
-from services.discovery.core.feed import Gathered
-from services.discovery.core.result_merger import ResultMerger
-from services.discovery.core.schedule import LONG_S
-from services.discovery.core.topology import Topology
+from services.discovery.core.scheduling.baseline import Response, origin_of, split_newest
+from services.discovery.core.scheduling.schedule import LONG_S
+from services.discovery.core.topology.feed import Gathered
+from services.discovery.core.topology.result_merger import ResultMerger
+from services.discovery.core.topology.topology import Topology
 from services.discovery.ports import Clock, Prober
 from services.discovery.publisher import Publisher, needs_every_reading
 from services.discovery.settings import DiscoverySettings

@@ -22,15 +22,15 @@ from services.gateway.orchestrator.api import OrchestratorApi
 from services.gateway.orchestrator.client import ServiceClient
 from services.gateway.rpc import Calls, public_methods
 from services.gateway.settings import GatewaySettings
-from services.shared.runtime.grpc_client import open_channel, open_wide_channel
-from services.shared.runtime.grpc_server import UnsafeListener, stop_signal
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.peers import Peers
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.settings import start_service
+from services.shared.runtime.config.values import EXIT_CONFIG, config_path
 from services.shared.runtime.process import tune_for_latency
-from services.shared.runtime.settings import start_service
-from services.shared.runtime.telemetry import tracing_of
-from services.shared.runtime.trust_source import TrustFollower, TrustSource
-from services.shared.runtime.values import EXIT_CONFIG, config_path
+from services.shared.runtime.rpc.grpc_client import open_channel, open_wide_channel
+from services.shared.runtime.rpc.grpc_server import UnsafeListener, stop_signal
+from services.shared.runtime.rpc.peers import Peers
+from services.shared.runtime.rpc.trust_source import TrustFollower, TrustSource
+from services.shared.runtime.telemetry.providers import tracing_of
 
 log = logging.getLogger(__name__)
 

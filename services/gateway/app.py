@@ -36,10 +36,10 @@ from services.gateway.orchestrator.api import PREFIX, OrchestratorApi, acts, err
 from services.gateway.routing import ROUTES, Routing
 from services.gateway.rpc import Calls, Method, Rpcs, presented
 from services.gateway.settings import GatewaySettings
-from services.shared.runtime import enrollment
-from services.shared.runtime.call_limits import MOST_RUNNING
-from services.shared.runtime.callers import Caller, CallerCredentials
-from services.shared.runtime.roles import Role
+from services.shared.runtime.rpc.call_limits import MOST_RUNNING
+from services.shared.runtime.security import enrollment
+from services.shared.runtime.security.callers import Caller, CallerCredentials
+from services.shared.runtime.security.roles import Role
 from services.shared.runtime.system import in_thread
 
 log = logging.getLogger(__name__)

@@ -14,7 +14,7 @@ from services.gateway.clusters import Clusters
 from services.gateway.directory import DirectoryFollower
 from services.gateway.routing import Routing
 from services.gateway.settings import GatewaySettings
-from services.shared.runtime.assembly import OpenChannel
+from services.shared.runtime.rpc.assembly import OpenChannel
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,14 +27,14 @@ from services.gateway import wrong_tokens
 from services.gateway.http import Request
 from services.gateway.listener import Connection
 from services.gateway.settings import GatewaySettings
-from services.shared.runtime import status
-from services.shared.runtime.callers import Caller, CallerCredentials
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.identification import ANONYMOUS, Identity, LoopbackIdentities
-from services.shared.runtime.roles import TOKEN_PREFIX, Role
-from services.shared.runtime.trust import CertificateRefused, TokenRefused, TrustOutdated, token_digest
-from services.shared.runtime.trust_source import TrustSource
-from services.shared.runtime.values import is_loopback
+from services.shared.runtime.config.values import is_loopback
+from services.shared.runtime.rpc import status
+from services.shared.runtime.rpc.trust_source import TrustSource
+from services.shared.runtime.security.callers import Caller, CallerCredentials
+from services.shared.runtime.security.identification import ANONYMOUS, Identity, LoopbackIdentities
+from services.shared.runtime.security.roles import TOKEN_PREFIX, Role
+from services.shared.runtime.security.trust import CertificateRefused, TokenRefused, TrustOutdated, token_digest
 
 log = logging.getLogger(__name__)
 

@@ -21,10 +21,10 @@ from primacy.topology.v1 import topology_pb2
 
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
 from services.gateway.evidence import commits_strictly, evidence_about, possible_successors
+from services.shared.replication.data_age import DownPrimary, down_primary
+from services.shared.replication.readiness import Verdict, verdict_on
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.convert import instance_from_proto
-from services.shared.topology.data_age import DownPrimary, down_primary
-from services.shared.topology.readiness import Verdict, verdict_on
 
 log = logging.getLogger(__name__)
 

@@ -20,7 +20,7 @@ from services.shared.registry.items import Registry
 from services.shared.registry.policy import Policy, effective_policy
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import DependencyUnavailable
-from services.shared.runtime.grpc_client import follow
+from services.shared.runtime.rpc.grpc_client import follow
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)

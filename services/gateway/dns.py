@@ -7,7 +7,7 @@ import ipaddress
 import socket
 from concurrent.futures import ThreadPoolExecutor
 
-from services.shared.runtime.values import is_loopback
+from services.shared.runtime.config.values import is_loopback
 
 
 class SystemDns:

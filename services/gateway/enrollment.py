@@ -21,13 +21,13 @@ from primacy.consensus.v1 import registry_pb2, state_pb2, state_pb2_grpc
 
 from services.gateway import wrong_tokens
 from services.gateway.http import JSON, LONGEST_OF_VIEWER, Receive, Request, Response, read_body
-from services.shared.runtime.certificates import AGENT, ROUTER, NodeKeys, PublicKey, key_id, signer_record
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.enrollment import KEY_REFUSED, Enrollment, EnrollmentRequest, secret_digest
-from services.shared.runtime.roles import Grant
-from services.shared.runtime.settings import ServiceSettings
-from services.shared.runtime.status import parse_error
-from services.shared.runtime.trust import member_id_of
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.rpc.status import parse_error
+from services.shared.runtime.security.certificates import AGENT, ROUTER, NodeKeys, PublicKey, key_id, signer_record
+from services.shared.runtime.security.enrollment import KEY_REFUSED, Enrollment, EnrollmentRequest, secret_digest
+from services.shared.runtime.security.roles import Grant
+from services.shared.runtime.security.trust import member_id_of
 
 log = logging.getLogger(__name__)
 

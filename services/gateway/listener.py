@@ -21,8 +21,8 @@ from cryptography import x509
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from services.gateway.settings import GatewaySettings
-from services.shared.runtime.certificates import names_in
 from services.shared.runtime.process import await_free
+from services.shared.runtime.security.certificates import names_in
 
 log = logging.getLogger(__name__)
 

@@ -9,7 +9,7 @@ from typing import Any, Final
 from google.protobuf.descriptor import FieldDescriptor
 
 from services.gateway.rpc import Method
-from services.shared.runtime.contract import contract_comments
+from services.shared.runtime.rpc.contract import contract_comments
 
 _TEXT: Final[dict[str, Any]] = {"type": "string"}
 _WELL_KNOWN: Final[Mapping[str, dict[str, Any]]] = {

@@ -19,8 +19,8 @@ from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.gateway.directory import PublishedPrimary
 from services.gateway.http import Request
+from services.shared.mapping import time_to_proto
 from services.shared.runtime.clock import monotonic_s, utc_now
-from services.shared.runtime.mapping import time_to_proto
 from services.shared.runtime.system import new_uuid
 
 PATH: Final = "/routers"

@@ -17,9 +17,9 @@ from services.gateway.clusters import ClusterFollower, Clusters, Standing
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
 from services.gateway.http import Receive, Request, Response, Send, read_body, while_connected
 from services.gateway.routers import Router, Routers
+from services.shared.replication.data_age import DEFAULT_MAX_LAG
 from services.shared.runtime.clock import monotonic_s
-from services.shared.runtime.values import parse_duration
-from services.shared.topology.data_age import DEFAULT_MAX_LAG
+from services.shared.runtime.config.values import parse_duration
 
 ROUTES: Final = "/routes/"
 _MAX_LAG: Final = f"{DEFAULT_MAX_LAG.total_seconds():g}s"

@@ -35,10 +35,10 @@ from protobuf.wkt import Any as WireAny
 from protobuf.wkt import Struct
 
 from services.gateway.http import JSON, LONGEST_BODY, Receive, Scope, Send, read_body, while_connected
-from services.shared.runtime.callers import PRESENTED_CALLER, CallerCredentials
-from services.shared.runtime.roles import REQUIRED, Role, is_public
+from services.shared.runtime.security.callers import PRESENTED_CALLER, CallerCredentials
+from services.shared.runtime.security.roles import REQUIRED, Role, is_public
 from services.shared.runtime.system import in_thread
-from services.shared.runtime.trace_context import context_of, trace_metadata
+from services.shared.runtime.telemetry.trace_context import context_of, trace_metadata
 
 log = logging.getLogger(__name__)
 

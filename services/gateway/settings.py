@@ -10,9 +10,9 @@ from typing import Any, ClassVar, Self
 from pydantic import model_validator
 from pydantic_settings import SettingsConfigDict
 
-from services.shared.runtime.configuration import Internal
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.settings import (
+from services.shared.runtime.config.configuration import Internal
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.settings import (
     HostPort,
     ServiceSettings,
     derived,

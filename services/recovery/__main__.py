@@ -43,16 +43,16 @@ from services.recovery.ports import Executor
 from services.recovery.settings import RecoverySettings
 from services.recovery.verify.comparer import MysqlComparer
 from services.shared.mysql.connect import ConnectionSettings, KeyPins
-from services.shared.runtime.audit_trail import to_consensus
-from services.shared.runtime.configuration import read_settings
-from services.shared.runtime.grpc_client import open_blocking_channel, open_channel
-from services.shared.runtime.grpc_server import GrpcServer, UnsafeListener, stop_signal
+from services.shared.runtime.config.configuration import read_settings
+from services.shared.runtime.config.reloading import Reloading
+from services.shared.runtime.config.settings import start_service
+from services.shared.runtime.config.values import EXIT_CONFIG, config_path, read_secret
 from services.shared.runtime.process import tune_for_latency
-from services.shared.runtime.reloading import Reloading
-from services.shared.runtime.settings import start_service
-from services.shared.runtime.telemetry import Telemetry
-from services.shared.runtime.trust_source import TrustFollower
-from services.shared.runtime.values import EXIT_CONFIG, config_path, read_secret
+from services.shared.runtime.rpc.audit_trail import to_consensus
+from services.shared.runtime.rpc.grpc_client import open_blocking_channel, open_channel
+from services.shared.runtime.rpc.grpc_server import GrpcServer, UnsafeListener, stop_signal
+from services.shared.runtime.rpc.trust_source import TrustFollower
+from services.shared.runtime.telemetry.providers import Telemetry
 
 log = logging.getLogger(__name__)
 

@@ -101,11 +101,11 @@ from services.recovery.ports import (
 from services.recovery.settings import RecoverySettings
 from services.shared.mysql.connect import KeyPins
 from services.shared.registry.policy import Policy
-from services.shared.runtime.assembly import Api, OpenChannel, SetServing
 from services.shared.runtime.clock import boot_id, boottime_ns, utc_now
-from services.shared.runtime.forwarding import ForwardInterceptor
+from services.shared.runtime.rpc.assembly import Api, OpenChannel, SetServing
+from services.shared.runtime.rpc.forwarding import ForwardInterceptor
 from services.shared.runtime.system import new_uuid
-from services.shared.runtime.telemetry import Telemetry
+from services.shared.runtime.telemetry.providers import Telemetry
 
 log = logging.getLogger(__name__)
 

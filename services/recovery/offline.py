@@ -42,11 +42,7 @@ from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.messages.convert import plan_to_proto
-from services.shared.registry.policy import LossRule, Policy, invalid_fields, values_of
-from services.shared.topology.channel import ReplicationChannel, ThreadState
-from services.shared.topology.instance import Instance
-from services.shared.topology.key import InstanceKey
-from services.shared.topology.offline_file import (
+from services.shared.offline.offline_file import (
     POLICY,
     complete_readings,
     problem_of,
@@ -54,10 +50,14 @@ from services.shared.topology.offline_file import (
     read_text,
     taken_time,
 )
+from services.shared.offline.snapshot_file import SnapshotFile, SnapshotFileError
+from services.shared.registry.policy import LossRule, Policy, invalid_fields, values_of
+from services.shared.topology.channel import ReplicationChannel, ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
-from services.shared.topology.snapshot_file import SnapshotFile, SnapshotFileError
 
 _Value = TypeVar("_Value")
 

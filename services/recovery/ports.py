@@ -13,7 +13,6 @@ from primacy.recovery.v1.agent_pb2 import CopyOrder, CopyStatus
 from primacy.recovery.v1.health_pb2 import AgentReport
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.hooks import HookCall, HookOutcome, Hooks
@@ -27,6 +26,7 @@ from services.recovery.core.servers.copies import (
     CopyHost,
 )
 from services.recovery.core.servers.inventory import Table
+from services.recovery.core.servers.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.steps.command import Command, StepResult
 from services.shared.topology.channel import BinlogPosition, Upstream
 from services.shared.topology.instance import Instance

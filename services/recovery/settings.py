@@ -17,9 +17,9 @@ from services.recovery.integrations.proxysql.rows import ClusterHostgroups, Serv
 from services.recovery.integrations.publish.key_value_entries import StoreAddress
 from services.shared.mysql.access import MysqlAccess
 from services.shared.registry.policy import Mode
-from services.shared.runtime.configuration import Internal
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.settings import (
+from services.shared.runtime.config.configuration import Internal
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.settings import (
     Duration,
     HostPort,
     OptionalHostPort,

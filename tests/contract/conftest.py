@@ -15,7 +15,7 @@ from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.consensus_group import STEADY
 from lab.nodes.suite import Suite, SuiteNode
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from tests.contract.tools import BufCurl, Grpcurl, Tool, find_grpcurl
 
 GRPC_SERVICES = tuple(service for service in Service if service is not Service.GATEWAY)

@@ -16,9 +16,9 @@ from services.ctl.views.haproxy import Gateways, RoutedCluster, configuration
 from services.discovery.settings import DiscoverySettings
 from services.gateway.settings import GatewaySettings
 from services.recovery.settings import RecoverySettings
-from services.shared.runtime.configuration import SettingsT, read_settings, service_of
-from services.shared.runtime.settings import ServiceSettings
-from services.shared.runtime.values import CONFIG_FILE, CONFIG_VARIABLE
+from services.shared.runtime.config.configuration import SettingsT, read_settings, service_of
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.config.values import CONFIG_FILE, CONFIG_VARIABLE
 from tests.contract.tools import ROOT
 
 SETTINGS: dict[str, type[ServiceSettings]] = {

@@ -19,8 +19,8 @@ import pytest
 from lab import Lab
 from lab.eventually import eventually
 from lab.nodes.suite import Suite
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.values import ALL_SERVICES
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.values import ALL_SERVICES
 from tests.contract.tools import ROOT, documents, find_grpcurl, run
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(900)]

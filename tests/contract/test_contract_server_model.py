@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 import pytest_asyncio
 
-from services.recovery.core.steps import operations as op
+from services.recovery.core.model import operations as op
 from services.shared.mysql.dialect import parse_version
 from services.shared.topology.server import Flavor
 from tests.contract.server_model.history import (

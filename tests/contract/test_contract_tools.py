@@ -12,9 +12,9 @@ import pytest
 from primacy.consensus.v1 import consensus_pb2, consensus_pb2_grpc, registry_pb2, registry_pb2_grpc
 from primacy.recovery.v1 import recovery_pb2, recovery_pb2_grpc
 
-from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.roles import INTERNAL_SERVICES, REQUIRED, is_public
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.grpc_client import open_channel
+from services.shared.runtime.rpc.status import parse_error
+from services.shared.runtime.security.roles import INTERNAL_SERVICES, REQUIRED, is_public
 from services.shared.topology.key import InstanceKey
 from tests.contract.conftest import Staging
 from tests.contract.tools import Answer, Tool

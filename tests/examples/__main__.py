@@ -22,7 +22,7 @@ from lab import Lab
 from lab.engine_writer import application_url
 from lab.eventually import eventually
 from lab.nodes.suite import Suite
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 
 EXAMPLES: Final = Path(__file__).parents[2] / "examples"
 COMMANDS: Final = {

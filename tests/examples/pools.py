@@ -14,7 +14,7 @@ from typing import Final
 from benchmarks.planned import installed, switch_over
 from lab import Flavor
 from lab.eventually import eventually
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 
 _ROOT: Final = Path(__file__).parents[2]
 _SWITCHOVERS: Final = 3

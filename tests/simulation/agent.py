@@ -14,9 +14,9 @@ from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.agent.firewall import BLOCKED_NS
 from services.agent.rewind import LIMIT_S, Rewind
+from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.errors import DependencyUnavailable
-from services.shared.runtime.grpc_client import follow
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.rpc.grpc_client import follow
 from tests.simulation.model.data import Gtids, Transaction, position_after
 from tests.simulation.model.server import PORT, Server
 from tests.simulation.node import Installation, node_address

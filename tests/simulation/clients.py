@@ -12,7 +12,7 @@ from services.gateway.clusters import Standing
 from services.gateway.http import Request
 from services.gateway.routing import ROUTES
 from services.shared.mysql.errors import MysqlError
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.key import InstanceKey
 from tests.simulation.checker import Checker
 from tests.simulation.cluster import Write

@@ -8,8 +8,8 @@ from typing import Any, Final, Protocol
 import grpc
 from primacy.recovery.v1 import hook_pb2, hook_pb2_grpc
 
+from services.recovery.core.model.operations import Operation
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.steps.operations import Operation
 from services.shared.topology.key import InstanceKey
 from tests.simulation.model.data import Data
 from tests.simulation.model.server import Server

@@ -13,7 +13,7 @@ from primacy.recovery.v1 import hook_pb2_grpc
 from lab import parse_topology
 from lab.sites import OptionFile, SemiSync
 from lab.topology import InstanceSpec
-from services.shared.runtime.assembly import Api
+from services.shared.runtime.rpc.assembly import Api
 from tests.simulation.agent import Agent
 from tests.simulation.checker import Checker
 from tests.simulation.clients import Application, Router

@@ -63,7 +63,7 @@ def run_tests(module: ModuleType, tree: ast.Module) -> int:
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
     os.environ.pop("PYTEST_ADDOPTS", None)  # It may name options of the `conftest.py` that is not loaded.
     exec(ast.unparse(tree), vars(module))
-    os._exit(pytest.main([*BARE_PYTEST, "tests/unit/recovery/test_recovery_guards.py"]))
+    os._exit(pytest.main([*BARE_PYTEST, "tests/unit/recovery/core/safety/test_recovery_guards.py"]))
 
 
 def main() -> int:

@@ -30,7 +30,7 @@ from services.consensus.store_health import StoreWatch
 from services.consensus.store_writes import StoreWrite
 from services.consensus.transport.forward import ForwardHandler, MethodTable
 from services.shared.runtime.errors import NoLeader
-from services.shared.runtime.forwarding import Forwarded
+from services.shared.runtime.rpc.forwarding import Forwarded
 from tests.consensus.raft_simulation.model_store import ModelStore
 from tests.simulation.model.world import Link
 from tests.simulation.processes import Process

@@ -32,7 +32,7 @@ from tests.simulation.scenario import Day, Family, Scenario, draw
 from tests.simulation.summary import ENOUGH_ROUNDS
 
 _CORE: Final = "services.recovery.core"
-_DECIDE: Final = f"{_CORE}.decision.decide"
+_DECIDE: Final = f"{_CORE}.rules.decide"
 
 
 def _has(scenario: Scenario, *actions: Action) -> bool:
@@ -121,7 +121,7 @@ _OF_A_READER: Final = (
     ),
     Mutant(
         "lifted-fence-not-renewed",
-        f"{_CORE}.decision.conditions:takes_writes",
+        f"{_CORE}.rules.conditions:takes_writes",
         "member.takes_writes",
         "member.takes_writes and (member.is_read_only or member.role not in (Role.DIVERGED, Role.COPYING))",
     ),
@@ -195,7 +195,7 @@ _OF_A_SECOND_READER: Final = (
 _FORMER: Final = (
     Mutant(
         "restarted-primary-not-fenced",
-        f"{_CORE}.decision.effects:fence",
+        f"{_CORE}.rules.effects:fence",
         "yield ",
         "if row is not Row.RESTART_IN_A_SPLIT_BRAIN:\n        yield ",
         Family.ANY,  # While the nodes run, they adopt the promoted server before the primary restarts.
@@ -227,7 +227,7 @@ _FORMER: Final = (
     ),
     Mutant(
         "failed-fence-not-repeated",
-        f"{_CORE}.decision.conditions:takes_writes",
+        f"{_CORE}.rules.conditions:takes_writes",
         "member.takes_writes",
         "member.takes_writes and (member.role is not Role.DEPOSED or member.has_restarted)",
         Family.RETURN_OF_PRIMARY,

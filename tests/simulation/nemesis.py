@@ -10,9 +10,9 @@ from contextlib import ExitStack, asynccontextmanager, suppress
 from typing import Final
 
 from lab.topology import InstanceSpec
-from services.recovery.core.steps import operations as op
+from services.recovery.core.model import operations as op
 from services.shared.mysql.errors import MysqlError
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import WaitCause
 from services.shared.topology.shortfall import Lack

@@ -21,7 +21,7 @@ from services.consensus.core.state.machine import Machine
 from services.consensus.settings import ConsensusSettings
 from services.discovery import assemble as discovery
 from services.discovery.core.model import Answers, Remembered
-from services.discovery.core.naming import LookupResult
+from services.discovery.core.topology.naming import LookupResult
 from services.discovery.settings import DiscoverySettings
 from services.gateway import assemble as gateway
 from services.gateway.routing import Routing
@@ -32,10 +32,10 @@ from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.decision.decision import Row
 from services.recovery.integrations.proxysql.admin import ProxysqlAccount
 from services.recovery.settings import RecoverySettings
-from services.shared.runtime.configuration import read_settings
-from services.shared.runtime.nodes import NodeAddress, Service
-from services.shared.runtime.settings import ServiceSettings
-from services.shared.runtime.telemetry import Telemetry
+from services.shared.runtime.config.configuration import read_settings
+from services.shared.runtime.config.nodes import NodeAddress, Service
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.telemetry.providers import Telemetry
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import ReadingGap

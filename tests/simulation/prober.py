@@ -10,16 +10,17 @@ from datetime import timedelta
 from functools import partial
 from typing import Any
 
-from services.discovery.core import log_order, profile, setbacks
-from services.discovery.core.baseline import Baseline, Response
-from services.discovery.core.commit_progress import CommitProgress
+from services.discovery.core.detectors import log_order, setbacks
+from services.discovery.core.detectors.commit_progress import CommitProgress
+from services.discovery.core.detectors.read_only_writes import ReadOnlyWrites
+from services.discovery.core.detectors.semi_sync_waits import SemiSyncWaits
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, ProbeResult
-from services.discovery.core.observe import ProbeRows, observe, server_uuid
-from services.discovery.core.read_only_writes import ReadOnlyWrites
-from services.discovery.core.schedule import LONG_S, Slot
+from services.discovery.core.probes import profile
+from services.discovery.core.probes.observe import ProbeRows, observe, server_uuid
+from services.discovery.core.probes.statements import further_statements, statements_for
+from services.discovery.core.scheduling.baseline import Baseline, Response
+from services.discovery.core.scheduling.schedule import LONG_S, Slot
 from services.discovery.core.schema import SchemaObjects, SchemaSummary
-from services.discovery.core.semi_sync_waits import SemiSyncWaits
-from services.discovery.core.statements import further_statements, statements_for
 from services.discovery.ports import WatchListener
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, ServerUnreachable
 from services.shared.mysql.replication_status import ContactTimes

@@ -18,9 +18,9 @@ from typing import Any, Final, Self, TypeVar
 
 import grpc
 
-from services.shared.runtime.assembly import Api
-from services.shared.runtime.grpc_server import ErrorInterceptor
-from services.shared.runtime.interceptors import behaviour_name
+from services.shared.runtime.rpc.assembly import Api
+from services.shared.runtime.rpc.grpc_server import ErrorInterceptor
+from services.shared.runtime.rpc.interceptors import behaviour_name
 from services.shared.runtime.system import SYSTEM
 from tests.simulation.model.loop import OWNER
 from tests.simulation.model.world import World

@@ -11,7 +11,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
 from services.shared.registry.durability import NO_FALLBACK
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from tests.faults.claims import Violation
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Server

@@ -14,7 +14,7 @@ from _pytest.runner import runtestprotocol
 
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.decision.decision import DecisionInput, Row
-from services.recovery.core.decision.rules import TABLES, Condition, Rule
+from services.recovery.core.rules.rules import TABLES, Condition, Rule
 from tests.simulation.guard_mutants import BARE_PYTEST
 
 
@@ -72,7 +72,7 @@ class Mutations:
 def main() -> int:
     os.environ.pop("PYTEST_ADDOPTS", None)  # It may name options of the `conftest.py` that is not loaded.
     mutations = Mutations()
-    pytest.main([*BARE_PYTEST, "-qq", "tests/unit/recovery/test_recovery_decide.py"], plugins=[mutations])
+    pytest.main([*BARE_PYTEST, "-qq", "tests/unit/recovery/core/rules/test_recovery_decide.py"], plugins=[mutations])
     print(f"decision: {mutations.detected_count} of {mutations.count} removed conditions detected")
     return int(mutations.detected_count < mutations.count)
 

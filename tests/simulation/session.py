@@ -10,15 +10,15 @@ from datetime import timedelta
 from functools import lru_cache, partial
 from typing import Any, Final, TypeVar
 
-from services.discovery.core.observe import observe
-from services.recovery.core.cluster.record import SavedFlushing
+from services.discovery.core.probes.observe import observe
 from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.model import operations as op
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.software import Software
 from services.recovery.core.procedures.changes.context import GtidReadiness, ServerDetails
 from services.recovery.core.servers.inventory import Table
-from services.recovery.core.steps import operations as op
+from services.recovery.core.servers.record import SavedFlushing
 from services.recovery.execute import session as port
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.session import Ahead
@@ -29,6 +29,7 @@ from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.mysql.own_writes import continued_write_time
 from services.shared.mysql.read_only import REFUSALS_KEPT_S
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
+from services.shared.replication.upstreams import with_upstreams
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -36,7 +37,6 @@ from services.shared.topology.reading import Reading
 from services.shared.topology.server import ServerSettings, WaitCause
 from services.shared.topology.snapshot import TopologySnapshot
 from services.shared.topology.sources import with_sources
-from services.shared.topology.upstreams import with_upstreams
 from services.shared.topology.value import altered
 from tests.simulation.copies import Witness, copy_data
 from tests.simulation.model import rows, statements

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.test_promises import THREE, run

@@ -12,7 +12,7 @@ from services.recovery.controller.recoveries import HOUSEKEEPING_S
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import RecoveryOpen
 from services.recovery.core.model.step import RecoveryKind
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.model.server import Server

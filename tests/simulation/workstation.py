@@ -22,10 +22,10 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.session import SHELL, Shell
 from services.shared.advice.advice import Advice, Request
 from services.shared.advice.convert import advice_from_proto
+from services.shared.runtime.config.nodes import NodeAddress
 from services.shared.runtime.errors import DependencyUnavailable
-from services.shared.runtime.grpc_client import follow
-from services.shared.runtime.nodes import NodeAddress
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.grpc_client import follow
+from services.shared.runtime.rpc.status import parse_error
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.key import InstanceKey
 from tests.simulation.checker import Checker

@@ -8,7 +8,7 @@ from google.protobuf import descriptor_pool, json_format, message_factory
 
 from services.ctl.client import Call
 from services.shared.advice.advice import Option, Request, WaitUntil
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 
 
 def changes_of(option: Option) -> list[Request]:

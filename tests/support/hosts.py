@@ -15,8 +15,8 @@ from lab.nodes.command_line import Done, primacy
 from lab.nodes.forked import ForkedProcess
 from lab.ports import ports_in_a_row
 from services.ctl.certificates import Certificate
-from services.shared.runtime.certificates import NodeKeys
-from services.shared.runtime.nodes import LAST_OFFSET, NodeAddress, Service
+from services.shared.runtime.config.nodes import LAST_OFFSET, NodeAddress, Service
+from services.shared.runtime.security.certificates import NodeKeys
 
 _WITHIN_S: Final = 100.0
 _FOR_TESTS: Final = '[consensus]\nprofile = "wan"\nallow_volatile_store = true\n'

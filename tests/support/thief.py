@@ -19,12 +19,12 @@ from primacy.consensus.v1 import registry_pb2, registry_pb2_grpc, state_pb2, sta
 from services.ctl.certificates import Certificate
 from services.ctl.enrollment import enroll
 from services.ctl.failure import CtlError
-from services.shared.runtime.certificates import NodeKeys, Signer, key_pem, new_key
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.enrollment import Invitation, authority_pin, secret_digest
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.roles import Grant, Role
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.rpc.status import parse_error
+from services.shared.runtime.security.certificates import NodeKeys, Signer, key_pem, new_key
+from services.shared.runtime.security.enrollment import Invitation, authority_pin, secret_digest
+from services.shared.runtime.security.roles import Grant, Role
 from tests.support.hosts import Host
 from tests.support.http import client_tls, fetch
 

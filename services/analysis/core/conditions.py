@@ -24,11 +24,11 @@ from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_to_proto
 from services.shared.mysql.extra_transactions import Has, Unknown
 from services.shared.registry.policy import value_text
+from services.shared.replication.readiness import Harm, reasons_of, text_of
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.readiness import Harm, reasons_of, text_of
 
 PATIENCE: Final = timedelta(seconds=15)
 """How long evidence may be missing without an alarm: a restarted server or service is back within this time."""

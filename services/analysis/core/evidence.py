@@ -21,8 +21,8 @@ from services.analysis.core.kinds import Emergency, consequence_of
 from services.analysis.core.memory import Memory
 from services.analysis.core.model import AnalysisLimits, Finding, PeerMessage
 from services.analysis.core.replica import allowed_silence, lag_of
+from services.shared.mapping import duration_to_proto
 from services.shared.registry.observers import Observer, ObserverStanding
-from services.shared.runtime.mapping import duration_to_proto
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance

@@ -27,6 +27,7 @@ from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.durability import never_falls_back
 from services.shared.registry.observers import Observer
 from services.shared.registry.policy import Durability
+from services.shared.replication.upstreams import written_by
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance, cluster_of_member
@@ -34,7 +35,6 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import GroupMemberState
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
-from services.shared.topology.upstreams import written_by
 
 _Index = TypeVar("_Index")
 _PLACE = attrgetter("place")

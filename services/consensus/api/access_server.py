@@ -15,8 +15,8 @@ from services.consensus.core.errors import KeyRefused
 from services.consensus.core.state.registry import Item, Registry
 from services.consensus.core.state.trust import certificates
 from services.consensus.member_trust import MemberTrust
-from services.shared.runtime.callers import current_caller
-from services.shared.runtime.paging import page_of
+from services.shared.runtime.rpc.paging import page_of
+from services.shared.runtime.security.callers import current_caller
 from services.shared.runtime.system import new_uuid
 
 

@@ -39,10 +39,10 @@ from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.lease_table import LeaseGrant
 from services.consensus.core.state.recovery_record import Acknowledgement, Hold, RecoveryRecord, StepRecord, StopRecord
 from services.consensus.lease_holders import Validity
+from services.shared.mapping import duration_from_proto, mapping, milliseconds_to_duration, milliseconds_to_time
 from services.shared.runtime.errors import InvalidField
-from services.shared.runtime.mapping import duration_from_proto, mapping, milliseconds_to_duration, milliseconds_to_time
+from services.shared.runtime.rpc.requests import key_from_request
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.requests import key_from_request
 
 MAX_DATA_BYTES: Final = 256 * 1024
 MAX_TEXT: Final = 255

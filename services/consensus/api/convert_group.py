@@ -19,10 +19,10 @@ from services.consensus.core.raft import status
 from services.consensus.core.raft.model import DEFAULT_PREFERENCE, Configuration, MemberKind, RaftMember, RaftRole
 from services.consensus.core.raft.outputs import CoreStatus, PeerProgress
 from services.consensus.core.raft.status import MemberBlocker
+from services.shared.mapping import enum_mapping, mapping
+from services.shared.runtime.config.values import parse_host_port
 from services.shared.runtime.errors import InvalidField, parse_all
-from services.shared.runtime.mapping import enum_mapping, mapping
 from services.shared.runtime.system import new_uuid
-from services.shared.runtime.values import parse_host_port
 
 MAX_MEMBER_ID: Final = 2**63 - 1
 MAX_PREFERENCE: Final = 100

@@ -17,7 +17,7 @@ from services.consensus.api.journal_server import PROGRESS_S
 from services.consensus.app import ConsensusApp
 from services.consensus.core.raft.model import Configuration
 from services.consensus.group_changes import GroupChange, GroupChanges
-from services.shared.topology.requests import fields_from_request
+from services.shared.runtime.rpc.requests import fields_from_request
 
 
 class GroupServicer(pb_grpc.GroupServiceServicer):

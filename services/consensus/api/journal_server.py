@@ -24,9 +24,9 @@ from services.consensus.member_loop import MemberLoop
 from services.shared.registry.settings import AUDIT_KEEP, DEFAULT_AUDIT_KEEP, KNOWN
 from services.shared.runtime.clock import monotonic_s, wall_clock_ms
 from services.shared.runtime.errors import ClusterUnknown, InvalidField
-from services.shared.runtime.paging import Place, foreign_token, format_token, page_of
-from services.shared.runtime.roles import REFUSALS
-from services.shared.topology.requests import fields_from_request
+from services.shared.runtime.rpc.paging import Place, foreign_token, format_token, page_of
+from services.shared.runtime.rpc.requests import fields_from_request
+from services.shared.runtime.security.roles import REFUSALS
 
 MessageT = TypeVar("MessageT", bound=Message)
 

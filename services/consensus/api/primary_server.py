@@ -18,7 +18,7 @@ from services.consensus.core.state.clusters import Drain
 from services.consensus.core.state.directory import PublishedPrimary
 from services.shared.runtime.clock import monotonic_s, wall_clock_ms
 from services.shared.runtime.errors import DomainError, NoLeader, NotLeader
-from services.shared.runtime.paging import page_of
+from services.shared.runtime.rpc.paging import page_of
 
 _STALE_NS: Final = 1_000_000_000
 """A member without contact to a leader for longer may not know the last primaries. An election takes 0.3 s."""

@@ -7,7 +7,7 @@ A new kind of item needs:
 
 - in `protos/`, its message, a field in `RegistryItem`, and its methods in `RegistryService`;
 - an entry in `KINDS` below;
-- the roles that may call the methods, in `services/shared/runtime/roles.py`, and if their requests name one server or
+- the roles that may call the methods, in `services/shared/runtime/security/roles.py`, and if their requests name one server or
   cluster, an entry in `authorization.py` there;
 - a field in `services/shared/registry/items.py`, if the other services use it;
 - its commands in `services/ctl/commands/registry/`, and their output in `services/ctl/views/registry.py`.
@@ -41,10 +41,15 @@ from services.consensus.core.state.registry import (
 from services.shared.registry.policy import invalid_fields
 from services.shared.registry.settings import setting_refusal
 from services.shared.runtime.errors import InvalidField, parse_all
-from services.shared.runtime.roles import ROLE_URI, Grant, Role, carried, typed
-from services.shared.runtime.trust import member_id_of
+from services.shared.runtime.rpc.requests import (
+    SERVER_FIELDS,
+    fields_from_request,
+    key_from_request,
+    words_from_request,
+)
+from services.shared.runtime.security.roles import ROLE_URI, Grant, Role, carried, typed
+from services.shared.runtime.security.trust import member_id_of
 from services.shared.topology.instance import is_endpoint
-from services.shared.topology.requests import SERVER_FIELDS, fields_from_request, key_from_request, words_from_request
 
 MAX_REASON: Final = 1_000
 DAY_MS: Final = 24 * 3_600 * 1_000

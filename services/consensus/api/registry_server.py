@@ -39,8 +39,6 @@ from services.consensus.core.state.commands import RegistryCommand
 from services.consensus.core.state.registry import POLICY, TRUST_KINDS, Item, ItemKey, Registry
 from services.consensus.member_loop import MemberLoop
 from services.shared.registry.policy import require_supported
-from services.shared.runtime.assembly import OpenChannel
-from services.shared.runtime.callers import current_caller
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import (
     ClusterUnknown,
@@ -49,8 +47,10 @@ from services.shared.runtime.errors import (
     InstanceUnknown,
     InvalidField,
 )
-from services.shared.runtime.paging import page_of
-from services.shared.runtime.status import transport_message
+from services.shared.runtime.rpc.assembly import OpenChannel
+from services.shared.runtime.rpc.paging import page_of
+from services.shared.runtime.rpc.status import transport_message
+from services.shared.runtime.security.callers import current_caller
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.instance import is_endpoint
 

@@ -21,7 +21,7 @@ from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.registry import Item, Registry
 from services.consensus.core.state.trust import key_refusal, revocations_of
 from services.consensus.member_trust import MemberTrust
-from services.shared.runtime.callers import current_caller
+from services.shared.runtime.security.callers import current_caller
 from services.shared.runtime.system import new_uuid
 
 

@@ -23,7 +23,7 @@ from services.consensus.core.raft.messages import (
     VoteResponse,
 )
 from services.consensus.core.raft.model import Entry, EntryKind
-from services.shared.runtime.mapping import enum_mapping, mapping
+from services.shared.mapping import enum_mapping, mapping
 
 StreamMessage = Heartbeat | HeartbeatAck | AppendRequest | AppendAck | AppendReject | Removed
 """Messages that are sent on a stream; votes and `TimeoutNow` are unary calls."""

@@ -19,11 +19,11 @@ from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 
 from services.consensus.core.errors import OutcomeUnknown
 from services.consensus.transport.snapshot_transfer import Route
-from services.shared.runtime.callers import Caller, current_caller, set_caller
 from services.shared.runtime.errors import DomainError, NoLeader
-from services.shared.runtime.forwarding import NEVER, Forwarded
-from services.shared.runtime.grpc_client import end_if_cancelled
-from services.shared.runtime.status import ErrorTable, to_status
+from services.shared.runtime.rpc.forwarding import NEVER, Forwarded
+from services.shared.runtime.rpc.grpc_client import end_if_cancelled
+from services.shared.runtime.rpc.status import ErrorTable, to_status
+from services.shared.runtime.security.callers import Caller, current_caller, set_caller
 
 log = logging.getLogger(__name__)
 

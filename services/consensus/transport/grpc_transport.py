@@ -31,10 +31,10 @@ from services.consensus.transport.handshake import Handshake, KnownGroup, PeerRe
 from services.consensus.transport.peers import MAX_FRAME_BYTES, PeerAddress, PeerEvents, Peers, open_peer_channel
 from services.consensus.transport.snapshot_transfer import Route, SnapshotReceiver, SnapshotTransfers
 from services.shared.runtime.errors import DependencyUnavailable, NoLeader
-from services.shared.runtime.grpc_server import GrpcServer
-from services.shared.runtime.identification import certified_names
-from services.shared.runtime.status import ErrorTable
-from services.shared.runtime.trust_source import TrustSource
+from services.shared.runtime.rpc.grpc_server import GrpcServer
+from services.shared.runtime.rpc.status import ErrorTable
+from services.shared.runtime.rpc.trust_source import TrustSource
+from services.shared.runtime.security.identification import certified_names
 
 T = TypeVar("T")
 

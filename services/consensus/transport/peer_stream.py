@@ -17,8 +17,8 @@ from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 from services.consensus.core.raft.messages import AppendAck, Heartbeat, HeartbeatAck
 from services.consensus.transport.convert_raft import StreamMessage, frame_of
 from services.consensus.transport.handshake import PeerRefused
-from services.shared.runtime.grpc_client import end_if_cancelled
-from services.shared.runtime.status import RemoteError, parse_error
+from services.shared.runtime.rpc.grpc_client import end_if_cancelled
+from services.shared.runtime.rpc.status import RemoteError, parse_error
 
 MAX_QUEUE: Final = 256
 CONNECT_TIMEOUT_S: Final = 1.0

@@ -38,9 +38,9 @@ from services.consensus.transport.convert_raft import (
 )
 from services.consensus.transport.handshake import Handshake
 from services.consensus.transport.peer_stream import PeerStream, StreamCallbacks
-from services.shared.runtime.grpc_client import client_pings, open_channel
-from services.shared.runtime.settings import ServiceSettings
-from services.shared.runtime.status import RemoteError
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.rpc.grpc_client import client_pings, open_channel
+from services.shared.runtime.rpc.status import RemoteError
 
 log = logging.getLogger(__name__)
 

@@ -22,7 +22,7 @@ from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 from services.consensus.core.raft.model import LogMark
 from services.consensus.core.state.snapshot import SnapshotRefused
 from services.consensus.transport.handshake import PeerRefused
-from services.shared.runtime.grpc_client import end_if_cancelled
+from services.shared.runtime.rpc.grpc_client import end_if_cancelled
 
 log = logging.getLogger(__name__)
 

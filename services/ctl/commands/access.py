@@ -20,8 +20,8 @@ from services.ctl.output import OutputFormat
 from services.ctl.session import CommandSession, command, requester
 from services.ctl.text import good, line, time_text
 from services.ctl.views.access import SHOWN_DIGITS, cancellation_lines, invitation_lines, role_lines, token_lines
-from services.shared.runtime.roles import TOKEN_PREFIX
-from services.shared.runtime.trust import token_digest
+from services.shared.runtime.security.roles import TOKEN_PREFIX
+from services.shared.runtime.security.trust import token_digest
 
 token = typer.Typer(help="Create, list and revoke bearer tokens.", no_args_is_help=True)
 role = typer.Typer(help="Give roles to certificates, Unix users and people behind a proxy.", no_args_is_help=True)

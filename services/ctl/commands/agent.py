@@ -27,8 +27,8 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.node_files import short_address
 from services.ctl.session import Output, command
 from services.ctl.text import good, line, strong
-from services.shared.runtime.certificates import AGENT, names_in
 from services.shared.runtime.private_files import replace_file
+from services.shared.runtime.security.certificates import AGENT, names_in
 
 _UNIT: Final = "primacy-agent.service"
 _COPY_DROP_IN: Final = Path(f"/etc/systemd/system/{_UNIT}.d/50-copy.conf")

@@ -19,8 +19,8 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.session import Output, command
 from services.ctl.settings import CtlSettings
 from services.ctl.text import good, line
-from services.shared.runtime.settings import load_settings
-from services.shared.runtime.values import config_path
+from services.shared.runtime.config.settings import load_settings
+from services.shared.runtime.config.values import config_path
 
 _LOCAL_STORES: Final = ("discovery.db", "analysis.db")
 """Policies and names belong to cluster ids, and only discovery knows the id of a cluster whose primary has changed."""

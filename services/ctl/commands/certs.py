@@ -31,9 +31,9 @@ from services.ctl.node_files import NodeFiles
 from services.ctl.session import CommandSession, Output, command
 from services.ctl.text import good, line, strong
 from services.ctl.views.access import SHOWN_DIGITS, certificate_lines
-from services.shared.runtime.certificates import AGENT, key_id, names_in
-from services.shared.runtime.roles import Grant, Role
-from services.shared.runtime.values import ALL_SERVICES
+from services.shared.runtime.config.values import ALL_SERVICES
+from services.shared.runtime.security.certificates import AGENT, key_id, names_in
+from services.shared.runtime.security.roles import Grant, Role
 
 app = typer.Typer(help="List and revoke the certificates of the group.", no_args_is_help=True)
 authority = typer.Typer(help="Sign certificates with an authority that is on no node.", no_args_is_help=True)

@@ -16,7 +16,7 @@ import typer
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession, command
 from services.ctl.text import line, strong
-from services.shared.runtime.nodes import NodeAddress, Service
+from services.shared.runtime.config.nodes import NodeAddress, Service
 
 _READ_S: Final = 3.0
 """How long a browser may take to read the page that leads it to the console."""

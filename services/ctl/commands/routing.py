@@ -47,9 +47,9 @@ from services.ctl.views.haproxy import (
 )
 from services.ctl.views.proxysql import preview_lines
 from services.shared.runtime.clock import monotonic_s
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.values import parse_host_port
 from services.shared.runtime.private_files import replace_file
-from services.shared.runtime.values import parse_host_port
 from services.shared.topology.convert import key_from_proto
 
 _DIRECTORY: Final = Path("/etc/haproxy")

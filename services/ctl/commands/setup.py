@@ -35,14 +35,14 @@ from services.ctl.session import CommandSession, OptionGroup, Output, OutputOpti
 from services.ctl.settings import CtlSettings
 from services.ctl.text import Line, good, line, strong, time_text
 from services.ctl.views.access import SHOWN_DIGITS
-from services.shared.runtime.certificates import AGENT, ROUTER, NodeKeys, names_in
-from services.shared.runtime.enrollment import Invitation, authority_pin, secret_digest
-from services.shared.runtime.nodes import NodeAddress, Service
+from services.shared.runtime.config.nodes import NodeAddress, Service
+from services.shared.runtime.config.settings import load_settings
+from services.shared.runtime.config.values import CONFIG_FILE, CONFIG_VARIABLE, config_path_to_write
 from services.shared.runtime.private_files import replace_file
-from services.shared.runtime.roles import CERTIFICATE_REFUSED
-from services.shared.runtime.settings import load_settings
-from services.shared.runtime.trust import FIRST_MEMBER_ID
-from services.shared.runtime.values import CONFIG_FILE, CONFIG_VARIABLE, config_path_to_write
+from services.shared.runtime.security.certificates import AGENT, ROUTER, NodeKeys, names_in
+from services.shared.runtime.security.enrollment import Invitation, authority_pin, secret_digest
+from services.shared.runtime.security.roles import CERTIFICATE_REFUSED
+from services.shared.runtime.security.trust import FIRST_MEMBER_ID
 from services.shared.topology.key import InstanceKey, host_fault
 
 _STATE: Final = Api(Service.CONSENSUS, state_pb2_grpc.StateServiceStub)

@@ -42,8 +42,8 @@ from services.ctl.views.status import (
     verdict_of,
 )
 from services.shared.runtime.clock import monotonic_s, utc_now
-from services.shared.runtime.nodes import NodeAddress, Service
-from services.shared.runtime.values import parse_host_port
+from services.shared.runtime.config.nodes import NodeAddress, Service
+from services.shared.runtime.config.values import parse_host_port
 
 if TYPE_CHECKING:
     from services.ctl.settings import CtlSettings

@@ -24,10 +24,10 @@ from services.ctl.pictures.formats import dot, mermaid, svg
 from services.ctl.session import CommandSession, command
 from services.ctl.text import Line, bad, endpoint_text, good, indent, line, plain, strong, warn
 from services.ctl.views.topology import LINES, chosen_clusters, clusters_lines, primaries_lines, topology_lines
+from services.shared.offline.offline_file import problem_of, read_offline_file, read_text
+from services.shared.offline.snapshot_file import SnapshotFileError
 from services.shared.topology.convert import snapshot_from_proto, snapshot_to_proto
-from services.shared.topology.offline_file import problem_of, read_offline_file, read_text
 from services.shared.topology.snapshot import TopologySnapshot
-from services.shared.topology.snapshot_file import SnapshotFileError
 
 _MANY: Final = 10
 """The trees of more clusters do not fit on a screen."""

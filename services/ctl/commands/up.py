@@ -41,9 +41,9 @@ from services.ctl.up.layout import (
 from services.ctl.up.processes import Fork, fork_services
 from services.ctl.up.supervisor import Event, Supervisor, UpEvent, event_json, event_line
 from services.ctl.views.recoveries import recoveries_lines
-from services.shared.runtime.nodes import DEFAULT_BASE_PORT, LAST_OFFSET, NodeAddress, Service
-from services.shared.runtime.settings import load_settings
-from services.shared.runtime.values import CONFIG_VARIABLE, config_path
+from services.shared.runtime.config.nodes import DEFAULT_BASE_PORT, LAST_OFFSET, NodeAddress, Service
+from services.shared.runtime.config.settings import load_settings
+from services.shared.runtime.config.values import CONFIG_VARIABLE, config_path
 
 
 class Policy(enum.StrEnum):

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from services.ctl.failure import CtlError, Exit
-from services.shared.runtime.nodes import DEFAULT_BASE_PORT, RAFT_OFFSET, NodeAddress, Service
+from services.shared.runtime.config.nodes import DEFAULT_BASE_PORT, RAFT_OFFSET, NodeAddress, Service
 
 HOST: Final = "127.0.0.1"
 PORT_STEP: Final = 10

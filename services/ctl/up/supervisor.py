@@ -23,7 +23,7 @@ from primacy.recovery.v1 import recovery_pb2
 from services.ctl.text import Line, bad, dim, good, line, span_text, strong, warn
 from services.ctl.up.layout import ProcessSpec
 from services.ctl.up.processes import Process, start, stop
-from services.shared.runtime.values import EXIT_CONFIG
+from services.shared.runtime.config.values import EXIT_CONFIG
 
 _TAIL_BYTES: Final = 4096
 _LINE_LENGTH: Final = 300

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from services.discovery.core.replica_reports import Rows
+from services.discovery.core.probes.replica_reports import Rows
 from services.shared.mysql.dialect import SYSTEM_DATABASES, Dialect
 from services.shared.mysql.privileges import Task, missing_privileges
 

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 from services.discovery.core.model import Answers
-from services.discovery.core.statements import gap
+from services.discovery.core.probes.statements import gap
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.errors import MysqlError
 from services.shared.runtime.exclusive_resource import ExclusiveResource

@@ -21,9 +21,17 @@ from datetime import timedelta
 from functools import partial
 from typing import Final
 
-from services.discovery.core.baseline import Response
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, ProbeResult
-from services.discovery.core.schedule import LONG_S, LONGEST_WAIT_S, PLACES_ASIDE, NoSlot, Pool, ProbePools, Slot
+from services.discovery.core.scheduling.baseline import Response
+from services.discovery.core.scheduling.schedule import (
+    LONG_S,
+    LONGEST_WAIT_S,
+    PLACES_ASIDE,
+    NoSlot,
+    Pool,
+    ProbePools,
+    Slot,
+)
 from services.discovery.ports import Clock, WatchListener
 from services.discovery.probe.idle_watch import IdleWatch
 from services.discovery.probe.session import ServerReading, Session

@@ -10,7 +10,7 @@ from datetime import timedelta
 from functools import cached_property, partial
 from typing import TypeVar
 
-from services.discovery.core.profile import Profile, profile_of, select_profile
+from services.discovery.core.probes.profile import Profile, profile_of, select_profile
 from services.discovery.core.schema import (
     SchemaObjects,
     SchemaSummary,

@@ -10,21 +10,20 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.discovery.convert import instance_to_bytes
-from services.discovery.core import observe
-from services.discovery.core.baseline import Baseline, Response
-from services.discovery.core.commit_progress import CommitProgress
-from services.discovery.core.log_order import select_first_events, with_state_before_writes
-from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
-from services.discovery.core.read_only_writes import ReadOnlyWrites
-from services.discovery.core.replica_reports import Row, unnamed_replicas
-from services.discovery.core.semi_sync_waits import SemiSyncWaits
-from services.discovery.core.setbacks import (
+from services.discovery.core.detectors.commit_progress import CommitProgress
+from services.discovery.core.detectors.log_order import select_first_events, with_state_before_writes
+from services.discovery.core.detectors.read_only_writes import ReadOnlyWrites
+from services.discovery.core.detectors.semi_sync_waits import SemiSyncWaits
+from services.discovery.core.detectors.setbacks import (
     gtids_at_start,
     needs_log_sizes,
     select_log_head,
     truncated_log_end,
 )
-from services.discovery.core.statements import (
+from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
+from services.discovery.core.probes import observe
+from services.discovery.core.probes.replica_reports import Row, unnamed_replicas
+from services.discovery.core.probes.statements import (
     MANDATORY,
     further_statements,
     gap,
@@ -32,6 +31,7 @@ from services.discovery.core.statements import (
     select_dynamic,
     statements_for,
 )
+from services.discovery.core.scheduling.baseline import Baseline, Response
 from services.discovery.ports import Clock
 from services.discovery.probe_calls import not_understood
 from services.shared.mysql.commit_waits import active, select_blocker, select_disk_activity, select_sessions, wait_cause

@@ -16,7 +16,7 @@ import grpc
 from services.gateway.console.upstream import BoardFeed
 from services.gateway.http import Receive, Request, Response, Send, read_body, while_connected
 from services.gateway.settings import GatewaySettings
-from services.shared.runtime.callers import Caller
+from services.shared.runtime.security.callers import Caller
 
 FEED: Final = "/console/feed"
 _FILES: Final = "/console/"

@@ -27,8 +27,8 @@ from primacy.recovery.v1 import health_pb2, health_pb2_grpc, recovery_pb2, recov
 from services.gateway.console import rows
 from services.gateway.console.board import Board
 from services.shared.runtime.errors import DependencyUnavailable
-from services.shared.runtime.grpc_client import end_if_cancelled, follow
-from services.shared.runtime.status import transport_message
+from services.shared.runtime.rpc.grpc_client import end_if_cancelled, follow
+from services.shared.runtime.rpc.status import transport_message
 
 log = logging.getLogger(__name__)
 

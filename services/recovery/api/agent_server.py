@@ -36,15 +36,15 @@ from services.recovery.core.servers.copies import (
     CopyHost,
 )
 from services.recovery.ports import JournalRefused, JournalUnavailable
-from services.shared.runtime.callers import current_caller
-from services.shared.runtime.certificates import NodeKeys, is_due_agent_certificate
+from services.shared.mapping import duration_to_proto, enum_mapping
 from services.shared.runtime.clock import boottime_ns, monotonic_s, utc_now
-from services.shared.runtime.identification import address_of, certified_names
-from services.shared.runtime.mapping import duration_to_proto, enum_mapping
+from services.shared.runtime.rpc.requests import fields_from_request
+from services.shared.runtime.security.callers import current_caller
+from services.shared.runtime.security.certificates import NodeKeys, is_due_agent_certificate
+from services.shared.runtime.security.identification import address_of, certified_names
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.requests import fields_from_request
 
 log = logging.getLogger(__name__)
 

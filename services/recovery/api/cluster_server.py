@@ -10,17 +10,17 @@ from primacy.recovery.v1 import cluster_pb2 as pb
 from primacy.recovery.v1 import cluster_pb2_grpc
 
 from services.recovery.controller.declarations import Declarations, Outcome, ReleaseTerms
-from services.recovery.core.cluster.record import Pause
+from services.recovery.core.servers.record import Pause
 from services.recovery.messages.convert import roles_to_proto, standby_to_proto
 from services.recovery.messages.convert_requests import fields_from_request
 from services.shared.mysql.gtid import abbreviated
-from services.shared.runtime.authorization import RoleMissing
-from services.shared.runtime.callers import current_caller
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import InvalidField
-from services.shared.runtime.roles import Role
+from services.shared.runtime.rpc.authorization import RoleMissing
+from services.shared.runtime.rpc.requests import words_from_request
+from services.shared.runtime.security.callers import current_caller
+from services.shared.runtime.security.roles import Role
 from services.shared.topology.instance import is_endpoint
-from services.shared.topology.requests import words_from_request
 
 CLUSTER_SERVICE_NAME: Final = "primacy.recovery.v1.ClusterService"
 _LONGEST_PAUSE: Final = timedelta(days=366)

@@ -21,8 +21,8 @@ from services.recovery.export.files import export_to_directory, saved_export
 from services.recovery.ports import Agents
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.errors import InstanceUnknown
+from services.shared.runtime.rpc.requests import key_from_request
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.requests import key_from_request
 
 EXPORT_SERVICE_NAME: Final = "primacy.recovery.v1.ExportService"
 _CHUNK: Final = 256 << 10

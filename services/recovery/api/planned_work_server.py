@@ -22,7 +22,7 @@ from services.recovery.messages.convert_requests import fields_from_request
 from services.recovery.ports import AdminLogin
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import InvalidField
-from services.shared.topology.requests import key_from_request, words_from_request
+from services.shared.runtime.rpc.requests import key_from_request, words_from_request
 
 PLANNED_WORK_SERVICE_NAME: Final = "primacy.recovery.v1.PlannedWorkService"
 _DEFAULT_WAIT: Final = timedelta(seconds=2)

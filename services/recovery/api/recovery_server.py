@@ -36,8 +36,8 @@ from services.recovery.health.routers import listed_routers
 from services.recovery.integrations.notifications.messages import Target
 from services.recovery.messages import convert, convert_requests
 from services.shared.advice.convert import advice_to_proto
+from services.shared.mapping import duration_from_proto, time_to_proto
 from services.shared.registry.policy import values_of
-from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
     ClusterUnknown,
@@ -47,13 +47,13 @@ from services.shared.runtime.errors import (
     NotLeader,
     RecordChanged,
 )
-from services.shared.runtime.forwarding import NEVER, Carry, Forwarded
-from services.shared.runtime.mapping import duration_from_proto, time_to_proto
-from services.shared.runtime.paging import MAX_PAGE_SIZE, Place, page_of
-from services.shared.runtime.status import ErrorRule, ErrorTable, rule_of, transport_message
-from services.shared.runtime.trace_context import trace_metadata
+from services.shared.runtime.rpc.forwarding import NEVER, Carry, Forwarded
+from services.shared.runtime.rpc.paging import MAX_PAGE_SIZE, Place, page_of
+from services.shared.runtime.rpc.requests import key_from_request, words_from_request
+from services.shared.runtime.rpc.status import ErrorRule, ErrorTable, rule_of, transport_message
+from services.shared.runtime.security.callers import forwarded_caller
+from services.shared.runtime.telemetry.trace_context import trace_metadata
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.requests import key_from_request, words_from_request
 
 SERVICE_NAME: Final = "primacy.recovery.v1.RecoveryService"
 NOTIFICATION_SERVICE_NAME: Final = "primacy.recovery.v1.NotificationService"

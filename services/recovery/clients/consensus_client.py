@@ -20,7 +20,6 @@ from primacy.consensus.v1 import (
     state_pb2_grpc,
 )
 
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.decision.gates import forbidden_by
 from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.errors import (
@@ -32,6 +31,7 @@ from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, Jo
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.switchover import drain_length
 from services.recovery.core.safety.closed_writes import closure_by, opens_writes
+from services.recovery.core.servers.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.messages.convert import (
     closure_to_proto,
     lease_from_proto,
@@ -46,7 +46,7 @@ from services.recovery.messages.convert import (
     upstreams_to_proto,
 )
 from services.recovery.ports import JournalRefused, JournalUnavailable, LeaseRefused
-from services.shared.runtime.callers import forwarded_caller
+from services.shared.mapping import duration_to_proto
 from services.shared.runtime.errors import (
     DependencyUnavailable,
     DomainError,
@@ -55,10 +55,10 @@ from services.shared.runtime.errors import (
     RecordChanged,
     StaleFencingToken,
 )
-from services.shared.runtime.mapping import duration_to_proto
-from services.shared.runtime.status import RemoteError, parse_error
+from services.shared.runtime.rpc.status import RemoteError, parse_error
+from services.shared.runtime.security.callers import forwarded_caller
 from services.shared.runtime.system import new_uuid
-from services.shared.runtime.trace_context import trace_metadata
+from services.shared.runtime.telemetry.trace_context import trace_metadata
 from services.shared.topology.channel import Upstream
 from services.shared.topology.convert import key_to_proto
 from services.shared.topology.key import InstanceKey

@@ -9,9 +9,9 @@ import grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 from primacy.topology.v1.topology_pb2 import SchemaComparison
 
-from services.shared.runtime.callers import forwarded_caller
 from services.shared.runtime.errors import DependencyUnavailable
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.status import parse_error
+from services.shared.runtime.security.callers import forwarded_caller
 from services.shared.topology.convert import instance_from_proto
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -36,7 +36,7 @@ from services.recovery.messages.convert import (
     record_from_proto,
 )
 from services.shared.runtime.clock import monotonic_s
-from services.shared.runtime.grpc_client import follow, resubscribe
+from services.shared.runtime.rpc.grpc_client import follow, resubscribe
 from services.shared.runtime.system import in_thread
 from services.shared.topology.convert import (
     cluster_from_proto,

@@ -28,8 +28,8 @@ from services.recovery.clients.consensus_client import (
 )
 from services.recovery.core.engine.lease import MARGIN_NS, LeaseGuard, LeaseState
 from services.recovery.ports import LeaseRefused
-from services.shared.runtime.grpc_client import end_if_cancelled
-from services.shared.runtime.status import transport_message
+from services.shared.runtime.rpc.grpc_client import end_if_cancelled
+from services.shared.runtime.rpc.status import transport_message
 
 log = logging.getLogger(__name__)
 

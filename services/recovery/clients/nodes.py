@@ -34,9 +34,9 @@ from services.recovery.core.model.hooks import HookPoint, Hooks, RunProgram
 from services.recovery.health import group
 from services.recovery.ports import RouterPort
 from services.recovery.settings import RecoverySettings
-from services.shared.runtime.assembly import OpenChannel
 from services.shared.runtime.clock import monotonic_s, utc_now
-from services.shared.runtime.grpc_client import end_if_cancelled
+from services.shared.runtime.rpc.assembly import OpenChannel
+from services.shared.runtime.rpc.grpc_client import end_if_cancelled
 from services.shared.runtime.system import in_thread
 
 T = TypeVar("T")

@@ -29,10 +29,10 @@ from services.recovery.core.steps.publish import RouteResult
 from services.recovery.health.agents import unmoved_addresses, unreachable_addresses
 from services.recovery.health.routers import refusals, route_times, unreachable
 from services.recovery.ports import RouterPort
+from services.shared.mapping import duration_to_proto
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DependencyUnavailable
-from services.shared.runtime.grpc_client import end_if_cancelled
-from services.shared.runtime.mapping import duration_to_proto
+from services.shared.runtime.rpc.grpc_client import end_if_cancelled
 from services.shared.topology.key import InstanceKey
 
 _AFTER_REQUEST: Final = timedelta(seconds=5)

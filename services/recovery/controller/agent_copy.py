@@ -29,8 +29,8 @@ from services.recovery.core.servers.copies import (
 from services.recovery.core.servers.replicate_from import endpoint_for
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.rebuild import MAX_RESTART_S, CopyCommand, not_begun
+from services.shared.mapping import duration_to_proto
 from services.shared.runtime.clock import monotonic_s
-from services.shared.runtime.mapping import duration_to_proto
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import has_restarted

@@ -15,9 +15,7 @@ from services.recovery.controller.state import ClusterCache
 from services.recovery.core.advice.advise import advise
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.advice.rejoin import rejoining
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.cluster.situation import instance_of
-from services.recovery.core.decision.decide import decide, first_members
 from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Row, Wait
 from services.recovery.core.decision.gates import gate_states, gates_of
 from services.recovery.core.decision.registry_gates import GateContext
@@ -28,6 +26,8 @@ from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.side_effects import SideEffects
+from services.recovery.core.rules.decide import decide, first_members
+from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.shared.advice.advice import Advice
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance

@@ -12,7 +12,6 @@ from typing import Final, NamedTuple, TypeVar
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.new_recoveries import adoption
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Pause, RecordUpdate
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.decision import declarations, standby_declarations
 from services.recovery.core.decision.declarations import Declaration
@@ -22,9 +21,11 @@ from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, LossNotAccepted, RecoveryOpen
 from services.recovery.core.model.recovery import AUTOMATIC
 from services.recovery.core.procedures.changes.release import remaining_settings, undoing
+from services.recovery.core.servers.record import ClusterRecord, MemberRecord, Pause, RecordUpdate
 from services.recovery.ports import ClusterStore, JournalRefused, JournalUnavailable, Monitoring
 from services.shared.group_version import GroupVersion
 from services.shared.registry.items import moment
+from services.shared.replication.upstreams import channel_of
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import (
     ClusterUnknown,
@@ -40,7 +41,6 @@ from services.shared.topology.channel import UpstreamState
 from services.shared.topology.instance import Instance, endpoint_in, is_endpoint
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
-from services.shared.topology.upstreams import channel_of
 
 _AGAIN_S: Final = 0.05
 T = TypeVar("T")

@@ -20,10 +20,10 @@ from typing import Final, Self
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.safety.rewind import why_no_rewind
+from services.recovery.core.servers.record import ClusterRecord
 from services.recovery.core.steps.fence import lock_out_step
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import Instance

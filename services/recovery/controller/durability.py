@@ -19,7 +19,6 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 from services.recovery.controller.current_readings import with_configuration
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import Recoveries
-from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import StepKind
@@ -31,6 +30,7 @@ from services.recovery.core.safety.durability import (
     is_provisional,
     state_to_remember,
 )
+from services.recovery.core.servers.record import ClusterRecord
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.durability import why_not_in_force
 from services.shared.runtime.clock import monotonic_s, utc_now

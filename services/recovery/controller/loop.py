@@ -28,7 +28,6 @@ from services.recovery.controller.policy import OperatorActions
 from services.recovery.controller.recoveries import NO_BLOCK, Recoveries, StartSlots, SurveyPace, Work
 from services.recovery.controller.requests import Requests
 from services.recovery.controller.state import RecoveryQueries
-from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.decision.attempts import Attempt, Attempts
 from services.recovery.core.decision.decision import Decision, Row, Wait
 from services.recovery.core.decision.directory import (
@@ -44,6 +43,7 @@ from services.recovery.core.decision.registry_gates import Closed, GateContext
 from services.recovery.core.model.finding import BlockedFinding, Finding, GateState
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.servers.record import ClusterRecord
 from services.shared.registry.observers import Observation
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.system import new_uuid

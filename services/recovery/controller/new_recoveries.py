@@ -8,7 +8,6 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.decision.decision import Action, Row
 from services.recovery.core.model.change import ChangePlan, ChangeRequest
 from services.recovery.core.model.finding import Finding, GateState
@@ -16,9 +15,10 @@ from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTra
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.outage import failure_time_of
+from services.recovery.core.servers.record import ClusterRecord
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.system import new_uuid
-from services.shared.runtime.trace_context import running_span
+from services.shared.runtime.telemetry.trace_context import running_span
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster

@@ -15,8 +15,8 @@ from services.recovery.controller.audit import Audit
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.recovery.ports import (
     Agents,
     Consensus,

@@ -19,7 +19,6 @@ from primacy.recovery.v1.health_pb2 import ClusterHealth
 
 from services.recovery.controller.declarations import Declarations, ReleaseTerms
 from services.recovery.controller.loop import RecoveryApp
-from services.recovery.core.cluster.record import ClusterRecord, RecordUpdate
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRefused, ChangeRequest
 from services.recovery.core.model.errors import ObserveOnly, PlanRefused, RecoveryOpen, WorkRefused
@@ -40,6 +39,7 @@ from services.recovery.core.procedures.planned_work.moves import (
     Waiting,
     Workplace,
 )
+from services.recovery.core.servers.record import ClusterRecord, RecordUpdate
 from services.recovery.ports import AdminLogin, ClusterStore, JournalRefused, JournalUnavailable, Monitoring, Provision
 from services.shared.advice.advice import by_hand
 from services.shared.registry.items import moment

@@ -9,10 +9,10 @@ from typing import Final, NoReturn
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.model.hooks import Hook, HookCall, HookFacts, HookPoint
+from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.rebuild import is_cloned
-from services.recovery.core.steps.operations import dialect_of
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.key import InstanceKey
 

@@ -18,7 +18,6 @@ from typing import Any, Final, Self
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.runner import RecoveryRunner
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.decision.registry_gates import policy_lines
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
@@ -36,6 +35,7 @@ from services.recovery.core.model.recovery import (
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.promotion import wait_before_publication
 from services.recovery.core.procedures.side_effects import SideEffects
+from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import Mode
@@ -43,7 +43,7 @@ from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DependencyUnavailable, DomainError, StaleFencingToken
 from services.shared.runtime.logs import log_with
 from services.shared.runtime.system import new_uuid
-from services.shared.runtime.trace_context import continue_trace
+from services.shared.runtime.telemetry.trace_context import continue_trace
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

@@ -29,7 +29,6 @@ from services.recovery.controller.new_recoveries import (
 )
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import HOUSEKEEPING_S, Recoveries
-from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below
 from services.recovery.core.decision.directory import primary_to_replace, why_superseded
 from services.recovery.core.decision.standbys import successor_in
@@ -43,6 +42,7 @@ from services.recovery.core.model.change import (
     Refused,
 )
 from services.recovery.core.model.errors import (
+    ROUTER_FAILING,
     LeaseLost,
     NoActionableFinding,
     NoPromotionCandidate,
@@ -52,6 +52,7 @@ from services.recovery.core.model.errors import (
     TooLateToCancel,
 )
 from services.recovery.core.model.finding import Finding, GateState
+from services.recovery.core.model.operations import Clone
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind
@@ -64,8 +65,7 @@ from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.safety.durability import failover_warnings, why_unattainable
 from services.recovery.core.safety.loss import unbound_warning
 from services.recovery.core.servers.inventory import why_not_cloned
-from services.recovery.core.steps.operations import Clone
-from services.recovery.health.routers import ROUTER_FAILING
+from services.recovery.core.servers.record import ClusterRecord
 from services.shared.registry.items import author
 from services.shared.registry.policy import Durability
 from services.shared.runtime.clock import monotonic_s

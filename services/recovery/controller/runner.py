@@ -21,23 +21,23 @@ from services.recovery.controller.current_readings import CurrentReadings
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.rebuild_hook import why_hook_would_fail
 from services.recovery.controller.with_agents import WITH_AGENT, complete_fence
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.decision.notes import notes_of_end, notes_of_publication, notes_of_steps, with_back_off
 from services.recovery.core.engine.lease import PATIENCE_NS, LeaseGuard, nanoseconds, outlasting_ns
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCancel
 from services.recovery.core.model.hooks import HookCall
+from services.recovery.core.model.operations import WaitForClients
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.core.servers.copies import (
     BY_AGENTS,
 )
+from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.steps.fence import FenceCommand
 from services.recovery.core.steps.freeze import FreezeCommand
 from services.recovery.core.steps.hook import HookCommand
-from services.recovery.core.steps.operations import WaitForClients
 from services.recovery.core.steps.publish import PublishResult
 from services.recovery.core.steps.rebuild import CopyByHookCommand, CopyCommand, not_begun
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable

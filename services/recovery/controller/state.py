@@ -17,7 +17,6 @@ from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition
 
 from services.recovery.controller.healthy_time import shows_problem
 from services.recovery.core.cluster.errant import ErrantContent
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, Pause
 from services.recovery.core.decision.attempts import EVERY, RecoveryFilter
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding
@@ -25,6 +24,7 @@ from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.degradation import stall_time
 from services.recovery.core.safety.loss import previous_reading, with_actual_loss
+from services.recovery.core.servers.record import ClusterRecord, MemberRecord, Pause
 from services.shared.registry.items import Registry, Scope, holds_at
 from services.shared.runtime.clock import boottime_ns, utc_now
 from services.shared.runtime.errors import ClusterUnknown, InvalidField

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from services.shared.mysql.change_source import ChannelConfig
 from services.shared.mysql.dialect import Dialect
-from services.shared.runtime.values import read_secret
+from services.shared.runtime.config.values import read_secret
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,9 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.model import sequences
 from services.recovery.core.model.errors import HoldOver
+from services.recovery.core.model.operations import ChangeSource, SetSemiSync
 from services.recovery.core.model.recovery import PromotionPosition
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.servers.positions import (
@@ -32,10 +34,8 @@ from services.recovery.core.servers.positions import (
     missing,
     unapplied,
 )
-from services.recovery.core.steps import sequences
 from services.recovery.core.steps.applier import ApplierCommand, ApplierResult, SlowApplierResult
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import ChangeSource, SetSemiSync
 from services.recovery.execute.channels import change_to_address, why_not_applying
 from services.recovery.execute.waiting import ProgressDeadline, pauses
 from services.recovery.execute.work import AnyWork, StepFailed, Work, end_application_sessions, kill_and_wait

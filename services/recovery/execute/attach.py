@@ -7,14 +7,8 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.safety.no_avoidable_loss import why_only_copy
-from services.recovery.core.servers.positions import channel_from, received
-from services.recovery.core.servers.replicate_from import configured_delay
-from services.recovery.core.steps import sequences
-from services.recovery.core.steps.attach import AttachCommand, ChannelCommand, attach_operations
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model import sequences
+from services.recovery.core.model.operations import (
     ChangeSource,
     EndRescue,
     Operation,
@@ -23,6 +17,12 @@ from services.recovery.core.steps.operations import (
     SetSemiSync,
     StartReplica,
 )
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.servers.positions import channel_from, received
+from services.recovery.core.servers.replicate_from import configured_delay
+from services.recovery.core.steps.attach import AttachCommand, ChannelCommand, attach_operations
+from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import disable_wait
 from services.recovery.execute.channels import has_executed, rejoin_remedy, thread_errors

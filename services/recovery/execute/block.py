@@ -9,17 +9,17 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.errors import GivenUp
-from services.recovery.core.model.recovery import RecoveryOptions
-from services.recovery.core.model.step import StepState
-from services.recovery.core.steps.block import AwaitWritesCommand, AwaitWritesResult, BlockCommand, BlockResult
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     KillSessions,
     RefuseAllWrites,
     SetReadLock,
     WaitForClients,
     WaitForLongWrites,
 )
+from services.recovery.core.model.recovery import RecoveryOptions
+from services.recovery.core.model.step import StepState
+from services.recovery.core.steps.block import AwaitWritesCommand, AwaitWritesResult, BlockCommand, BlockResult
+from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.catch_up import why_behind
 from services.recovery.execute.client_drain import (
     await_long_writes,

@@ -10,12 +10,12 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
+from services.recovery.core.model.operations import StartReplica
 from services.recovery.core.model.step import StepState
 from services.recovery.core.servers.positions import applied_all, by_position, channel_from, executed, missing
 from services.recovery.core.steps.applier import ApplierResult
 from services.recovery.core.steps.catch_up import CatchUpCommand
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import StartReplica
 from services.recovery.execute.applier import (
     at_promotion_position,
     await_applied,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from services.recovery.core.model.operations import ExpectSource, SetChannelTimers, Wait, WaitForClients, channel_named
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import ExpectSource, SetChannelTimers, Wait, WaitForClients, channel_named
 from services.recovery.execute.client_drain import drain_readers
 from services.recovery.execute.configure import configure
 from services.recovery.execute.interpreter import interpret

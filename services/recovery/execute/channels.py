@@ -6,10 +6,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
+from services.recovery.core.model import sequences
+from services.recovery.core.model.operations import ChangeSource, StartReplica
 from services.recovery.core.servers.positions import applied_all, channel_from, executed, missing
 from services.recovery.core.servers.replicate_from import UNKNOWN_HOST, endpoint_for
-from services.recovery.core.steps import sequences
-from services.recovery.core.steps.operations import ChangeSource, StartReplica
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
 from services.shared.advice.login import refused_login_remedy

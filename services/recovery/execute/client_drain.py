@@ -21,7 +21,7 @@ from datetime import timedelta
 from itertools import chain, repeat
 from typing import Final
 
-from services.recovery.core.steps.operations import Kill, KillIdle, WaitForLongWrites
+from services.recovery.core.model.operations import Kill, KillIdle, WaitForLongWrites
 from services.recovery.execute.session import MAY_NOT_KILL, NO_SUCH_SESSION, ApplicationSession, OpenWrite
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, describe

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from services.recovery.core.steps.operations import AllowWriteTransactions, KillSessions, Operations, SetOfflineMode
+from services.recovery.core.model.operations import AllowWriteTransactions, KillSessions, Operations, SetOfflineMode
 from services.recovery.execute.session import Session
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, application_sessions, end_application_sessions

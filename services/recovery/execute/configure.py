@@ -4,10 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
-from services.recovery.core.servers.positions import applied_all, has_received
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     EndDegradation,
     InjectEmpty,
     InstallSemiSync,
@@ -19,6 +16,9 @@ from services.recovery.core.steps.operations import (
     StartReplica,
     StopReplica,
 )
+from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
+from services.recovery.core.servers.positions import applied_all, has_received
+from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.channels import when_applied
 from services.recovery.execute.interpreter import await_replicating
 from services.recovery.execute.waiting import polls

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from services.recovery.core.model.operations import ChangeSource
 from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import ChangeSource
 from services.recovery.execute.interpreter import copied_channel
 from services.recovery.execute.work import AnyWork
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from services.recovery.core.model import sequences
+from services.recovery.core.model.operations import ChangeSource, EnableEvent
 from services.recovery.core.servers.positions import channel_from, kept, salvage
-from services.recovery.core.steps import sequences
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.detach import detach_operations
-from services.recovery.core.steps.operations import ChangeSource, EnableEvent
 from services.recovery.execute.channels import when_applied
 from services.recovery.execute.promote import send_events
 from services.recovery.execute.work import AnyWork, StepFailed

@@ -23,6 +23,7 @@ from services.recovery.core.cluster.situation import unreadable
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
+from services.recovery.core.model.operations import Wait
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.changes.context import ServerDetails
@@ -41,7 +42,6 @@ from services.recovery.core.steps.detach import DetachCommand
 from services.recovery.core.steps.fence import FenceCommand, FenceResult
 from services.recovery.core.steps.freeze import FreezeCommand
 from services.recovery.core.steps.log_in import LogInCommand
-from services.recovery.core.steps.operations import Wait
 from services.recovery.core.steps.preflight import PreflightCommand
 from services.recovery.core.steps.promote import PromoteCommand
 from services.recovery.core.steps.read_only import MakeReadOnlyCommand, MakeWritableCommand

@@ -26,10 +26,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.model.step import StepState
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.fence import FenceCommand, FenceResult, fence_operations
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     AllowWriteTransactions,
     Kill,
     KillSessions,
@@ -41,6 +38,9 @@ from services.recovery.core.steps.operations import (
     SetReadOnly,
     SetSemiSync,
 )
+from services.recovery.core.model.step import StepState
+from services.recovery.core.steps.command import StepResult
+from services.recovery.core.steps.fence import FenceCommand, FenceResult, fence_operations
 from services.recovery.execute.privileged_clients import (
     WATCH,
     StillWritten,

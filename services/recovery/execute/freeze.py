@@ -10,12 +10,12 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
+from services.recovery.core.model.operations import Operation
+from services.recovery.core.model.sequences import stop_receiving
 from services.recovery.core.model.step import StepState
 from services.recovery.core.servers.positions import applied_all, by_position, channel_from, received, received_position
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.freeze import FreezeCommand
-from services.recovery.core.steps.operations import Operation
-from services.recovery.core.steps.sequences import stop_receiving
 from services.recovery.execute.applier import may_have_partial_transaction, trim_relay_log
 from services.recovery.execute.channels import receives, why_not_applying
 from services.recovery.execute.session import Ahead

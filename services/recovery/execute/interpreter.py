@@ -12,10 +12,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.model.step import StepKind
-from services.recovery.core.servers.positions import applied_all, channel_from
-from services.recovery.core.servers.replicate_from import UNKNOWN_HOST, changed_settings
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     ChangeSource,
     ExpectPassword,
     ExpectSource,
@@ -39,6 +36,9 @@ from services.recovery.core.steps.operations import (
     WaitForTransactions,
     channel_named,
 )
+from services.recovery.core.model.step import StepKind
+from services.recovery.core.servers.positions import applied_all, channel_from
+from services.recovery.core.servers.replicate_from import UNKNOWN_HOST, changed_settings
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import has_reached
 from services.recovery.execute.channels import change_to_address, has_executed, thread_errors, why_not_applying

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from services.recovery.core.model.operations import WaitForTransactions
 from services.recovery.core.model.step import StepState
 from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.log_in import is_visit
-from services.recovery.core.steps.operations import WaitForTransactions
 from services.recovery.execute.interpreter import interpret
 from services.recovery.execute.work import AnyWork, StepFailed
 

@@ -18,9 +18,9 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.model.operations import Operations, RefuseAllWrites, SetReadLock, StartReplica, Threads
 from services.recovery.core.model.step import StepState
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import Operations, RefuseAllWrites, SetReadLock, StartReplica, Threads
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, is_applying, keep_read_lock
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed

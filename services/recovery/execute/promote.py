@@ -6,10 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.model.step import StepState
-from services.recovery.core.safety.loss import flushes_each_commit
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     ChangeSource,
     EnableEvent,
     Operations,
@@ -20,6 +17,9 @@ from services.recovery.core.steps.operations import (
     StopReplica,
     apply_all,
 )
+from services.recovery.core.model.step import StepState
+from services.recovery.core.safety.loss import flushes_each_commit
+from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.promote import PromoteCommand, PromoteResult
 from services.recovery.execute.commits import admit_writes, release_locks
 from services.recovery.execute.session import Ahead

@@ -9,6 +9,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.errors import HoldOver
+from services.recovery.core.model.operations import PLUGIN_LIBRARIES, AllowDonor, Clone, InstallPlugin, SetReadOnly
 from services.recovery.core.model.step import StepState
 from services.recovery.core.servers.agents import tail_export_command
 from services.recovery.core.servers.copies import (
@@ -28,7 +29,6 @@ from services.recovery.core.servers.inventory import (
     with_parents,
 )
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import PLUGIN_LIBRARIES, AllowDonor, Clone, InstallPlugin, SetReadOnly
 from services.recovery.core.steps.rebuild import (
     MAX_RESTART_S,
     CompareCommand,

@@ -5,12 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
-from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.positions import applied_all, channel_from, executed, received, unapplied, without
-from services.recovery.core.servers.replicate_from import changed_settings, configured_delay
-from services.recovery.core.steps import sequences
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model import sequences
+from services.recovery.core.model.operations import (
     ChangeSource,
     Operations,
     SetSemiSync,
@@ -19,6 +15,10 @@ from services.recovery.core.steps.operations import (
     Threads,
     started_threads,
 )
+from services.recovery.core.model.step import StepState
+from services.recovery.core.servers.positions import applied_all, channel_from, executed, received, unapplied, without
+from services.recovery.core.servers.replicate_from import changed_settings, configured_delay
+from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.repoint import BacklogResult, ErrantResult, RepointCommand, UnfencedResult
 from services.recovery.execute.applier import MIN_LONG_BACKLOG, await_position, has_reached, is_exactly_at
 from services.recovery.execute.channels import receives, thread_errors, when_applied

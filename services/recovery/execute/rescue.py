@@ -8,9 +8,9 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.errors import HoldOver
+from services.recovery.core.model.operations import StartReplica, StartRescue, StopReplica, Threads
 from services.recovery.core.servers.positions import executed, missing, union, without
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import StartReplica, StartRescue, StopReplica, Threads
 from services.recovery.core.steps.rescue import RescueCommand
 from services.recovery.execute.applier import unblock_applier
 from services.recovery.execute.channels import thread_errors

@@ -5,9 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import NamedTuple
 
-from services.recovery.core.procedures.upstream import spent_channels
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     ConnectUpstream,
     ExpectPassword,
     Operations,
@@ -16,12 +14,14 @@ from services.recovery.core.steps.operations import (
     SetFilters,
     StopReplica,
 )
+from services.recovery.core.procedures.upstream import spent_channels
+from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.accounts import Credentials, PasswordMissing
 from services.recovery.execute.session import Session
 from services.recovery.execute.work import AnyWork, StepFailed
+from services.shared.replication.upstreams import channel_option
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
-from services.shared.topology.upstreams import channel_option
 
 
 def change_upstreams(work: AnyWork) -> StepResult:

@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.model.operations import Threads, started_threads
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.servers.positions import channel_from, received, without
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import Threads, started_threads
 from services.recovery.core.steps.verify import DifferenceResult, Transfer, VerifyCommand, VerifyResult
 from services.recovery.execute.channels import thread_errors
 from services.shared.mysql.extra_transactions import Has, compare, without_writer

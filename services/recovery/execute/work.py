@@ -14,10 +14,7 @@ from functools import partial
 from typing import Final, Generic, TypeVar
 
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.servers.replicate_from import endpoint_for
-from services.recovery.core.steps.command import Command, StepResult
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     AdmitWrites,
     ChangeSource,
     ConnectUpstream,
@@ -38,6 +35,9 @@ from services.recovery.core.steps.operations import (
     Threads,
     sql_of,
 )
+from services.recovery.core.model.step import StepKind, StepState
+from services.recovery.core.servers.replicate_from import endpoint_for
+from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.execute.accounts import Credentials
 from services.recovery.execute.adapter import Adapter
 from services.recovery.execute.session import Ahead, Client, Session

@@ -11,13 +11,13 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import AgentReport
 
+from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.procedures.rebuild import is_cloned, may_use_agents
 from services.recovery.core.servers.agents import verification_of, why_cannot_fetch
 from services.recovery.core.servers.copies import (
     CopyHosts,
     why_agents_cannot_copy,
 )
-from services.recovery.core.steps.operations import dialect_of
 from services.recovery.health.group import not_ready
 from services.recovery.health.verdict import problem
 from services.shared.registry.policy import Policy

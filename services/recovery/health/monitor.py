@@ -69,10 +69,10 @@ from services.recovery.messages.convert import (
 )
 from services.shared.advice.advice import Advice, WaitUntil
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
+from services.shared.mapping import duration_to_proto, time_to_proto
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import Policy
 from services.shared.runtime.clock import monotonic_s, thread_cpu_s, utc_now
-from services.shared.runtime.mapping import duration_to_proto, time_to_proto
 from services.shared.runtime.watching import WatchEnded, Watchers
 from services.shared.topology.convert import upstream_to_proto
 from services.shared.topology.findings import FindingKind

@@ -22,17 +22,17 @@ from services.recovery.core.decision.registry_gates import Closed
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
+from services.recovery.core.model.operations import (
+    EnableEvent,
+    dialect_of,
+    sql_of,
+)
 from services.recovery.core.model.plan import Loss, LossState, Plan
 from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.procedures.side_effects import SideEffects
-from services.recovery.core.steps.operations import (
-    EnableEvent,
-    dialect_of,
-    sql_of,
-)
 from services.recovery.health.group import not_ready
 from services.recovery.health.replicas import no_ready_replica, server_problems
 from services.recovery.health.verdict import condition_of

@@ -9,8 +9,8 @@ from primacy.recovery.v1.health_pb2 import ReplicaVerdict
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.health.group import not_ready
+from services.shared.replication.readiness import Grade, Harm, Verdict, any_by_gtid, reasons_of, text_of
 from services.shared.topology.instance import Instance
-from services.shared.topology.readiness import Grade, Harm, Verdict, any_by_gtid, reasons_of, text_of
 from services.shared.topology.shortfall import Lack
 
 

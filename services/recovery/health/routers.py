@@ -17,11 +17,11 @@ from primacy.recovery.v1.health_pb2 import Router
 from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.recovery.core.model import advised
+from services.recovery.core.model.errors import ROUTER_FAILING
 from services.recovery.health.verdict import problem
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.topology.key import InstanceKey
 
-ROUTER_FAILING: Final = "router-failing"
 _FOLLOWING, _FAILING = RouterReport.STATE_FOLLOWING, RouterReport.STATE_FAILING
 _SILENT, _UNMATCHED = RouterReport.STATE_SILENT, RouterReport.STATE_UNMATCHED
 _BY_CLARITY: Final = (_FAILING, _UNMATCHED, RouterReport.STATE_REFUSED, RouterReport.STATE_NOT_UPDATED, _SILENT)

@@ -20,12 +20,12 @@ from services.recovery.core.advice.rejoin import needs_account
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.decision.healing import HEALTHY_FOR, healable_promotions, is_back, lost_nothing
 from services.recovery.core.model.finding import RECOVERABLE, BlockedFinding, BlockerKind, Finding
+from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.procedures.rebuild import is_cloned
 from services.recovery.core.safety.loss import with_actual_loss
-from services.recovery.core.steps.operations import dialect_of
 from services.recovery.health.readiness import RECOVERY_BLOCKED
 from services.recovery.health.sentences import LossPhrase, Sentence, age_text, names_text, span_text
 from services.recovery.health.verdict import PENDING_FOR, cause_of, causes_of, is_accepted_without_failover

@@ -15,7 +15,7 @@ from services.recovery.controller.state import NodeState
 from services.recovery.health.verdict import is_explained_by, type_name, verdict_of
 from services.recovery.integrations.reporter import PREFIX
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.telemetry import add_gauge
+from services.shared.runtime.telemetry.providers import add_gauge
 
 
 def add_health_gauges(

@@ -28,12 +28,12 @@ from services.recovery.integrations.notifications.notifier import Notifier
 from services.recovery.integrations.traces.spans import detection_of, trace_of
 from services.recovery.ports import CallHook, SideEffectHandler
 from services.shared.runtime.clock import monotonic_s, utc_now
-from services.shared.runtime.spans import PastSpan
-from services.shared.runtime.telemetry import add_gauge, conventional
+from services.shared.runtime.telemetry.providers import add_gauge, conventional
+from services.shared.runtime.telemetry.spans import PastSpan
 from services.shared.topology.instance import Instance
 
 if TYPE_CHECKING:
-    from services.shared.runtime.tracing import Tracing
+    from services.shared.runtime.telemetry.tracing import Tracing
 
 log = logging.getLogger(__name__)
 

@@ -23,22 +23,12 @@ from primacy.recovery.v1 import health_pb2, policy_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.controller.policy import EffectiveState
-from services.recovery.core.cluster.record import (
-    LONGEST_POSITION,
-    Closure,
-    ClusterRecord,
-    Drain,
-    EffectKind,
-    MemberRecord,
-    Pause,
-    ServerEffect,
-    StopCause,
-)
 from services.recovery.core.decision.attempts import Attempt
 from services.recovery.core.decision.standbys import Standby
 from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.finding import BlockedFinding, ConsensusLeader, Finding, GateState
+from services.recovery.core.model.operations import Operation, Operations, Wait, sql_of
 from services.recovery.core.model.plan import (
     AcknowledgedTransactions,
     CandidateVerdict,
@@ -59,14 +49,20 @@ from services.recovery.core.model.recovery import (
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.model.verification import Verification
 from services.recovery.core.procedures.changes.procedure import has_no_effect, last_attempt
+from services.recovery.core.servers.record import (
+    LONGEST_POSITION,
+    Closure,
+    ClusterRecord,
+    Drain,
+    EffectKind,
+    MemberRecord,
+    Pause,
+    ServerEffect,
+    StopCause,
+)
 from services.recovery.core.steps.catalogue import command_class
-from services.recovery.core.steps.operations import Operation, Operations, Wait, sql_of
 from services.shared.advice.convert import advice_from_proto
-from services.shared.mysql.dialect import Dialect
-from services.shared.mysql.gtid import LONGEST_TEXT, abbreviated
-from services.shared.registry.observers import Observation, Observer, ObserverStanding
-from services.shared.registry.policy import policy_to_proto
-from services.shared.runtime.mapping import (
+from services.shared.mapping import (
     Pair,
     convert_with,
     duration_from_proto,
@@ -76,6 +72,10 @@ from services.shared.runtime.mapping import (
     time_from_proto,
     time_to_proto,
 )
+from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.gtid import LONGEST_TEXT, abbreviated
+from services.shared.registry.observers import Observation, Observer, ObserverStanding
+from services.shared.registry.policy import policy_to_proto
 from services.shared.topology.channel import Upstream
 from services.shared.topology.convert import key_from_proto, upstream_from_proto, upstream_to_proto
 from services.shared.topology.findings import FindingKind

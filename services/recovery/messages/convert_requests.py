@@ -23,13 +23,13 @@ from services.recovery.core.model.recovery import Precondition, RecoveryOptions,
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.messages.convert import FINDING_KINDS, kind_from_proto, state_from_proto
 from services.shared.advice.convert import advice_from_proto
-from services.shared.runtime.callers import current_caller
+from services.shared.mapping import duration_from_proto
 from services.shared.runtime.errors import InvalidField, parse_all
-from services.shared.runtime.mapping import duration_from_proto
-from services.shared.runtime.paging import Place
-from services.shared.topology import requests
+from services.shared.runtime.rpc import requests
+from services.shared.runtime.rpc.paging import Place
+from services.shared.runtime.rpc.requests import Parser, key_from_request, words_from_request
+from services.shared.runtime.security.callers import current_caller
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.requests import Parser, key_from_request, words_from_request
 
 _LONGEST: Final = timedelta(seconds=60)
 _LONGEST_CHANNEL: Final = 64

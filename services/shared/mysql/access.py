@@ -9,10 +9,10 @@ from typing import Literal, Self
 from pydantic import Field, model_validator
 
 from services.shared.mysql.connect import ConnectionSettings
-from services.shared.runtime.reloading import Reloading
-from services.shared.runtime.settings import Duration, ServiceSettings
+from services.shared.runtime.config.reloading import Reloading
+from services.shared.runtime.config.settings import Duration, ServiceSettings
+from services.shared.runtime.config.values import read_secret
 from services.shared.runtime.tls_socket import TlsSocket
-from services.shared.runtime.values import read_secret
 
 
 def tls_context(ca_file: Path | None, *, verify_names: bool) -> ssl.SSLContext:

@@ -11,7 +11,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from primacy.consensus.v1 import registry_pb2_grpc
 
 from services.shared.registry.items import Registry
-from services.shared.runtime.grpc_client import follow
+from services.shared.runtime.rpc.grpc_client import follow
 
 
 class RegistryClient:

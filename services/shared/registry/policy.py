@@ -19,8 +19,8 @@ from google.protobuf.json_format import MessageToDict
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.shared.group_version import GroupVersion
+from services.shared.mapping import mapping
 from services.shared.registry.items import Scope, author, scopes_of
-from services.shared.runtime.mapping import mapping
 from services.shared.topology.key import InstanceKey
 
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Final
 
-from services.shared.runtime.values import parse_duration
+from services.shared.runtime.config.values import parse_duration
 
 ANALYSIS: Final = "analysis."
 """Prefix of the limits of analysis."""

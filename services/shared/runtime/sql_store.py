@@ -18,8 +18,8 @@ from google.protobuf.message import DecodeError
 from sqlalchemy.exc import SQLAlchemyError
 from sqlalchemy.pool import StaticPool
 
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.settings import ServiceSettings
 
 log = logging.getLogger(__name__)
 

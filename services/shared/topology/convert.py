@@ -10,7 +10,7 @@ from functools import lru_cache
 from primacy.discovery.v1 import discovery_pb2
 from primacy.topology.v1 import topology_pb2 as pb
 
-from services.shared.runtime.mapping import convert_with, enum_mapping, mapping, time_from_proto, time_to_proto
+from services.shared.mapping import convert_with, enum_mapping, mapping, time_from_proto, time_to_proto
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, Upstream
 from services.shared.topology.drift import Drift
 from services.shared.topology.instance import Instance, PromotionRule

@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 import grpc
 
 from lab.nodes.consensus_group import Group, MemberProcess
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.status import parse_error
 
 T = TypeVar("T")
 

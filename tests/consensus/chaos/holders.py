@@ -14,7 +14,7 @@ from primacy.consensus.v1 import journal_pb2, lease_pb2
 
 from lab.nodes.consensus_group import LEASE, NOT_FORWARDED, MemberProcess, new_id, register
 from services.shared.runtime.clock import boottime_ns
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.status import parse_error
 from tests.consensus.chaos.group_client import changed_nothing
 from tests.consensus.proof.history import History
 from tests.consensus.proof.models import Acquire, Check, Granted, Held, Release

@@ -22,7 +22,7 @@ from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 
 from services.shared.runtime.clock import boottime_ns
-from services.shared.runtime.grpc_client import open_channel
+from services.shared.runtime.rpc.grpc_client import open_channel
 
 _CALL_S: Final = 0.3
 _RETRY_S: Final = 0.01

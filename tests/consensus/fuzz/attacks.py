@@ -16,7 +16,7 @@ from typing import Any, Final
 import grpc
 from primacy.consensus.v1 import raft_pb2 as pb
 
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.status import parse_error
 
 _WITHIN_S: Final = 5.0
 _PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"

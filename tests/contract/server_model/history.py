@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.steps import operations as op
+from services.recovery.core.model import operations as op
 from services.shared.mysql.change_source import ChannelConfig
 from services.shared.topology.channel import ChannelSettings
 from services.shared.topology.key import InstanceKey

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from services.recovery.core.steps import operations as op
+from services.recovery.core.model import operations as op
 from services.shared.mysql.errors import MysqlError, StatementFailed
 from tests.contract.server_model.history import HOUR, NAMES, Action, Cause, Event, History, Send, Write
 from tests.contract.server_model.state import OPTIONAL, Names, Outcome, State, outcome_name, read, state_of

@@ -17,9 +17,9 @@ from pymysql.cursors import DictCursor
 
 from lab import Account, Fleet, Lab, LabInstance, TcpProxy
 from lab.eventually import eventually
-from services.discovery.core.schedule import Pool
+from services.discovery.core.scheduling.schedule import Pool
 from services.discovery.probe.prober import PymysqlProber
-from services.recovery.core.steps import operations as op
+from services.recovery.core.model import operations as op
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.dialect import MASK, Dialect, literal
 from services.shared.mysql.errors import ConnectionLost, ServerUnreachable, error_kind

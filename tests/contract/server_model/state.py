@@ -10,7 +10,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.discovery.core.model import ProbeDepth, ProbeFailure
-from services.discovery.core.schedule import Pool, Rank, Slot
+from services.discovery.core.scheduling.schedule import Pool, Rank, Slot
 from services.discovery.ports import Prober
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance

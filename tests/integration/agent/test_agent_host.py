@@ -28,7 +28,7 @@ from lab.replication import executed_gtids
 from lab.tls import unverified
 from services.agent.settings import read_settings
 from services.shared.runtime.clock import boottime_ns
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from tests.support.impostor import impostor
 from tests.support.recovery.lab_world import insert
 

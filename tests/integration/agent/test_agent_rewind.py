@@ -32,7 +32,7 @@ from services.recovery.export.rolled_back import first_committed
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.gtid import difference
 from services.shared.registry.policy import Durability
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 

@@ -14,7 +14,7 @@ from primacy.analysis.v1 import analysis_pb2 as pb
 from primacy.consensus.v1 import journal_pb2, registry_pb2
 
 from lab.eventually import eventually
-from services.shared.runtime.mapping import time_to_proto
+from services.shared.mapping import time_to_proto
 from services.shared.topology.convert import key_to_proto
 from tests.integration.analysis.conftest import Analysis, FakeDiscovery
 from tests.unit.analysis.builders import PRIMARY, State, a_primary, a_replica, a_topology, at

@@ -17,7 +17,7 @@ from primacy.analysis.v1 import analysis_pb2 as pb
 
 from lab.eventually import eventually
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.status import parse_error
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import Downtime
 from services.shared.topology.key import InstanceKey

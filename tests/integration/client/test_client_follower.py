@@ -16,7 +16,7 @@ from primacy.consensus.v1.access_pb2_grpc import AccessServiceStub
 from lab.eventually import eventually
 from lab.nodes.certificates import Authority
 from lab.nodes.consensus_group import Group, MemberProcess, acquire, consensus_group, new_id
-from services.shared.runtime.trust import token_digest
+from services.shared.runtime.security.trust import token_digest
 from tests.integration.client.scripted_primary import ScriptedPrimaryService
 from tests.integration.consensus.test_consensus_tls import equip
 

@@ -11,7 +11,7 @@ from primacy.consensus.v1 import lease_pb2, primary_pb2, state_pb2
 
 from lab.eventually import eventually
 from lab.nodes.consensus_group import Group, MemberProcess, acquire, new_id
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.status import parse_error
 
 _PAUSE_S = 0.005
 """Between two rounds: without it the writer alone would keep a core busy."""

@@ -30,8 +30,8 @@ from lab.nodes.consensus_group import (
     register,
 )
 from services.consensus.core.state.journal import MAX_CLOSED
-from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.status import RemoteError, parse_error
+from services.shared.runtime.rpc.grpc_client import open_channel
+from services.shared.runtime.rpc.status import RemoteError, parse_error
 from services.shared.topology.convert import key_from_proto
 from tests.integration.consensus.operating import reaches
 

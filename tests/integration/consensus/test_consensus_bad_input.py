@@ -15,7 +15,7 @@ from primacy.consensus.v1 import raft_pb2_grpc as pb_grpc
 
 from lab.eventually import eventually
 from lab.nodes.consensus_group import STEADY, Group, MemberProcess, consensus_group
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.status import parse_error
 from tests.consensus.fuzz.attacks import OVERSIZE
 from tests.consensus.fuzz.campaign import resident_kb, target_of
 

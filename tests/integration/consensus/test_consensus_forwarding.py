@@ -10,7 +10,7 @@ import pytest
 from primacy.consensus.v1 import primary_pb2, state_pb2
 
 from lab.nodes.consensus_group import STEADY, Group, acquire, consensus_group, new_id, register
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.status import parse_error
 
 
 @pytest.fixture

@@ -9,7 +9,7 @@ import pytest
 from primacy.consensus.v1 import journal_pb2, lease_pb2
 
 from lab.nodes.consensus_group import LEASE, STEADY, acquire, consensus_group, new_id, read, register
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.status import parse_error
 from tests.integration.consensus.operating import reaches
 
 

@@ -9,9 +9,9 @@ import grpc
 
 from lab.eventually import eventually
 from lab.nodes.consensus_group import MemberProcess, consensus_group
-from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.peers import Peers
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.rpc.grpc_client import open_channel
+from services.shared.runtime.rpc.peers import Peers
 from tests.integration.consensus.operating import add
 
 

@@ -29,7 +29,7 @@ from lab.nodes.consensus_group import (
     read,
     register,
 )
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.status import parse_error
 from tests.integration.consensus.operating import Writer, add, all_vote, described, reaches, stored, voters
 
 """How soon a watch shows a change."""

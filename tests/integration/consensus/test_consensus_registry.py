@@ -19,7 +19,7 @@ from primacy.topology.v1 import topology_pb2
 from lab.eventually import eventually
 from lab.nodes.consensus_group import STEADY, MemberProcess, acquire, consensus_group, new_id, read
 from services.shared.registry.policy import values_of
-from services.shared.runtime.status import RemoteError, parse_error
+from services.shared.runtime.rpc.status import RemoteError, parse_error
 from services.shared.topology.convert import key_from_proto
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from primacy.consensus.v1 import journal_pb2, primary_pb2
 from lab.eventually import eventually
 from lab.nodes.consensus_group import STEADY, acquire, consensus_group, health, register
 from lab.small_disk import small_disk
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.status import parse_error
 
 
 async def test_leader_whose_database_is_locked_gives_way_and_comes_back(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from primacy.consensus.v1 import consensus_pb2 as pb
 
 from lab.eventually import eventually
 from lab.nodes.consensus_group import Group, MemberProcess, consensus_group
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.status import parse_error
 from tests.integration.consensus.operating import Writer, add
 
 SPOKEN = "PRIMACY_CONSENSUS_MAX_GROUP_VERSION"

@@ -33,10 +33,10 @@ from primacy.recovery.v1 import (
     topology_pb2_grpc,
 )
 
+from services.shared.runtime.config.nodes import NodeAddress, Service
+from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.errors import DomainError
-from services.shared.runtime.grpc_server import GrpcServer
-from services.shared.runtime.nodes import NodeAddress, Service
-from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.rpc.grpc_server import GrpcServer
 
 SILENCE = object()
 FOLLOWER = consensus_pb2.GetStatusResponse(term=2, leader=consensus_pb2.Member(name="node9"), applied_index=9)

@@ -16,8 +16,8 @@ from primacy.topology.v1 import topology_pb2 as shared
 from lab.eventually import eventually
 from lab.nodes.suite import free_base_port
 from services.ctl.__main__ import run
+from services.shared.runtime.config.nodes import NodeAddress
 from services.shared.runtime.errors import NoLeader
-from services.shared.runtime.nodes import NodeAddress
 from tests.integration.ctl.ctl_world import FakeNode, running
 
 A, B = "a:3306", "b:3306"

@@ -11,8 +11,8 @@ from primacy.consensus.v1 import consensus_pb2, primary_pb2
 from lab.nodes.suite import free_base_port
 from services.ctl.client import PRIMARIES, Call, Suite
 from services.ctl.failure import CtlError, Exit
+from services.shared.runtime.config.nodes import NodeAddress, Service
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, NoLeader, NotLeader
-from services.shared.runtime.nodes import NodeAddress, Service
 from tests.integration.ctl.ctl_world import FOLLOWER, SILENCE, FakeNode, running
 
 LIST = PRIMARIES.call(lambda stub: stub.ListPrimaries, primary_pb2.ListPrimariesRequest())

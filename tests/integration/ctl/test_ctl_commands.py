@@ -24,8 +24,8 @@ from primacy.topology.v1 import topology_pb2
 from lab.eventually import eventually
 from lab.nodes.command_line import Done, primacy
 from lab.nodes.suite import free_base_port
+from services.shared.runtime.config.nodes import NodeAddress, Service
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown, InvalidField, NoLeader, NotLeader
-from services.shared.runtime.nodes import NodeAddress, Service
 from tests.integration.ctl.ctl_world import SILENCE, FakeNode, running
 
 P = "p:3306"

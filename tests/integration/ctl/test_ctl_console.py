@@ -7,7 +7,7 @@ from pathlib import Path
 
 from lab.nodes.command_line import primacy
 from lab.nodes.suite import free_base_port
-from services.shared.runtime.nodes import NodeAddress
+from services.shared.runtime.config.nodes import NodeAddress
 from tests.integration.ctl.ctl_world import FakeNode, running
 
 _BROWSER = """#!/bin/sh

@@ -30,7 +30,7 @@ from lab.nodes.command_line import primacy
 from lab.ports import ports_in_a_row
 from services.ctl.failure import Exit
 from services.ctl.views.haproxy import SCRIPT, script
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from tests.support.hosts import Host, Hosts, hosts_in
 from tests.support.thief import Thief
 

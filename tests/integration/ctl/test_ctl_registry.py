@@ -13,7 +13,7 @@ import pytest_asyncio
 
 from lab.nodes.consensus_group import consensus_group, new_id
 from services.ctl.__main__ import run
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -28,7 +28,9 @@ from services.agent.settings import FILE_VARIABLE, read_settings
 from services.ctl.certificates import Authority
 from services.ctl.enrollment import enroll, signing_request
 from services.ctl.failure import CtlError
-from services.shared.runtime.certificates import (
+from services.shared.runtime.clock import utc_now
+from services.shared.runtime.config.nodes import NodeAddress, Service
+from services.shared.runtime.security.certificates import (
     AGENT_LIFETIME,
     NODE_LIFETIME,
     PrivateKey,
@@ -37,9 +39,7 @@ from services.shared.runtime.certificates import (
     new_key,
     read_key,
 )
-from services.shared.runtime.clock import utc_now
-from services.shared.runtime.enrollment import PATH, Enrollment, EnrollmentRequest, Invitation, authority_pin
-from services.shared.runtime.nodes import NodeAddress, Service
+from services.shared.runtime.security.enrollment import PATH, Enrollment, EnrollmentRequest, Invitation, authority_pin
 from tests.support.hosts import Host, Hosts, hosts_in
 
 pytestmark = pytest.mark.timeout(600)

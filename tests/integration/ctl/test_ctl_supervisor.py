@@ -15,7 +15,7 @@ from lab.eventually import eventually
 from lab.nodes.suite import free_base_port
 from services.ctl.up.layout import ProcessSpec
 from services.ctl.up.supervisor import Event, EventKind, Supervisor
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 
 LISTEN = """
 import signal, socket, sys, time

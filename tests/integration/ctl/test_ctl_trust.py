@@ -20,11 +20,11 @@ from lab.eventually import eventually
 from services.ctl.certificates import Certificate
 from services.ctl.failure import CtlError
 from services.gateway.wrong_tokens import BURST
-from services.shared.runtime.certificates import key_pem, names_in, new_key, read_key
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.enrollment import Invitation
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.rpc.status import parse_error
+from services.shared.runtime.security.certificates import key_pem, names_in, new_key, read_key
+from services.shared.runtime.security.enrollment import Invitation
 from tests.integration.ctl.test_ctl_setup import redeem, refusal, verify_strictly
 from tests.support.hosts import Host, Hosts, hosts_in
 from tests.support.http import client_tls, fetch

@@ -13,7 +13,7 @@ from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2_grpc
 
 from lab.eventually import eventually
-from services.shared.runtime.status import RemoteError, parse_error
+from services.shared.runtime.rpc.status import RemoteError, parse_error
 from services.shared.topology.convert import (
     cluster_from_proto,
     instance_from_proto,

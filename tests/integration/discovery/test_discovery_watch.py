@@ -10,9 +10,9 @@ import pytest
 from lab import Lab, LabInstance
 from lab.eventually import eventually
 from lab.writer import Writer
-from services.discovery.core.baseline import Response, origin_of
 from services.discovery.core.model import ProbeDepth
-from services.discovery.core.schedule import Pool, Rank, Slot
+from services.discovery.core.scheduling.baseline import Response, origin_of
+from services.discovery.core.scheduling.schedule import Pool, Rank, Slot
 from services.discovery.probe.prober import PymysqlProber
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.clock import SteadyClock, utc_now

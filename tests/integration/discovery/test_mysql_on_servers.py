@@ -16,9 +16,9 @@ from pymysql.constants import COMMAND
 
 from lab import Account, Lab, LabInstance
 from lab.eventually import eventually
-from services.discovery.core.classification import Classification, Classifiers
+from services.discovery.core.clusters.classification import Classification, Classifiers
 from services.discovery.core.model import ProbeDepth
-from services.discovery.core.statements import SELECT_DUMP_UUIDS, statements_for
+from services.discovery.core.probes.statements import SELECT_DUMP_UUIDS, statements_for
 from services.discovery.probe.operator_queries import OperatorQueries
 from services.shared.mysql.access import tls_context
 from services.shared.mysql.change_source import ChannelConfig, change_source

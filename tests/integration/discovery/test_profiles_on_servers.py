@@ -11,7 +11,7 @@ import pytest
 from lab import Lab
 from lab.nodes.certificates import Authority
 from lab.replication import execute_unlogged
-from services.discovery.core.shortfalls import ClusterComparison
+from services.discovery.core.detectors.shortfalls import ClusterComparison
 from services.discovery.probe.profiles import MysqlProfiles
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.clock import utc_now

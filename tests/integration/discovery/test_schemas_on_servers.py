@@ -14,7 +14,7 @@ from lab import Fleet, Lab
 from lab.accounts import Account
 from lab.dump import reload_from_dump
 from lab.replication import change_unlogged
-from services.discovery.core.shortfalls import ClusterComparison
+from services.discovery.core.detectors.shortfalls import ClusterComparison
 from services.discovery.probe.profiles import MysqlProfiles
 from services.discovery.schemas import ClusterSchemas
 from services.shared.mysql.connect import ConnectionSettings

@@ -25,9 +25,9 @@ from services.analysis.core.checks.outages import discovery_of
 from services.gateway.rpc import Method, public_methods
 from services.recovery.core.model import advised
 from services.shared.advice.advice import Advice, Request
+from services.shared.mapping import time_to_proto
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Durability, Mode
-from services.shared.runtime.mapping import time_to_proto
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.key import InstanceKey
 

@@ -16,6 +16,7 @@ from pymysql.constants.COMMAND import COM_QUERY
 from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
 from lab.replication import executed_gtids, has_applied, replicate
+from services.recovery.core.model.operations import Operation, SetReadOnly, SetSemiSync, dialect_of, sql_of
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.servers.positions import executed
@@ -23,7 +24,6 @@ from services.recovery.core.steps.block import block_step
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.fence import fence_step, lock_out_step
-from services.recovery.core.steps.operations import Operation, SetReadOnly, SetSemiSync, dialect_of, sql_of
 from services.recovery.core.steps.suspend import import_step
 from services.recovery.core.steps.verify import Transfer, VerifyCommand, VerifyResult, verify_step
 from services.shared.registry.policy import DEFAULT_POLICY, LossRule

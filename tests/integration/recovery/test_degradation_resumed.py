@@ -14,8 +14,8 @@ import pytest
 
 from lab import Flavor, Lab
 from lab.eventually import eventually
+from services.recovery.core.model.operations import EndDegradation
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.steps.operations import EndDegradation
 from services.shared.registry.policy import DEFAULT_POLICY, Durability
 from services.shared.runtime.clock import utc_now
 from tests.support.recovery.lab_world import LabWorld, insert, key_of, new_recovery

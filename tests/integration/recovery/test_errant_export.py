@@ -20,7 +20,7 @@ from services.recovery.export.files import Export, export_to_directory
 from services.recovery.export.transactions import changes_data
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.dialect import Dialect
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 

@@ -16,9 +16,9 @@ from lab.eventually import eventually
 from lab.nodes.outcome import fence_of
 from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import fail_receiver, has_unapplied, hold_rows
-from services.shared.runtime.forwarding import NEVER
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.rpc.forwarding import NEVER
+from services.shared.runtime.rpc.status import parse_error
 
 
 def endpoint(instance: LabInstance) -> str:

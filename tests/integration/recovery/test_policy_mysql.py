@@ -21,8 +21,8 @@ from primacy.recovery.v1 import topology_pb2 as change_pb
 from lab import Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.suite import Suite, SuiteNode
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.rpc.status import parse_error
 
 MODES: Final = registry_pb2.Policy
 CHANGING: Final = re.compile(

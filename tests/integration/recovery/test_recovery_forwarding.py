@@ -24,11 +24,11 @@ from services.recovery.api.recovery_server import (
     carrying,
 )
 from services.recovery.core.model.finding import ConsensusLeader
-from services.shared.runtime.forwarding import NEVER, ForwardInterceptor
-from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.grpc_server import GrpcServer
-from services.shared.runtime.settings import ServiceSettings
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.rpc.forwarding import NEVER, ForwardInterceptor
+from services.shared.runtime.rpc.grpc_client import open_channel
+from services.shared.runtime.rpc.grpc_server import GrpcServer
+from services.shared.runtime.rpc.status import parse_error
 from tests.support.recovery.node import FINDING, Node, dead_primary, running
 
 FAILED = "p"

@@ -18,11 +18,11 @@ from primacy.recovery.v1 import recovery_pb2_grpc
 
 from services.recovery.api.recovery_server import ERROR_DOMAIN, ERRORS, SERVICE_NAME, RecoveryServicer
 from services.recovery.core.model.finding import ConsensusLeader
-from services.shared.runtime.forwarding import NEVER
-from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.grpc_server import GrpcServer
-from services.shared.runtime.settings import ServiceSettings
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.rpc.forwarding import NEVER
+from services.shared.runtime.rpc.grpc_client import open_channel
+from services.shared.runtime.rpc.grpc_server import GrpcServer
+from services.shared.runtime.rpc.status import parse_error
 from services.shared.topology.instance import PromotionRule
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import FINDING, Node, dead_primary, running

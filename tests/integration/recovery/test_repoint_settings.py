@@ -12,10 +12,10 @@ import pytest
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from services.ctl.certificates import Authority
+from services.recovery.core.model.operations import StopReplica
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, StepState
 from services.recovery.core.servers.positions import executed
-from services.recovery.core.steps.operations import StopReplica
 from services.recovery.core.steps.repoint import BacklogResult, RepointCommand, repoint_step
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.server import Flavor

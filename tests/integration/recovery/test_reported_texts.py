@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 
 from lab import Flavor, Lab, LabInstance
-from services.recovery.core.steps.operations import ConnectUpstream, ResetReplica, SetFilters, sql_of
+from services.recovery.core.model.operations import ConnectUpstream, ResetReplica, SetFilters, sql_of
 from services.recovery.execute.mysql.adapter import MysqlSession
 from services.recovery.execute.waiting import RetryPolicy
 from services.shared.mysql.change_source import ChannelConfig

@@ -12,7 +12,7 @@ from primacy.recovery.v1 import recovery_pb2 as pb
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.suite import Suite, SuiteNode
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.status import parse_error
 from tests.support.recovery.lab_world import insert, is_writable, rows
 
 

@@ -18,10 +18,10 @@ from services.recovery.api.recovery_server import ERROR_DOMAIN, ERRORS, TOPOLOGY
 from services.recovery.core.model.finding import ConsensusLeader
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import Mode
-from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.grpc_server import GrpcServer
-from services.shared.runtime.settings import ServiceSettings
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.rpc.grpc_client import open_channel
+from services.shared.runtime.rpc.grpc_server import GrpcServer
+from services.shared.runtime.rpc.status import parse_error
 from services.shared.topology.channel import ThreadState
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node, running

@@ -23,7 +23,7 @@ from lab.eventually import eventually
 from lab.nodes.outcome import ended_recovery, recovery_of, writable
 from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import fail_receiver, has_unapplied, hold_rows
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.convert import instance_from_proto
 from tests.support.recovery.lab_world import insert, rows
 

@@ -16,7 +16,7 @@ from lab.eventually import eventually
 from lab.nodes.command_line import primacy
 from lab.nodes.outcome import source_of, writable
 from lab.nodes.suite import Suite
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from tests.support.http import fetch
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]

@@ -17,7 +17,7 @@ from primacy.topology.v1 import topology_pb2
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.suite import Suite, SuiteNode
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.convert import instance_from_proto, key_from_proto
 
 pytestmark = [pytest.mark.timeout(240), pytest.mark.mysql]

@@ -15,7 +15,7 @@ from primacy.recovery.v1.node_report_pb2_grpc import NodeReportServiceStub
 from benchmarks.planned import installed, measure, switch_over
 from lab import Flavor
 from lab.eventually import eventually
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 
 pytestmark = pytest.mark.parametrize(
     "flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor]

@@ -24,7 +24,7 @@ from lab.nodes.outcome import (
 )
 from lab.nodes.suite import Suite
 from lab.writer import Writer
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.rpc.status import parse_error
 
 pytestmark = [pytest.mark.timeout(240)]
 

@@ -17,7 +17,7 @@ from lab.nodes.operator import Operator
 from lab.nodes.outcome import assert_failed_over, fence_of
 from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import replicate
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.convert import key_from_proto
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(240)]

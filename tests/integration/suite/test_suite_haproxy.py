@@ -23,9 +23,9 @@ from lab.nodes.behind_haproxy import Routed, behind_haproxy, haproxy_of
 from lab.nodes.suite import Suite
 from lab.pooled_application import through_proxy
 from services.shared.registry.policy import Durability, Policy
-from services.shared.runtime.nodes import Service
+from services.shared.replication.data_age import DEFAULT_MAX_LAG
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.convert import instance_from_proto
-from services.shared.topology.data_age import DEFAULT_MAX_LAG
 from tests.support.http import fetch
 from tests.support.proxysql import lab_proxysql
 

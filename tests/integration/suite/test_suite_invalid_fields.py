@@ -14,9 +14,9 @@ from grpc_status import rpc_status
 from lab import Lab
 from lab.nodes.command_line import primacy
 from lab.nodes.suite import Suite
-from services.shared.runtime.contract import contract_files, public_method_descriptors
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.status import parse_error
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.rpc.contract import contract_files, public_method_descriptors
+from services.shared.runtime.rpc.status import parse_error
 
 pytestmark = [pytest.mark.timeout(180), pytest.mark.mysql]
 

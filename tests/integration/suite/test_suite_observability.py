@@ -18,7 +18,7 @@ from lab.nodes.outcome import assert_failed_over, ended_recovery
 from lab.nodes.receivers import Figures, Spans, message_receiver, otlp_receiver
 from lab.nodes.suite import Suite
 from lab.ports import ports_in_a_row
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from tests.support.alert_rules import Prometheus, check_alerts, metrics_in_use, panel_queries, promtool, series_of
 
 pytestmark = [pytest.mark.timeout(120), pytest.mark.mysql]

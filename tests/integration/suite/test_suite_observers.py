@@ -18,7 +18,7 @@ from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.outcome import assert_failed_over, ended_recovery, is_writable, recovery_of, writable
 from lab.nodes.suite import Suite, SuiteNode
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.convert import key_to_proto
 from services.shared.topology.key import InstanceKey
 

@@ -13,7 +13,7 @@ import pytest
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.suite import Suite
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.support.http import fetch
 

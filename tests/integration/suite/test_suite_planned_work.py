@@ -19,7 +19,7 @@ from lab.nodes.outcome import assert_conditions
 from lab.replication import is_replicating
 from lab.supervised import supervised
 from lab.writer import Writer
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.integration.suite.test_suite_upgrades import command_for
 

@@ -21,7 +21,7 @@ from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import execute_unlogged
 from lab.writer import Writer
 from services.shared.group_version import MAX_GROUP_VERSION
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from tests.support.release_stores import STORES
 
 _WITHIN_S: Final = 180

@@ -21,7 +21,7 @@ from lab.nodes.outcome import ended_recovery
 from lab.nodes.suite import Suite
 from lab.pooled_application import through_proxy
 from lab.proxy import TcpProxy
-from services.shared.topology.data_age import DEFAULT_MAX_LAG
+from services.shared.replication.data_age import DEFAULT_MAX_LAG
 from tests.support.proxysql import PASSWORD, PROGRAM, READER, WRITER, LabProxysql, lab_proxysql
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(400)]

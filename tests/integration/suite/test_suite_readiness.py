@@ -23,9 +23,9 @@ from lab.writer import Writer
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.privileges import Task
 from services.shared.registry.policy import LossRule
-from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.topology.convert import key_from_proto
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.mysql]

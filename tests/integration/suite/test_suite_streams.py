@@ -23,8 +23,8 @@ from services.consensus.core.state.registry import TRUST_KINDS
 from services.ctl.client import PRIMARIES
 from services.ctl.client import Suite as Client
 from services.gateway.rpc import all_methods
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.roles import REQUIRED
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.security.roles import REQUIRED
 from tests.support.http import fetch
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.mysql]

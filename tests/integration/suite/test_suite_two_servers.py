@@ -24,7 +24,7 @@ from lab.nodes.suite import Suite
 from lab.sites import Layout, OptionFile, deploy, subnet
 from lab.supervised import supervised
 from lab.writer import Writer
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 
 pytestmark = [
     pytest.mark.timeout(400),

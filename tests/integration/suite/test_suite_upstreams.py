@@ -15,7 +15,7 @@ from lab.nodes.operator import Operator, suite_of
 from lab.nodes.suite import Suite
 from lab.replication import is_replicating
 from lab.writer import Writer
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.support.http import fetch
 

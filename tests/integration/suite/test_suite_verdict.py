@@ -17,7 +17,7 @@ from lab.nodes.operator import named_shop, suite_of
 from lab.nodes.suite import Suite
 from lab.replication import execute_unlogged
 from lab.small_disk import fill, small_disk
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.support.http import fetch

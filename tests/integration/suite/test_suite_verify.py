@@ -25,7 +25,7 @@ from lab.nodes.command_line import primacy
 from lab.nodes.operator import Operator, named_shop, suite_of
 from lab.nodes.suite import SuiteNode
 from lab.replication import change_unlogged, executed_gtids
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.support.recovery.lab_world import rows
 

@@ -29,9 +29,9 @@ from services.consensus.core.state.commands import ClusterMember, Role
 from services.consensus.core.state.directory import PublishedPrimary
 from services.consensus.core.state.machine import RECOVERY_LEASE, Machine
 from services.ctl.failure import Exit
+from services.recovery.core.model import operations as op
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.steps import operations as op
 from services.recovery.messages.convert import record_from_proto
 from services.shared.topology.key import InstanceKey
 from tests.faults.claims import Violation

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from tests.faults.claims import Violation
 from tests.simulation.checker.orders import Policy
 from tests.simulation.checker.tally import Check

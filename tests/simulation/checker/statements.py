@@ -14,7 +14,7 @@ from primacy.recovery.v1 import health_pb2
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from tests.faults.claims import Violation
 from tests.simulation.checker.limits import Limit
 from tests.simulation.checker.losses import limit_of

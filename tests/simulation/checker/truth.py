@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from services.recovery.core.model.recovery import Recovery
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.nodes import Service
 from services.shared.topology.key import InstanceKey
 from tests.simulation.checker.orders import Orders
 from tests.simulation.checker.tally import Tally

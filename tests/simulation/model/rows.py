@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterable, Mapping
 from itertools import pairwise
 from typing import Any, Final
 
-from services.discovery.core.observe import ProbeRows
-from services.discovery.core.replica_reports import Row, Rows
+from services.discovery.core.probes.observe import ProbeRows
+from services.discovery.core.probes.replica_reports import Row, Rows
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.server import WaitCause
 from tests.simulation.model.data import Gtids, Transaction, newest_by_writer

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from services.recovery.core.steps import operations as op
+from services.recovery.core.model import operations as op
 from services.shared.mysql.errors import StatementFailed
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
 from services.shared.topology.channel import ThreadState

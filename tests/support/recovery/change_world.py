@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any
 
 from lab import Fleet, LabInstance
-from services.discovery.core.membership import mariadb_server_uuid
+from services.discovery.core.clusters.membership import mariadb_server_uuid
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.state import NodeState
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRequest

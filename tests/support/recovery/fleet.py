@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
+from services.recovery.core.model.operations import ChangeSource, StartReplica, apply_all
 from services.recovery.core.model.recovery import PromotionPosition
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.servers.positions import received, received_position
@@ -12,7 +13,6 @@ from services.recovery.core.steps.applier import ApplierCommand, ApplierResult
 from services.recovery.core.steps.block import BlockResult
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import FenceResult
-from services.recovery.core.steps.operations import ChangeSource, StartReplica, apply_all
 from services.recovery.core.steps.preflight import PreflightResult
 from services.recovery.core.steps.promote import PromoteResult
 from services.recovery.core.steps.publish import PublishResult

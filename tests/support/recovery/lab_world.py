@@ -15,8 +15,8 @@ import pytest
 from lab import Fleet, LabInstance
 from lab.eventually import eventually
 from lab.replication import is_replicating, replicate
-from services.discovery.core.observe import server_settings
-from services.discovery.core.statements import SELECT_IDLE_EVENTS
+from services.discovery.core.probes.observe import server_settings
+from services.discovery.core.probes.statements import SELECT_IDLE_EVENTS
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.runner import RecoveryRunner
 from services.recovery.controller.state import NodeState

@@ -19,7 +19,7 @@ from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.messages.convert import record_from_proto
 from services.shared.runtime.errors import DomainError
-from services.shared.runtime.status import to_status
+from services.shared.runtime.rpc.status import to_status
 from tests.support.machine_script import Script
 from tests.support.recovery.fakes import FakeDirectory
 

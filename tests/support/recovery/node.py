@@ -15,11 +15,11 @@ from lab.eventually import eventually
 from lab.nodes.registry_items import registry_after
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.controller.state import NodeState
-from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.hooks import HookCall, HookOutcome
 from services.recovery.core.model.recovery import InterruptedStep, JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.core.servers.record import ClusterRecord
 from services.recovery.ports import SideEffectHandlers
 from services.shared.registry.items import Registry
 from services.shared.registry.policy import DEFAULT_POLICY, Mode, Policy

@@ -28,8 +28,8 @@ from services.analysis.core.model import (
 from services.analysis.core.replica import InstanceType
 from services.shared.advice.advice import NO_ADVICE, StartServer, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
+from services.shared.mapping import time_to_proto
 from services.shared.runtime.errors import InvalidField
-from services.shared.runtime.mapping import time_to_proto
 from services.shared.topology.convert import cluster_to_proto, instance_to_proto, key_from_proto, snapshot_to_proto
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Downtime

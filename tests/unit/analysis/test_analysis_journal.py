@@ -9,7 +9,7 @@ from primacy.recovery.v1 import recovery_pb2
 
 from services.analysis.clients import ended_in
 from services.analysis.core.registry import Consequences
-from services.shared.runtime.mapping import time_to_proto
+from services.shared.mapping import time_to_proto
 from services.shared.topology.convert import key_to_proto
 from tests.unit.analysis.builders import PRIMARY, at
 

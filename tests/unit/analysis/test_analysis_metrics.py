@@ -5,7 +5,7 @@ from __future__ import annotations
 from services.analysis.app import AnalysisApp
 from services.analysis.core.model import AnalysisLimits
 from services.analysis.metrics import make_gauges
-from services.shared.runtime.metrics import Metrics
+from services.shared.runtime.telemetry.metrics import Metrics
 from tests.unit.analysis.builders import State, a_primary, a_replica, a_topology, at
 from tests.unit.analysis.test_analysis_app import FakeHealth, FakeSource
 

@@ -18,11 +18,11 @@ from services.consensus.server import ERRORS
 from services.consensus.transport.forward import MAX_CALLS, Forwarder, ForwardHandler, MethodTable
 from services.consensus.transport.grpc_transport import SERVER_OPTIONS
 from services.consensus.transport.snapshot_transfer import Route
-from services.shared.runtime.callers import SERVICE, Caller, current_caller, set_caller
 from services.shared.runtime.errors import InvalidField, NoLeader
-from services.shared.runtime.forwarding import NEVER, Forwarded, ForwardInterceptor
-from services.shared.runtime.grpc_server import ErrorInterceptor
-from services.shared.runtime.roles import Role
+from services.shared.runtime.rpc.forwarding import NEVER, Forwarded, ForwardInterceptor
+from services.shared.runtime.rpc.grpc_server import ErrorInterceptor
+from services.shared.runtime.security.callers import SERVICE, Caller, current_caller, set_caller
+from services.shared.runtime.security.roles import Role
 
 DOMAIN = "consensus.primacy"
 RECORD = "/primacy.consensus.v1.JournalService/RecordStep"

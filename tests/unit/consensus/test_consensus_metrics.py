@@ -8,7 +8,7 @@ from services.consensus.core.raft.messages import PreVoteResponse, VoteRefusal, 
 from services.consensus.core.raft.model import MILLISECOND, Entry, EntryKind, LogMark, RaftRole
 from services.consensus.core.raft.outputs import LeaderLease, Leadership, Outgoing, Output, PersistBatch
 from services.consensus.metrics import CoreMetrics
-from services.shared.runtime.metrics import Metrics
+from services.shared.runtime.telemetry.metrics import Metrics
 
 
 class World:

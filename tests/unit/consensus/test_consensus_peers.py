@@ -33,7 +33,7 @@ from services.consensus.transport.grpc_transport import PendingVotes, RaftServic
 from services.consensus.transport.handshake import Handshake, KnownGroup
 from services.consensus.transport.peer_stream import MAX_QUEUE, SendQueue
 from services.consensus.transport.peers import PeerAddress, PeerEvents, Peers
-from services.shared.runtime.grpc_server import ErrorInterceptor
+from services.shared.runtime.rpc.grpc_server import ErrorInterceptor
 
 
 def beat(round_: int) -> Heartbeat:

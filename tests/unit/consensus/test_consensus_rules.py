@@ -21,7 +21,7 @@ SHOWN_BY = {
     "A5": "tests/unit/consensus/test_consensus_machine.py::test_commands_survive_the_log",
     "P2": "tests/unit/consensus/test_consensus_requests.py::test_one_entry_forgets_a_bounded_number",
     "F11": "tests/unit/consensus/test_consensus_machine.py::test_write_under_a_token_that_is_not_the_newest_is_refused",
-    "F12": "tests/unit/recovery/test_recovery_lease.py::test_statement_is_refused_when_the_lease_is",
+    "F12": "tests/unit/recovery/core/engine/test_recovery_lease.py::test_statement_is_refused_when_the_lease_is",
     "S6": "tests/consensus/raft_simulation/test_raft_simulation.py"
     "::test_invariants_hold_under_faults_and_the_group_recovers",
     "W2": "tests/unit/consensus/test_consensus_peers.py::test_newer_heartbeat_and_ack_replace_unsent_older_ones",

@@ -20,7 +20,7 @@ from services.recovery.core.model import advised
 from services.shared.advice.advice import Request
 from services.shared.registry.items import FLEET, Scope
 from services.shared.registry.policy import Durability, LossRule, Mode, WithoutObservers
-from services.shared.runtime.nodes import NodeAddress
+from services.shared.runtime.config.nodes import NodeAddress
 from services.shared.topology.key import InstanceKey
 from tests.support.advice import message_of
 

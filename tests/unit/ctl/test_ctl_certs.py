@@ -14,8 +14,8 @@ from typer.testing import CliRunner
 
 from services.ctl.app import app
 from services.ctl.failure import CtlError
-from services.shared.runtime.certificates import names_in
-from services.shared.runtime.roles import ROLE_URI
+from services.shared.runtime.security.certificates import names_in
+from services.shared.runtime.security.roles import ROLE_URI
 
 
 def run(directory: Path, *arguments: str) -> dict[str, str]:

@@ -15,8 +15,8 @@ from services.ctl.configuration import KINDS, SETTINGS
 from services.discovery.settings import DiscoverySettings
 from services.recovery.settings import RecoverySettings
 from services.shared.mysql.access import MysqlAccess
-from services.shared.runtime.configuration import internal_names, read_settings, service_of, setting_keys
-from services.shared.runtime.nodes import Service
+from services.shared.runtime.config.configuration import internal_names, read_settings, service_of, setting_keys
+from services.shared.runtime.config.nodes import Service
 
 ROOT = Path(__file__).parents[3]
 NOT_SETTINGS = {"RECOVERY_UID", "RECOVERY_KIND", "ANALYSIS_LISTNE"}

@@ -16,7 +16,7 @@ from services.ctl.orchestrator_file import translate
 from services.discovery.settings import DiscoverySettings
 from services.recovery.settings import RecoverySettings
 from services.shared.registry.policy import Mode
-from services.shared.runtime.configuration import read_settings
+from services.shared.runtime.config.configuration import read_settings
 from tests.unit.ctl.test_ctl_named_commands import problem_of
 
 ORCHESTRATOR = {

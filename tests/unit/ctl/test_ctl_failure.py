@@ -6,7 +6,7 @@ import grpc
 import pytest
 
 from services.ctl.failure import EXIT_CODES, Exit, describe, exit_code_of
-from services.shared.runtime.status import RemoteError
+from services.shared.runtime.rpc.status import RemoteError
 
 
 @pytest.mark.parametrize(

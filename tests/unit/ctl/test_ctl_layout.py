@@ -11,9 +11,9 @@ from services.ctl.up.layout import ProcessSpec, SuiteOptions, suite_processes
 from services.discovery.settings import DiscoverySettings
 from services.gateway.settings import GatewaySettings
 from services.recovery.settings import RecoverySettings
-from services.shared.runtime.configuration import SettingsT, read_settings, service_of
-from services.shared.runtime.nodes import Service
-from services.shared.runtime.values import CONFIG_VARIABLE
+from services.shared.runtime.config.configuration import SettingsT, read_settings, service_of
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.values import CONFIG_VARIABLE
 
 OPTIONS = SuiteOptions(
     data=Path("/data"),

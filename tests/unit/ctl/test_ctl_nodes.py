@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from services.ctl.nodes import parse_nodes, union
-from services.shared.runtime.nodes import NodeAddress, Service
+from services.shared.runtime.config.nodes import NodeAddress, Service
 
 
 @pytest.mark.parametrize(

@@ -9,9 +9,9 @@ from uuid import UUID
 
 from primacy.discovery.v1 import discovery_pb2 as pb
 
-from services.discovery.core.feed import Feed, Gathered, Revised
 from services.discovery.core.model import Delta, Limits
-from services.discovery.core.topology import Topology
+from services.discovery.core.topology.feed import Feed, Gathered, Revised
+from services.discovery.core.topology.topology import Topology
 from services.discovery.encoding import (
     PART_BYTES,
     EncodedInstances,

@@ -12,14 +12,14 @@ import pytest
 
 from lab.eventually import eventually
 from services.discovery.core.model import ProbeFailure
-from services.discovery.core.schedule import Pool
+from services.discovery.core.scheduling.schedule import Pool
 from services.discovery.probe.prober import PymysqlProber
 from services.shared.runtime.clock import SteadyClock
 from services.shared.topology.key import InstanceKey
 from tests.support.mysql_stand_in import mysql_stand_in
 from tests.unit.discovery.fleets import REFUSED, instance, key
-from tests.unit.discovery.test_discovery_bad_days import CONNECTION, SIZES, Signals, listener, probe
-from tests.unit.discovery.test_discovery_probe import Server
+from tests.unit.discovery.probe.test_discovery_bad_days import CONNECTION, SIZES, Signals, listener, probe
+from tests.unit.discovery.probe.test_discovery_probe import Server
 from tests.unit.discovery.watched_fleet import Watched, run_virtually, settings_for
 
 POLLS = 720

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from services.discovery.core.feed import Revised
 from services.discovery.core.model import DirectoryEntry, Limits, ProbeResult, Remembered
-from services.discovery.core.schedule import Pool
-from services.discovery.core.topology import Topology
+from services.discovery.core.scheduling.schedule import Pool
+from services.discovery.core.topology.feed import Revised
+from services.discovery.core.topology.topology import Topology
 from services.discovery.polling import LEAST_ROUTINE, MOST_DUE, MOST_ROUTINE
 from services.discovery.publisher import MOST_ALONG
 from services.discovery.watch import TURN_S
@@ -21,8 +21,8 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import SuspicionCause
 from services.shared.topology.role import Role
+from tests.unit.discovery.core.topology.test_discovery_topology import topology_of
 from tests.unit.discovery.fleets import REFUSED, at, instance, key, recorded, result, uuid
-from tests.unit.discovery.test_discovery_topology import topology_of
 from tests.unit.discovery.watched_fleet import ScriptedProber, VirtualLoop, Watched, run_virtually, settings_for
 
 

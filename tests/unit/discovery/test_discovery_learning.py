@@ -12,13 +12,13 @@ from primacy.discovery.v1 import discovery_pb2_grpc
 
 from services.discovery.app import DiscoveryApp
 from services.discovery.convert import starting_to_response
-from services.discovery.core.history import HistoryKind
 from services.discovery.core.model import Remembered
+from services.discovery.core.topology.history import HistoryKind
 from services.discovery.encoding import EncodedInstances, snapshot_in_parts
 from services.discovery.peers import learn
-from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.grpc_server import GrpcServer
-from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.rpc.grpc_client import open_channel
+from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster, TopologySnapshot

@@ -13,11 +13,11 @@ from primacy.discovery.v1 import discovery_pb2 as pb
 from primacy.discovery.v1 import discovery_pb2_grpc
 
 from services.discovery.peers import PeersInterceptor
+from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.errors import InstanceUnknown
-from services.shared.runtime.forwarding import NEVER
-from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.grpc_server import GrpcServer
-from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.rpc.forwarding import NEVER
+from services.shared.runtime.rpc.grpc_client import open_channel
+from services.shared.runtime.rpc.grpc_server import GrpcServer
 
 DB1 = "db1"
 

@@ -18,8 +18,8 @@ from services.discovery.core.model import (
     ProbeDepth,
     ProbeResult,
 )
-from services.discovery.core.schedule import LONG_S, Pool, Rank, Slot
-from services.discovery.core.topology import Topology
+from services.discovery.core.scheduling.schedule import LONG_S, Pool, Rank, Slot
+from services.discovery.core.topology.topology import Topology
 from services.discovery.polling import MOST_ROUTINE
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

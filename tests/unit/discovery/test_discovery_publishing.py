@@ -6,7 +6,7 @@ import asyncio
 from datetime import timedelta
 
 from services.discovery.core.model import Delta, Limits, Remembered
-from services.discovery.core.topology import Topology
+from services.discovery.core.topology.topology import Topology
 from services.discovery.publisher import BUSY_COUNT, GATHER_S, PAUSE_S, Publisher
 from tests.unit.discovery.fleets import at, instance, key, result
 from tests.unit.discovery.watched_fleet import LoopClock, NoStore, Watched, run_virtually, settings_for

@@ -23,21 +23,21 @@ from services.analysis.core.checks.preflight import report
 from services.analysis.core.view import ClusterContext
 from services.discovery.app import DiscoveryApp, HistoryQueries
 from services.discovery.assemble import filters
-from services.discovery.core.classification import Classifiers, label_queries
+from services.discovery.core.clusters.classification import Classifiers, label_queries
 from services.discovery.core.model import Answers, Remembered
 from services.discovery.inspection import Inspector
 from services.discovery.resolver import SystemResolver
 from services.discovery.server import DOMAIN, ERRORS, SERVICE, DiscoveryServicer
 from services.discovery.settings import DiscoverySettings
 from services.discovery.store import SqlStore, StoreWriter
-from services.shared.runtime.callers import Caller, set_caller
 from services.shared.runtime.clock import SteadyClock, utc_now
+from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.errors import InstanceUnknown
-from services.shared.runtime.grpc_client import open_channel
-from services.shared.runtime.grpc_server import GrpcServer
-from services.shared.runtime.roles import Role
-from services.shared.runtime.settings import ServiceSettings
-from services.shared.runtime.status import RemoteError, parse_error
+from services.shared.runtime.rpc.grpc_client import open_channel
+from services.shared.runtime.rpc.grpc_server import GrpcServer
+from services.shared.runtime.rpc.status import RemoteError, parse_error
+from services.shared.runtime.security.callers import Caller, set_caller
+from services.shared.runtime.security.roles import Role
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import ReportedReplica
 from services.shared.topology.key import InstanceKey

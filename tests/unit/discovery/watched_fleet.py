@@ -11,7 +11,6 @@ from typing import Any
 from primacy.discovery.v1.discovery_pb2 import ResolveResponse
 
 from services.discovery.background_tasks import NameRefresher, WriteProber
-from services.discovery.core.frontier import IgnoreFilters
 from services.discovery.core.model import (
     Answers,
     NameNotResolved,
@@ -21,9 +20,10 @@ from services.discovery.core.model import (
     ProbeResult,
     Remembered,
 )
-from services.discovery.core.naming import LookupResult
-from services.discovery.core.schedule import LONG_S, NoSlot, Slot
-from services.discovery.core.topology import Topology
+from services.discovery.core.scheduling.frontier import IgnoreFilters
+from services.discovery.core.scheduling.schedule import LONG_S, NoSlot, Slot
+from services.discovery.core.topology.naming import LookupResult
+from services.discovery.core.topology.topology import Topology
 from services.discovery.polling import Poller
 from services.discovery.ports import Clock, QueryRunner, Resolver
 from services.discovery.publisher import Publisher

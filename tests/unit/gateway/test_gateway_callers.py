@@ -15,8 +15,8 @@ from lab.nodes.scripted_node import ScriptedNode, cluster_named
 from services.gateway.http import Receive, Response, Scope, Send
 from services.gateway.listener import CONNECTION, HttpListener
 from services.gateway.settings import GatewaySettings
-from services.shared.runtime.certificates import key_id, read_key
-from services.shared.runtime.identification import service_user
+from services.shared.runtime.security.certificates import key_id, read_key
+from services.shared.runtime.security.identification import service_user
 from tests.support.http import client_tls, fetch
 from tests.unit.gateway.test_gateway_rpc import DISCOVERY, Discovery, gateway
 

@@ -20,7 +20,7 @@ from services.gateway.orchestrator.api import acts
 from services.gateway.orchestrator.tree import table, tree
 from services.gateway.orchestrator.values import Inventory
 from services.shared.runtime.errors import ClusterUnknown
-from services.shared.runtime.roles import TOKEN_PREFIX
+from services.shared.runtime.security.roles import TOKEN_PREFIX
 from services.shared.topology.convert import key_from_proto
 from tests.support.http import client_tls, fetch
 from tests.unit.gateway.test_gateway_rpc import Discovery, gateway

@@ -22,11 +22,11 @@ from lab.eventually import eventually
 from lab.nodes.certificates import trust_of
 from services.gateway.__main__ import serving
 from services.gateway.settings import GatewaySettings
-from services.shared.runtime.grpc_server import GrpcServer
-from services.shared.runtime.settings import ServiceSettings
+from services.shared.replication.data_age import DownPrimary, down_primary
+from services.shared.replication.readiness import verdict_on
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.topology.convert import instance_from_proto
-from services.shared.topology.data_age import DownPrimary, down_primary
-from services.shared.topology.readiness import verdict_on
 from tests.support.http import fetch
 
 

@@ -19,13 +19,13 @@ from lab.nodes.certificates import Authority, bearer_token, trust_of, trust_stat
 from services.gateway.__main__ import serving
 from services.gateway.rpc import public_methods
 from services.gateway.settings import GatewaySettings
-from services.shared.runtime.callers import PRESENTED_CALLER, current_caller
+from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.errors import ClusterUnknown
-from services.shared.runtime.grpc_server import GrpcServer
-from services.shared.runtime.roles import INTERNAL_SERVICES, REQUIRED
-from services.shared.runtime.settings import ServiceSettings
+from services.shared.runtime.rpc.grpc_server import GrpcServer
+from services.shared.runtime.security.callers import PRESENTED_CALLER, current_caller
+from services.shared.runtime.security.roles import INTERNAL_SERVICES, REQUIRED
 from tests.support.http import HttpAnswer, client_tls, fetch
-from tests.unit.runtime.test_runtime_roles import stub
+from tests.unit.shared.runtime.security.test_runtime_roles import stub
 
 DISCOVERY = "/primacy.discovery.v1.DiscoveryService"
 

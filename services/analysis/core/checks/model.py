@@ -15,10 +15,10 @@ from services.analysis.core.kinds import Claim, Severity
 from services.analysis.core.view import Check
 from services.shared.mysql.auth_plugins import AuthPlugin
 from services.shared.mysql.dialect import Dialect
+from services.shared.replication.readiness import Peers, Reason, verdict_on
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.readiness import Peers, Reason, verdict_on
 
 
 class Impact(enum.IntEnum):

@@ -38,11 +38,11 @@ from services.shared.registry.durability import (
     why_not_in_force,
 )
 from services.shared.registry.policy import value_text
+from services.shared.replication.readiness import Flaw, Grade, any_by_gtid, verdict_on
 from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.readiness import Flaw, Grade, any_by_gtid, verdict_on
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import CommitWait, GroupMemberState, GroupState, WaitCause

@@ -11,8 +11,8 @@ from services.analysis.core.checks.catalogue import CATALOGUE
 from services.analysis.core.checks.model import ClusterReading, Fault, Impact, Problem, Subject, Undecided, Verdict
 from services.analysis.core.view import ClusterView
 from services.shared.mysql.settable import SETTABLE
+from services.shared.replication.readiness import Peers
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.readiness import Peers
 
 RULES: Final = tuple(problem for problem in CATALOGUE if problem.impact)
 

@@ -7,9 +7,15 @@ from collections.abc import Iterator
 from services.analysis.core.view import ClusterView, Seen
 from services.shared.advice.advice import NO_ADVICE, Advice, by_hand
 from services.shared.advice.replication import stopped_thread_remedy
+from services.shared.replication.upstreams import (
+    changed_options,
+    channel_of,
+    described,
+    is_stopped_by_hand,
+    why_immovable,
+)
 from services.shared.topology.channel import ACCOUNT_ERRORS, BINLOG_UNAVAILABLE, ReplicationChannel, UpstreamState
 from services.shared.topology.instance import Instance
-from services.shared.topology.upstreams import changed_options, channel_of, described, is_stopped_by_hand, why_immovable
 
 
 def _about(server: Instance, channel: ReplicationChannel, problem: str, advice: Advice = NO_ADVICE) -> Seen:

@@ -11,7 +11,7 @@ from typing import Final
 from services.analysis.core.checks.model import Fault, Impact, Problem, Subject, Undecided, Verdict
 from services.analysis.core.checks.variables import Setting, set_variable, wrong_variable
 from services.shared.mysql.change_source import change_channel
-from services.shared.topology.readiness import Flaw, Reason, text_of
+from services.shared.replication.readiness import Flaw, Reason, text_of
 from services.shared.topology.shortfall import Lack
 
 

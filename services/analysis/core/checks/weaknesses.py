@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from services.analysis.core.replica import is_primary
 from services.analysis.core.view import ClusterView, Seen, names_of
 from services.shared.advice.advice import Advice, ByHand, by_hand
+from services.shared.replication.readiness import Flaw, text_of, verdict_on
 from services.shared.topology.findings import code_for
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.readiness import Flaw, text_of, verdict_on
 
 _LEFT_OUT = (Flaw.STOPPED, Flaw.LAGS, Flaw.DRIFT, Flaw.DELAYED)
 """Reasons that have a finding of their own, or are intended."""

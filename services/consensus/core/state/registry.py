@@ -31,10 +31,10 @@ from services.consensus.core.errors import (
 from services.consensus.core.state.commands import ItemMask, PutItem, RegisterRecovery, RegistryCommand, RemoveItem
 from services.consensus.core.state.encoded_fields import fields_by_number
 from services.consensus.core.state.rows import ITEMS, REVISIONS, Change, ChangeIndex, Row, RowsOf, delete, put
+from services.shared.mapping import milliseconds_to_time
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import DEFAULT_POLICY, Policy, effective_policy, values_of
 from services.shared.runtime.errors import DomainError
-from services.shared.runtime.mapping import milliseconds_to_time
 
 MESSAGES: Final = {
     field.name: GetMessageClass(field.message_type)

@@ -12,7 +12,7 @@ from primacy.consensus.v1 import access_pb2, registry_pb2, state_pb2
 
 from services.consensus.core.state.commands import Origin, PutItem
 from services.consensus.core.state.registry import Registry
-from services.shared.runtime.roles import ROLE_URI, Role, carried, typed
+from services.shared.runtime.security.roles import ROLE_URI, Role, carried, typed
 
 _State = access_pb2.Certificate
 

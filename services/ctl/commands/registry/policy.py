@@ -45,8 +45,8 @@ from services.shared.registry.policy import (
     stored_policy,
     value_text,
 )
+from services.shared.runtime.config.values import parse_duration
 from services.shared.runtime.errors import UpgradeUnfinished
-from services.shared.runtime.values import parse_duration
 
 ScopeArgument = Annotated[
     str, typer.Argument(metavar="SCOPE", help="fleet, a cluster (its name or id), or HOST:PORT for one server.")

@@ -11,9 +11,9 @@ from typing import Final
 
 from services.recovery.core.advice import (
     divergence,
+    dry_runs,
     durability,
     outage,
-    rehearsed,
     rejoin,
     replica,
     split_brain,
@@ -84,7 +84,7 @@ def advise(problem: Problem, known: DecisionInput, waits: Sequence[Wait]) -> Adv
 def _options(problem: Problem, known: DecisionInput, waits: Sequence[Wait]) -> Advice:
     server, author = instance_of(known.cluster.snapshot, problem.server), AUTHORS.get(problem.kind, outage.of_finding)
     if rejoin.is_replaced_and_down(server, known) and problem.kind in _OF_SILENCE:
-        return rejoin.restart(known, server) | rehearsed.forgetting(server.key)
+        return rejoin.restart(known, server) | dry_runs.forgetting(server.key)
     if problem.kind in _OF_MONITORING:
         return author(problem, server, known)
     running = known.open

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.recovery.core.advice import rehearsed, rejoin
+from services.recovery.core.advice import dry_runs, rejoin
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.errant import ErrantContent, is_harmless, takes_injection
@@ -31,7 +31,7 @@ def of_errant(problem: Problem, server: Instance, known: DecisionInput) -> Advic
     injection = NO_ADVICE
     if problem.errant is ErrantContent.NO_DATA and takes_injection(known.cluster):
         request = advised.inject_errant(server.key).that("gives their GTIDs to the primary; they change no data")
-        injection = rehearsed.allowed(known, known.primary.key, Advice.of(request))
+        injection = dry_runs.allowed(known, known.primary.key, Advice.of(request))
     if is_harmless(server, problem.errant):
         return injection or Advice.of(WaitUntil("the primary completes commits, so that they can be injected"))
     export = advised.export_errant(server.key).that("shows them")
@@ -56,7 +56,7 @@ def of_setback(problem: Problem, server: Instance, known: DecisionInput) -> Advi
         return rejoin.rebuild(known, server.key)
     if problem.manual:
         return problem.manual.then(acknowledge)
-    return rehearsed.failover(known, server.key) | Advice.of(acknowledge.that(gives_up="what it has lost"))
+    return dry_runs.failover(known, server.key) | Advice.of(acknowledge.that(gives_up="what it has lost"))
 
 
 def of_rebuild(known: DecisionInput, server: Member) -> tuple[str, Advice]:
@@ -79,7 +79,7 @@ def _of_later_rebuilds(known: DecisionInput, server: Member) -> Advice:
     if policy.rebuild_unacknowledged or not policy.rejoin_automatically:
         return NO_ADVICE
     return Advice.of(
-        rehearsed.policy_change(known, rebuild_unacknowledged=True), when="such rebuilds should be automatic"
+        dry_runs.policy_change(known, rebuild_unacknowledged=True), when="such rebuilds should be automatic"
     )
 
 

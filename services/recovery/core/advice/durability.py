@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.recovery.core.advice import rehearsed, rejoin
+from services.recovery.core.advice import dry_runs, rejoin
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.candidates.outcome import why_no_acknowledger
 from services.recovery.core.cluster.cluster import Cluster
@@ -31,8 +31,8 @@ from services.shared.topology.role import Role
 
 def of_waiting_commits(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:
     """Return how commits get an acknowledging replica, or continue without one."""
-    lowering = Advice.of(rehearsed.without_durability(known), *rehearsed.restoring(known, "durability"))
-    return _of_missing_replica(problem, primary, known) | (rehearsed.degradation(known) or lowering)
+    lowering = Advice.of(dry_runs.without_durability(known), *dry_runs.restoring(known, "durability"))
+    return _of_missing_replica(problem, primary, known) | (dry_runs.degradation(known) or lowering)
 
 
 def _of_missing_replica(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:
@@ -56,13 +56,13 @@ def of_durability(problem: Problem, primary: Instance, known: DecisionInput) -> 
         if state.source_enabled and not state.acknowledgement_count:
             return problem.manual
         present = Durability.SEMI_SYNC if state.acknowledgement_count else Durability.ASYNC
-        return problem.manual | Advice.of(rehearsed.policy_change(known, durability=present), when="that is intended")
+        return problem.manual | Advice.of(dry_runs.policy_change(known, durability=present), when="that is intended")
     if state.lacks_replicas:
         return of_waiting_commits(problem, primary, known)
     if known.cluster.is_degraded and known.cluster.policy.is_strict:
         if not (replicas := replicas_in_service(known.situation(primary.key))):
             return _of_missing_replica(problem, primary, known) or by_hand("repair, undrain or add a replica")
-        gate = rehearsed.gate_before(known, RecoveryKind.RECONCILE, primary.key)
+        gate = dry_runs.gate_before(known, RecoveryKind.RECONCILE, primary.key)
         return gate or Advice.of(WaitUntil(f"{replicas[0].key} has caught up"))
     return problem.manual or _until_reconciled(primary, known)
 
@@ -72,7 +72,7 @@ def _until_reconciled(primary: Instance, known: DecisionInput) -> Advice:
         return of_unattainable(situation)
     if known.cluster.record is None:
         return Advice.of(WaitUntil("its primary is published"))
-    gate = rehearsed.gate_before(known, RecoveryKind.RECONCILE, primary.key)
+    gate = dry_runs.gate_before(known, RecoveryKind.RECONCILE, primary.key)
     return gate or Advice.of(WaitUntil("primacy has restored these settings"))
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from services.recovery.core.advice import rehearsed, rejoin, split_brain
+from services.recovery.core.advice import dry_runs, rejoin, split_brain
 from services.recovery.core.advice.durability import of_waiting_commits
 from services.recovery.core.advice.problem import Problem, is_primary
 from services.recovery.core.advice.replica import of_group_member
@@ -35,7 +35,7 @@ def of_finding(problem: Problem, server: Instance, known: DecisionInput) -> Advi
         return problem.manual
     advice, recover = Advice.of(WaitUntil("primacy has started its recovery")), advised.recover(server.key)
     for finding in (finding for finding in known.findings if finding.instance == server.key):
-        advice |= rehearsed.recovery(known, finding, recover.that("starts it now"))
+        advice |= dry_runs.recovery(known, finding, recover.that("starts it now"))
     return advice
 
 
@@ -45,17 +45,17 @@ def of_no_writer(problem: Problem, server: Instance, known: DecisionInput) -> Ad
     if any(finding.instance == server.key and finding.actionable for finding in known.findings):
         return of_finding(Problem(problem.kind, server.key), server, known)
     if not server.reading.last_check_valid:
-        return rehearsed.failover(known, server.key) | problem.manual
+        return dry_runs.failover(known, server.key) | problem.manual
     if server.leads:
         is_locked = server.commit_wait is not None and server.commit_wait.cause is not WaitCause.SEMI_SYNC
         is_explained = is_locked and not server.semi_sync.lacks_replicas
         return problem.manual if is_explained else of_waiting_commits(problem, server, known)
     primary = known.cluster.primary
-    return rehearsed.writes(known, server.key if primary is None else primary.key)
+    return dry_runs.writes(known, server.key if primary is None else primary.key)
 
 
 def of_dead_tier(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
-    return problem.manual | (rehearsed.failover(known, server.key) if is_primary(server, known) else NO_ADVICE)
+    return problem.manual | (dry_runs.failover(known, server.key) if is_primary(server, known) else NO_ADVICE)
 
 
 def of_missing_evidence(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
@@ -67,7 +67,7 @@ def of_missing_evidence(problem: Problem, server: Instance, known: DecisionInput
     if not (is_primary(server, known) and server.leads):
         return problem.manual
     if server.is_partly_fenced:
-        return rehearsed.writes(known, server.key)
+        return dry_runs.writes(known, server.key)
     replicas = known.cluster.snapshot.direct_replicas(server.key)
     is_received = any(is_receiving(replica) and not replica.reading.has_failed for replica in replicas)
     is_waiting = known.cluster.policy.is_strict and server.semi_sync.source_enabled and not is_received
@@ -77,11 +77,11 @@ def of_missing_evidence(problem: Problem, server: Instance, known: DecisionInput
 def of_grey_failure(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
     if not is_primary(server, known):
         return problem.manual
-    return rehearsed.switchover(known, server.key) | problem.manual
+    return dry_runs.switchover(known, server.key) | problem.manual
 
 
 def of_missing_replica(known: DecisionInput, candidates: Sequence[Member]) -> tuple[str, Advice]:
-    primary, adoption = known.primary.key, rehearsed.adoption(known, split_brain.most_complete(candidates)[0])
+    primary, adoption = known.primary.key, dry_runs.adoption(known, split_brain.most_complete(candidates)[0])
     failure = "has lost transactions in a restart" if known.primary.has_restarted else "has failed"
     reason = f"{primary} {failure}, and no replica with all its data responds"
     return reason, return_of_data(known, primary) | adoption.when("they are permanently gone")
@@ -91,7 +91,7 @@ def return_of_data(known: DecisionInput, primary: InstanceKey) -> Advice:
     """Return how a server with the data of a failed primary returns. If that one has lost it, replicas come first."""
     silent = [member for member in known.cluster.others if member.role is Role.REPLICA and member.state is State.SILENT]
     if silent and _runs_without_data(known, primary):
-        return Advice.of(*map(rehearsed.start_with_data, silent)) | revival(known, primary)
+        return Advice.of(*map(dry_runs.start_with_data, silent)) | revival(known, primary)
     return revival(known, primary) | by_hand("start one of its replicas")
 
 
@@ -113,7 +113,7 @@ def _runs_without_data(known: DecisionInput, server: InstanceKey) -> bool:
 
 def of_unreachable_replicas(primary: Member, replicas: Sequence[Member]) -> tuple[str, Advice]:
     names = ", ".join(str(server.key) for server in replicas)
-    start = Advice.of(*map(rehearsed.start_with_data, replicas))
+    start = Advice.of(*map(dry_runs.start_with_data, replicas))
     forget = Advice.of(advised.forget(replicas[0].key).that(gives_up="what only that server has"))
     if primary.state is State.LOST_DATA:
         reason = f"{primary.key} has restarted without transactions that it had, and {names} may have them"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from services.recovery.core.advice import outage, rehearsed, rejoin, split_brain
+from services.recovery.core.advice import dry_runs, outage, rejoin, split_brain
 from services.recovery.core.advice.divergence import end_of_drift
 from services.recovery.core.advice.replica import why_not_start
 from services.recovery.core.cluster.classify import State
@@ -53,7 +53,7 @@ def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
     reopens = action.kind in (RecoveryKind.RESTARTED_PRIMARY, RecoveryKind.READ_ONLY_PRIMARY)
     if plan.refusal is PlanRefusal.NOT_ENABLED:
         advice = (
-            rehearsed.writes(known, action.server) if reopens else by_hand("enable it in the policy", "recover by hand")
+            dry_runs.writes(known, action.server) if reopens else by_hand("enable it in the policy", "recover by hand")
         )
         return Closed(BlockerKind.POLICY, reason, advice)
     if action.kind is not None and action.kind.attaches:
@@ -66,7 +66,7 @@ def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
     start = outage.revival(known, action.server) if plan.kind.counts_as_promotion else NO_ADVICE
     advice = _of_failed_applier(known, plan) | start | _of_no_candidate(action.server)
     if any(candidate.refusal is Refusal.MULTI_SOURCE for candidate in plan.candidates):
-        advice |= rehearsed.failover(known, action.server).when("its replication from other sources may stop")
+        advice |= dry_runs.failover(known, action.server).when("its replication from other sources may stop")
     return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
 
 
@@ -77,11 +77,11 @@ def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFind
         return blocked.advice
     fence, alternatives = attempt.last_step(StepKind.FENCE, attempt.failed), Advice(blocked.advice.options[1:])
     if fence is not None and fence.state is not StepState.DONE and known.cluster.policy.fence_required:
-        unfenced = Advice.of(_fence_by_hand(action.server), rehearsed.policy_change(known, fence_required=False))
+        unfenced = Advice.of(_fence_by_hand(action.server), dry_runs.policy_change(known, fence_required=False))
         retry = WaitUntil("the next attempt", blocked.until_time)
         return (
             outage.revival(known, action.server)
-            | unfenced.then(retry, *rehearsed.restoring(known, "fence_required"))
+            | unfenced.then(retry, *dry_runs.restoring(known, "fence_required"))
             | alternatives
         )
     if not action.is_met_by(plan := known.plan(action)):
@@ -129,7 +129,7 @@ def _of_drift_everywhere(cluster: Cluster, plan: Plan) -> Advice:
     drifted = [member for member in drifted if handling_of(member.record.drift).is_alarm]
     if not any(member.key in refused for member in drifted):
         return NO_ADVICE
-    starts = [rehearsed.start_with_data(member) for member in cluster.others if member.state is State.SILENT]
+    starts = [dry_runs.start_with_data(member) for member in cluster.others if member.state is State.SILENT]
     repair = next(filter(None, (end_of_drift(cluster, member) for member in drifted)), NO_ADVICE)
     rebuild = by_hand(f"back up {drifted[0].key}, and rebuild it")
     return (Advice.of(*starts) if starts else NO_ADVICE) | (repair or rebuild)
@@ -168,9 +168,9 @@ def _of_loss(known: DecisionInput, action: Action) -> Advice:
         return start | Advice.of(*acceptance)
     recover = advised.recover(action.server).that(gives_up="what no replica has")
     forced = (
-        rehearsed.recovery(known, action.finding, recover)
+        dry_runs.recovery(known, action.finding, recover)
         if action.is_reported
-        else rehearsed.failover(known, action.server)
+        else dry_runs.failover(known, action.server)
     )
     replicas = NO_ADVICE if action.row is Row.REINSTALLED_PRIMARY else by_hand("start its silent replicas")
     return start | replicas | forced
@@ -190,10 +190,10 @@ def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey, *promotion: A
     check = [_fence_by_hand(failed)] if "fence_required" in values else []
     since = known.cluster.degrade_time
     loss = f"the writes since {moment(since)} that no replica has" if since else "what no replica has"
-    lowering = rehearsed.policy_change(known, **values).that(gives_up=loss)
+    lowering = dry_runs.policy_change(known, **values).that(gives_up=loss)
     if policy.is_strict and not check:  # It implies its loss rule, which would otherwise outlast it.
         values.pop("loss_rule", None)
-    return [*check, lowering, *promotion, *rehearsed.restoring(known, *values, "max_lost_transactions")]
+    return [*check, lowering, *promotion, *dry_runs.restoring(known, *values, "max_lost_transactions")]
 
 
 def _fence_by_hand(server: InstanceKey) -> ByHand:
@@ -245,7 +245,7 @@ def _of_refused_reopening(known: DecisionInput, holders: Sequence[Member]) -> Ad
     """Return the choice between a read-only primary and the members that have what it lacks."""
     best = split_brain.most_complete(holders)[0]
     names = ", ".join(str(holder.key) for holder in holders)
-    promotion = rehearsed.failover(known, known.primary.key) or rehearsed.adoption(known, best)
+    promotion = dry_runs.failover(known, known.primary.key) or dry_runs.adoption(known, best)
     stop = ByHand(f"back up and stop {names}, which gives up what {known.primary.key} lacks", cost=Cost.DATA)
     return promotion | Advice.of(stop)
 
@@ -256,7 +256,7 @@ def _of_failed_applier(known: DecisionInput, plan: Plan) -> Advice:
     for replica in filter(None, map(known.cluster.snapshot.at, failed)):
         for channel in replica.channels:
             may_start = channel.sql_errno and not why_not_start(channel, replica, known)
-            if may_start and (start := rehearsed.start_channel(channel.name, replica, known)):
+            if may_start and (start := dry_runs.start_channel(channel.name, replica, known)):
                 return by_hand(stopped_thread_remedy(replica.key, channel)).then(*start.steps)
     return NO_ADVICE
 

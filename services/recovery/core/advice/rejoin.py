@@ -6,11 +6,12 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from services.recovery.core.advice import rehearsed
+from services.recovery.core.advice import dry_runs
 from services.recovery.core.advice.upstream import acceptance_of_imports
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model import advised
+from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.rebuild import (
@@ -25,7 +26,6 @@ from services.recovery.core.procedures.rejoin import why_data_differs, why_not_a
 from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.servers.positions import salvage
-from services.recovery.core.steps.operations import dialect_of
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
@@ -75,7 +75,7 @@ def attachment(known: DecisionInput, key: InstanceKey) -> Advice:
         return _instead(known, server, primary, plan)
     if not steps and record is not None and record.failed_kind is RecoveryKind.REJOIN:
         steps = [ByHand(f"correct the error with which the last rejoin of {key} has failed")]
-    return rehearsed.allowed(known, key, Advice.of(*steps, advised.rejoin(key)))
+    return dry_runs.allowed(known, key, Advice.of(*steps, advised.rejoin(key)))
 
 
 def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
@@ -97,21 +97,21 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
     plan = known.rehearse(RecoveryKind.REBUILD, key, primary.key)
     is_delayed_by_commits = plan.successor is None and commits_prevent_copy(server, primary, known.situation(key))
     if is_delayed_by_commits:
-        durability = rehearsed.present_durability(known)
-        restore = [] if durability is Durability.ASYNC else [rehearsed.policy_change(known, durability=durability)]
+        durability = dry_runs.present_durability(known)
+        restore = [] if durability is Durability.ASYNC else [dry_runs.policy_change(known, durability=durability)]
         further_replica = advice.after(ByHand("add a replica that acknowledges")).when("you have a spare server")
-        lowered = advice.after(rehearsed.without_durability(known)).then(*restore)
-        degradation = rehearsed.degradation(known)
+        lowered = advice.after(dry_runs.without_durability(known)).then(*restore)
+        degradation = dry_runs.degradation(known)
         advice = (advice.after(*degradation.steps) if degradation else lowered) | further_replica
     is_by_hook = plan.refusal is PlanRefusal.NO_DONOR and _only_hook_copies(known, server, primary)
     if is_by_hook:
-        advice = advice.after(rehearsed.policy_change(known, rebuild_by_hook=True).that("copies across versions"))
+        advice = advice.after(dry_runs.policy_change(known, rebuild_by_hook=True).that("copies across versions"))
     steps = _preparations(known, server, primary, plan, is_explained=is_delayed_by_commits or is_by_hook)
     if steps is None:
         return _instead(known, server, primary, plan)
     clients = [StopClients(key)] if _is_written_after_copy(server, known) else []
     backup = [ByHand(f"back up {key}")] if may_lose_rows else []
-    advice = rehearsed.allowed(known, key, advice.after(*clients, *_start(server), *backup, *steps))
+    advice = dry_runs.allowed(known, key, advice.after(*clients, *_start(server), *backup, *steps))
     return advice | (start_of_members(known) if is_delayed_by_commits else NO_ADVICE)
 
 
@@ -192,7 +192,7 @@ def _start(server: Instance) -> list[StartServer]:
 
 def _against_refusal(known: DecisionInput, server: Instance, primary: Instance) -> Iterator[AdviceStep]:
     if server.key in primary.sources:
-        yield advised.reset_replication(primary.key).that("ends the pair", gives_up=rehearsed.CHANNEL, cost=Cost.TIME)
+        yield advised.reset_replication(primary.key).that("ends the pair", gives_up=dry_runs.CHANNEL, cost=Cost.TIME)
     if not known.cluster.is_comparable(primary) and primary.setback is not None:
         yield advised.acknowledge_setback(primary.key)
     for source in server.sources:
@@ -261,7 +261,7 @@ def _will_rejoin(known: DecisionInput, server: Instance) -> bool:
     primary, situation = instance_of(known.cluster.snapshot, known.primary.key), known.situation(server.key)
     returned = replace(server, reading=replace(server.reading, last_check_valid=True), read_only=True, upstreams=())
     is_refused = why_upstream_stays(server, situation) or why_not_attach(returned, primary, situation)
-    return not (is_refused or rehearsed.gate_before(known, RecoveryKind.REJOIN, server.key))
+    return not (is_refused or dry_runs.gate_before(known, RecoveryKind.REJOIN, server.key))
 
 
 def restart(known: DecisionInput, server: Instance) -> Advice:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.recovery.core.advice import rehearsed, rejoin
+from services.recovery.core.advice import dry_runs, rejoin
 from services.recovery.core.advice.problem import Problem, is_primary, reported_channel
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import DecisionInput
@@ -17,6 +17,7 @@ from services.shared.advice.advice import (
 )
 from services.shared.advice.replication import stopped_thread_remedy
 from services.shared.mysql.extra_transactions import Same, compare, why_cannot_catch_up
+from services.shared.replication.upstreams import is_stopped_by_hand
 from services.shared.topology.channel import (
     ACCOUNT_ERRORS,
     BINLOG_UNAVAILABLE,
@@ -27,15 +28,14 @@ from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import REPLACED
 from services.shared.topology.server import Flavor
-from services.shared.topology.upstreams import is_stopped_by_hand
 
 
 def of_down(problem: Problem, server: Instance, _: DecisionInput) -> Advice:
-    return problem.manual | rehearsed.forgetting(server.key)
+    return problem.manual | dry_runs.forgetting(server.key)
 
 
 def of_group_member(problem: Problem, server: Instance, _: DecisionInput) -> Advice:
-    forgetting = rehearsed.forgetting(server.key, "it has left the group for good")
+    forgetting = dry_runs.forgetting(server.key, "it has left the group for good")
     return problem.manual | (forgetting if server.is_outside_group else NO_ADVICE)
 
 
@@ -53,9 +53,9 @@ def of_stopped_channel(problem: Problem, replica: Instance, known: DecisionInput
 
     if channel.io_errno in ACCOUNT_ERRORS and problem.manual:
         return problem.manual.then(
-            advised.restart_replication(replica.key, rehearsed.channel_argument(channel.name, replica))
+            advised.restart_replication(replica.key, dry_runs.channel_argument(channel.name, replica))
         )
-    start = rehearsed.start_channel(channel.name, replica, known)
+    start = dry_runs.start_channel(channel.name, replica, known)
     if problem.manual:
         return problem.manual.then(*start.steps)
     if problem.kind is not FindingKind.REPLICA_BROKEN:
@@ -101,7 +101,7 @@ def _is_useless_source(source: Instance, replica: Instance, channel: Replication
 def _past_error(channel: ReplicationChannel, replica: Instance, known: DecisionInput) -> Advice:
     """Return the alternative to a start after an error."""
     if channel.sql_errno and not (replica.flavor is Flavor.MARIADB and channel.gtid_positioning):
-        return Advice.of(advised.skip_transaction(replica.key, rehearsed.channel_argument(channel.name, replica)))
+        return Advice.of(advised.skip_transaction(replica.key, dry_runs.channel_argument(channel.name, replica)))
     if channel.sql_errno:
         return rejoin.rebuild(known, replica.key).when("its rows differ")
     if channel.io_errno in BINLOG_UNAVAILABLE:
@@ -125,10 +125,10 @@ def of_stranded(problem: Problem, server: Instance, known: DecisionInput) -> Adv
 def of_detached(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
     attachment = rejoin.attachment(known, server.key)
     if not server.channels:
-        return attachment | rehearsed.forgetting(server.key, "it was removed on purpose")
-    if rehearsed.why_refused(known, ChangeRequest(ChangeKind.REATTACH, server.key)):
+        return attachment | dry_runs.forgetting(server.key, "it was removed on purpose")
+    if dry_runs.why_refused(known, ChangeRequest(ChangeKind.REATTACH, server.key)):
         return attachment
-    return rehearsed.on_channel(ChangeKind.REATTACH, advised.reattach, problem.channel, server, known) | attachment
+    return dry_runs.on_channel(ChangeKind.REATTACH, advised.reattach, problem.channel, server, known) | attachment
 
 
 def of_lag(problem: Problem, replica: Instance, known: DecisionInput) -> Advice:
@@ -141,8 +141,8 @@ def of_lag(problem: Problem, replica: Instance, known: DecisionInput) -> Advice:
 
 def of_unfit(problem: Problem, replica: Instance, known: DecisionInput) -> Advice:
     has_gtids = all(channel.gtid_positioning for channel in replica.channels)
-    return problem.manual if has_gtids else Advice.of(advised.enable_gtid(rehearsed.cluster_name(known)))
+    return problem.manual if has_gtids else Advice.of(advised.enable_gtid(dry_runs.cluster_name(known)))
 
 
 def of_incomplete_gtids(_: Problem, __: Instance, known: DecisionInput) -> Advice:
-    return Advice.of(advised.enable_gtid(rehearsed.cluster_name(known)).that("completes it"))
+    return Advice.of(advised.enable_gtid(dry_runs.cluster_name(known)).that("completes it"))

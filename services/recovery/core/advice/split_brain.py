@@ -7,7 +7,7 @@ from functools import reduce
 from operator import or_
 from typing import Final
 
-from services.recovery.core.advice import rehearsed, rejoin
+from services.recovery.core.advice import dry_runs, rejoin
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.situation import instance_of, sources_above
@@ -34,11 +34,11 @@ def of_rivals(known: DecisionInput) -> tuple[str, Advice]:
     primary, contenders = known.primary, known.cluster.contenders
     if silent := [member for member in contenders if member.is_absent]:
         if primary.reading is not None or len(silent) < len(contenders):
-            without_it = rehearsed.forgetting(silent[0].key)
+            without_it = dry_runs.forgetting(silent[0].key)
         else:
-            failover = rehearsed.failover(known, primary.key).when("it is permanently gone")
-            without_it = failover or rehearsed.forgetting(silent[0].key)
-        start = Advice.of(rehearsed.start_with_data(silent[0]))
+            failover = dry_runs.failover(known, primary.key).when("it is permanently gone")
+            without_it = failover or dry_runs.forgetting(silent[0].key)
+        start = Advice.of(dry_runs.start_with_data(silent[0]))
         return f"{silent[0].key} may have been promoted, and does not respond", start | without_it
 
     reason = "; ".join(_rivalry(rival, primary) for rival in contenders)
@@ -53,7 +53,7 @@ def of_rivals(known: DecisionInput) -> tuple[str, Advice]:
     writers = [member for member in responding if member.takes_writes]
     # A read-only rival cannot be adopted beside a writer.
     choices = [member for member in responding if member is primary or member in (writers or responding)]
-    adoptions = (rehearsed.adoption(known, member) for member in _best_first(choices, known))
+    adoptions = (dry_runs.adoption(known, member) for member in _best_first(choices, known))
     if splits:
         return reason, reduce(or_, (*splits, *(adoption.when(_SPLIT_BRAIN) for adoption in adoptions)))
     return reason, reduce(or_, (*adoptions, *(Advice.of(advised.split(rival.key)) for rival in contenders)))
@@ -70,7 +70,7 @@ def of_branch(server: Instance, known: DecisionInput) -> Advice:
         return of_rivals(known)[1]
     if not top.writable:
         return _separation(top, known) | rejoin.attachment(known, server.key).when(_SPLIT_BRAIN)
-    demotion = rehearsed.allowed(known, top.key, Advice.of(advised.read_only(top.key, on=True)))
+    demotion = dry_runs.allowed(known, top.key, Advice.of(advised.read_only(top.key, on=True)))
     return _separation(top, known) | demotion.when(_SPLIT_BRAIN)
 
 
@@ -93,8 +93,8 @@ def _separation(top: Instance, known: DecisionInput) -> Advice:
     """Return how a branch becomes a cluster. This comes first, because every other choice discards writes."""
     advice = Advice.of(advised.split(top.key))
     if top.sources:
-        reset = advised.reset_replication(top.key).that("detaches it", gives_up=rehearsed.CHANNEL, cost=Cost.TIME)
-        advice = rehearsed.change(known, ChangeRequest(ChangeKind.RESET_REPLICA, top.key), reset)
+        reset = advised.reset_replication(top.key).that("detaches it", gives_up=dry_runs.CHANNEL, cost=Cost.TIME)
+        advice = dry_runs.change(known, ChangeRequest(ChangeKind.RESET_REPLICA, top.key), reset)
         advice = advice or by_hand(f"remove the channel from {top.sources[0]} on {top.key} by SQL")
         if known.cluster.role_of(top.key) is not None:  # A forgotten server may need no split once it is detached.
             advice = advice.then(advised.split(top.key))
@@ -153,7 +153,7 @@ def of_undeclared_writer(known: DecisionInput, member: Member) -> tuple[str, Adv
     key = member.key
     reason = f"{key} is writable beside the primary {known.primary.key}, and is not its declared co-primary"
     checked = ChangeRequest(ChangeKind.SET_READ_ONLY, key, read_only=True)
-    demotion = rehearsed.change(known, checked, advised.read_only(key, on=True))
+    demotion = dry_runs.change(known, checked, advised.read_only(key, on=True))
     return reason, demotion | Advice.of(advised.set_partner(key), when="both are meant to take writes")
 
 
@@ -162,17 +162,17 @@ def of_second_writer(problem: Problem, server: Instance, known: DecisionInput) -
         return problem.manual
     primary, member = known.cluster.primary, known.cluster.member_at(server.key)
     may_be_only_writer = primary is not None and not known.cluster.is_led
-    if may_be_only_writer and member is not None and (adoption := rehearsed.adoption(known, member)):
+    if may_be_only_writer and member is not None and (adoption := dry_runs.adoption(known, member)):
         return adoption
     demotion = Advice.of(advised.read_only(server.key, on=True))
     if known.cluster.is_led:
         demotion = demotion.then(*rejoin.attachment(known, server.key).steps)
-    return rehearsed.allowed(known, server.key, demotion)
+    return dry_runs.allowed(known, server.key, demotion)
 
 
 def of_writable_replica(_: Problem, server: Instance, known: DecisionInput) -> Advice:
     checked = ChangeRequest(ChangeKind.SET_READ_ONLY, server.key, read_only=True)
-    return rehearsed.change(known, checked, advised.read_only(server.key, on=True))
+    return dry_runs.change(known, checked, advised.read_only(server.key, on=True))
 
 
 def of_refused_adoption(known: DecisionInput, server: InstanceKey) -> Advice:
@@ -180,7 +180,7 @@ def of_refused_adoption(known: DecisionInput, server: InstanceKey) -> Advice:
     promoted = known.cluster.member_at(server)
     if promoted is None:
         return _demotion(server)
-    adoption = rehearsed.adoption(known, promoted)
+    adoption = dry_runs.adoption(known, promoted)
     if any(promoted.compared_with(member) == Same() for member in evidence.ahead_of(promoted, known)):
         demote = advised.read_only(server, on=True).that("undoes its promotion, which loses nothing")
         return Advice.of(demote) | adoption | Advice.of(advised.split(server))

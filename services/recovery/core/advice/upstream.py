@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from services.recovery.core.advice import rehearsed
+from services.recovery.core.advice import dry_runs
 from services.recovery.core.advice.problem import Problem, is_primary, reported_channel
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model import advised
@@ -15,22 +15,22 @@ from services.shared.advice.advice import (
     ByHand,
     WaitUntil,
 )
+from services.shared.replication.upstreams import channel_of, described, why_immovable
 from services.shared.topology.channel import (
     BINLOG_UNAVAILABLE,
     ReplicationChannel,
     UpstreamState,
 )
 from services.shared.topology.instance import Instance
-from services.shared.topology.upstreams import channel_of, described, why_immovable
 
 _CONTINUES: Final = "continues it on the primary"
 
 
 def of_unaccepted_upstream(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
     cluster, channel = known.cluster, reported_channel(problem, server)
-    accept = advised.accept_upstream(rehearsed.cluster_name(known), problem.channel)
+    accept = advised.accept_upstream(dry_runs.cluster_name(known), problem.channel)
     state = next((upstream.state for upstream in cluster.upstreams if upstream.channel.name == problem.channel), None)
-    remove = Advice.of(advised.remove_upstream(rehearsed.cluster_name(known), problem.channel))
+    remove = Advice.of(advised.remove_upstream(dry_runs.cluster_name(known), problem.channel))
     if cluster.record is None:
         return problem.manual.then(accept) or remove
     if state is UpstreamState.REMOVED:
@@ -46,7 +46,7 @@ def of_unaccepted_upstream(problem: Problem, server: Instance, known: DecisionIn
 
 
 def of_stopped_upstream(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:
-    channel, name = reported_channel(problem, primary), rehearsed.cluster_name(known)
+    channel, name = reported_channel(problem, primary), dry_runs.cluster_name(known)
     remove = Advice.of(advised.remove_upstream(name, problem.channel))
     if channel is None:
         return _until_moved(primary, known, "primacy has created it") | remove
@@ -54,12 +54,12 @@ def of_stopped_upstream(problem: Problem, primary: Instance, known: DecisionInpu
         return problem.manual.then(advised.accept_upstream(name, problem.channel)) | remove
     if channel.replicating:
         return problem.manual
-    start = rehearsed.start_channel(channel.name, primary, known)
+    start = dry_runs.start_channel(channel.name, primary, known)
     return problem.manual.then(*start.steps) or (start and start | remove)
 
 
 def _until_moved(server: Instance, known: DecisionInput, event: str) -> Advice:
-    gate = rehearsed.gate_before(known, RecoveryKind.UPSTREAM, server.key) if known.cluster.record else NO_ADVICE
+    gate = dry_runs.gate_before(known, RecoveryKind.UPSTREAM, server.key) if known.cluster.record else NO_ADVICE
     return gate or Advice.of(WaitUntil(event))
 
 
@@ -80,7 +80,7 @@ def _continuation(known: DecisionInput, server: Instance, channel: ReplicationCh
     """Return how an import that has stayed on a former primary moves to the present one, or else ends."""
     why = why_immovable(channel, server, known.cluster.servers)
     corrections = [ByHand(f"correct {described(channel)} on {server.key}, because {why}")] if why else []
-    accept = advised.accept_upstream(rehearsed.cluster_name(known), channel.name).that(effect)
+    accept = advised.accept_upstream(dry_runs.cluster_name(known), channel.name).that(effect)
     return Advice.of(*corrections, accept) | Advice.of(
-        advised.remove_upstream(rehearsed.cluster_name(known), channel.name)
+        advised.remove_upstream(dry_runs.cluster_name(known), channel.name)
     )

@@ -37,10 +37,10 @@ from services.recovery.core.servers.positions import (
 )
 from services.recovery.core.servers.replicate_from import binlog_format_rank, configured_delay
 from services.shared.mysql.gtid import GtidSet
+from services.shared.replication.readiness import Harm, text_of, verdict_on
 from services.shared.topology.drift import Use, drift_text, handling_of
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.readiness import Harm, text_of, verdict_on
 
 PREFERRED: Final = (PromotionRule.MUST, PromotionRule.PREFER)
 

@@ -13,9 +13,9 @@ from services.recovery.core.cluster.situation import silence
 from services.recovery.core.model.plan import Loss, LossState, Refusal
 from services.recovery.core.servers.positions import applied_all, channel_from, lag_at_failure
 from services.shared.registry.policy import LossRule, Policy
+from services.shared.replication.readiness import Flaw, applier_failure, verdict_on, why_without_gtids, why_without_log
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.readiness import Flaw, applier_failure, verdict_on, why_without_gtids, why_without_log
 from services.shared.topology.server import Flavor
 from services.shared.topology.shortfall import Lack
 

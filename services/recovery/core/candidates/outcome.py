@@ -26,6 +26,7 @@ from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.drift import passed_on
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.cluster.stops import STOPPED
+from services.recovery.core.model.operations import Threads
 from services.recovery.core.servers.positions import (
     Held,
     applied_all,
@@ -51,7 +52,6 @@ from services.recovery.core.servers.replicate_from import (
     has_filters,
     why_not_replicate_from,
 )
-from services.recovery.core.steps.operations import Threads
 from services.shared.mysql.extra_transactions import Has, logged_alone
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import is_remote, may_acknowledge

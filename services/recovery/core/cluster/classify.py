@@ -5,8 +5,8 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.servers.positions import executed, parsed, without
+from services.recovery.core.servers.record import MemberRecord
 from services.shared.mysql.extra_transactions import overtaken
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.topology.instance import Instance, Setback

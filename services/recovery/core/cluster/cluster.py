@@ -21,20 +21,20 @@ from services.recovery.core.cluster.classify import (
 )
 from services.recovery.core.cluster.drift import drift_by_writes, drift_of
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.record import ClusterRecord, EffectKind, MemberRecord, SavedFlushing
 from services.recovery.core.cluster.skips import may_have_skipped
 from services.recovery.core.cluster.stops import STOPPED, has_stop_order, stopped_by_operator
+from services.recovery.core.model.operations import NO_THREADS, Threads
+from services.recovery.core.servers.record import ClusterRecord, EffectKind, MemberRecord, SavedFlushing
 from services.recovery.core.servers.replicate_from import has_filters
-from services.recovery.core.steps.operations import NO_THREADS, Threads
 from services.shared.group_version import MAX_GROUP_VERSION, GroupVersion
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
+from services.shared.replication.readiness import Peers, Verdict, verdict_on
 from services.shared.topology.channel import ReplicationChannel, Upstream
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.drift import Cause, Drift, Drifts, Handling, Use, drift_text, handling_of, merged
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, match_process
-from services.shared.topology.readiness import Peers, Verdict, verdict_on
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.snapshot import TopologySnapshot
 

@@ -1,7 +1,7 @@
 """Which drift a reading shows, and how drift travels from one server to another. Pure.
 
 The evidence passes: a filter is removed, a position moves on. The record therefore keeps all drift until a copy, a
-comparison of rows or an operator ends it; `decision/drift.py` writes it there.
+comparison of rows or an operator ends it; `rules/drift.py` writes it there.
 """
 
 from __future__ import annotations
@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from services.recovery.core.cluster.classify import new_setback
-from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.cluster.stops import has_passed_conflict
 from services.recovery.core.servers.positions import parsed, received, without
+from services.recovery.core.servers.record import MemberRecord
 from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.mysql.extra_transactions import has_unreplicated_write, written_past
 from services.shared.topology.channel import ThreadState

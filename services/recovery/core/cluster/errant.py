@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.steps.operations import MAX_INJECTED
+from services.recovery.core.model.operations import MAX_INJECTED
 from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from services.recovery.core.cluster.classify import ABSENT, NEW_PROCESS, State
 from services.recovery.core.cluster.drift import drift_of
-from services.recovery.core.cluster.record import MemberRecord
+from services.recovery.core.servers.record import MemberRecord
 from services.shared.mysql.extra_transactions import Comparison, Unknown, compare
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.drift import handling_of

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.stops import is_backup_stop
+from services.recovery.core.model.operations import NO_THREADS, Threads, apply_all, started_threads
 from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, numbered
 from services.recovery.core.servers.copies import (
@@ -33,18 +34,17 @@ from services.recovery.core.servers.positions import (
 )
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.fence import FenceResult
-from services.recovery.core.steps.operations import NO_THREADS, Threads, apply_all, started_threads
 from services.recovery.core.steps.rescue import RescueResult
 from services.shared.mysql.extra_transactions import Same
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.registry.policy import Policy
+from services.shared.replication.upstreams import written_by
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
 from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
-from services.shared.topology.upstreams import written_by
 
 
 def dead_between(snapshot: TopologySnapshot, failed: InstanceKey) -> frozenset[InstanceKey]:

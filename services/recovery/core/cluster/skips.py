@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.cluster.record import MemberRecord, StopCause
+from services.recovery.core.servers.record import MemberRecord, StopCause
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role

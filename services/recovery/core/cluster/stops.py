@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from services.recovery.core.cluster.classify import new_setback
-from services.recovery.core.cluster.record import MemberRecord, StopCause
-from services.recovery.core.steps.operations import NO_THREADS, Threads
+from services.recovery.core.model.operations import NO_THREADS, Threads
+from services.recovery.core.servers.record import MemberRecord, StopCause
 from services.shared.topology.channel import (
     NETWORK_ERRORS,
     NO_CONFLICT_ERRORS,

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.cluster.situation import sources_above
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.decision.notes import unread_identity
+from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 

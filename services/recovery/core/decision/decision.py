@@ -10,13 +10,13 @@ from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.decision.registry_gates import GateContext
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.servers.record import MemberRecord
 from services.shared.advice.advice import Advice, manual_repair
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import Upstream

@@ -11,7 +11,6 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from services.recovery.core.cluster.drift import drift_by_writes, drift_of, passed_on
-from services.recovery.core.cluster.record import ClusterRecord, RecordUpdate
 from services.recovery.core.decision.notes import as_primary, renewed
 from services.recovery.core.model import advised
 from services.recovery.core.model.errors import DeclarationRefused
@@ -19,15 +18,16 @@ from services.recovery.core.model.plan import Loss, LossState, RivalTransactions
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.single_writer import why_never_writable
 from services.recovery.core.servers.positions import applied_all
+from services.recovery.core.servers.record import ClusterRecord, RecordUpdate
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.extra_transactions import Has, Unknown, compare
 from services.shared.mysql.gtid import GtidSet
+from services.shared.replication.upstreams import channel_of, described, options_of, why_immovable, written_by
 from services.shared.topology.channel import ReplicationFilters, ThreadState, Upstream, UpstreamState
 from services.shared.topology.drift import drift_text, handling_of, why_loss_hidden
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
-from services.shared.topology.upstreams import channel_of, described, options_of, why_immovable, written_by
 
 _PASSWORD_NAME: Final = re.compile(r"[\w.-]{1,100}", re.ASCII)
 """It becomes part of a file name, and must not lead to another file of a node."""

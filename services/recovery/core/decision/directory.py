@@ -8,12 +8,12 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.model.errors import PlanRefused
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.servers.record import ClusterRecord
 from services.shared.topology.instance import Instance, endpoint_in, in_one_galera_cluster
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind

@@ -13,11 +13,11 @@ from collections.abc import Sequence
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import has_lost_only_unacknowledged, with_actual_loss
+from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.shared.topology.role import Role
 
 HEALTHY_FOR: Final = timedelta(minutes=1)

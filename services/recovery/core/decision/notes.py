@@ -14,18 +14,9 @@ from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.drift import drift_of, needs_row_check, passed_on
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, StopCause
 from services.recovery.core.cluster.skips import expecting_start
 from services.recovery.core.model.change import ChangeKind
-from services.recovery.core.model.plan import ExtraTransactions
-from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.procedures.discarded_gtids import discarded_by_copy
-from services.recovery.core.procedures.run import Run
-from services.recovery.core.safety.loss import unacknowledged_at
-from services.recovery.core.servers.positions import executed, own_transactions
-from services.recovery.core.steps.catalogue import command_class
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     InjectEmpty,
     RelaxFlushing,
     ResetReplica,
@@ -34,6 +25,15 @@ from services.recovery.core.steps.operations import (
     StartReplica,
     Threads,
 )
+from services.recovery.core.model.plan import ExtraTransactions
+from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.procedures.discarded_gtids import discarded_by_copy
+from services.recovery.core.procedures.run import Run
+from services.recovery.core.safety.loss import unacknowledged_at
+from services.recovery.core.servers.positions import executed, own_transactions
+from services.recovery.core.servers.record import ClusterRecord, MemberRecord, StopCause
+from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.restore import restore_steps
 from services.shared.mysql.extra_transactions import (
     Same,

@@ -20,13 +20,13 @@ from typing import Final
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord
 from services.recovery.core.decision.declarations import resumption
 from services.recovery.core.model import advised
 from services.recovery.core.model.errors import DeclarationRefused, RecoveryForbidden
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord
 from services.recovery.core.model.step import RecoveryState
+from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.registry.items import Registry, Scope, author, end_of, moment
 from services.shared.registry.policy import FIELDS, Mode, Policy, WithoutObservers, option_name, value_text

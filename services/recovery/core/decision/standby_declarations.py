@@ -7,7 +7,6 @@ from dataclasses import replace
 
 from services.recovery.core.candidates.eligibility import why_no_gtid, why_no_source
 from services.recovery.core.cluster.drift import drift_of
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.cluster.situation import silence
 from services.recovery.core.decision.declarations import Declaration, branch_of
 from services.recovery.core.decision.notes import renewed
@@ -15,6 +14,7 @@ from services.recovery.core.decision.standbys import tops_of
 from services.recovery.core.model import advised
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.procedures.rebuild import rebuild_order
+from services.recovery.core.servers.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.servers.replicate_from import why_not_replicate_from
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.extra_transactions import (

@@ -13,13 +13,13 @@ from datetime import timedelta
 from services.recovery.core.candidates.eligibility import why_no_source
 from services.recovery.core.cluster.drift import drift_of
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.cluster.situation import Situation, instance_of, silence
 from services.recovery.core.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.model.errors import PlanRefused
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.servers.positions import channel_from, executed, lag_of, received, without
+from services.recovery.core.servers.record import ClusterRecord
 from services.recovery.core.servers.replicate_from import configured_delay, why_not_replicate_from
 from services.shared.registry.policy import Mode
 from services.shared.topology.channel import ThreadState

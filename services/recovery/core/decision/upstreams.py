@@ -8,9 +8,9 @@ from dataclasses import replace
 from services.recovery.core.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.upstream import upstream_steps
+from services.shared.replication.upstreams import channel_of, is_stopped_by_hand, options_of
 from services.shared.topology.channel import Upstream, UpstreamState
 from services.shared.topology.role import Role
-from services.shared.topology.upstreams import channel_of, is_stopped_by_hand, options_of
 
 
 def upstreams_to_record(known: DecisionInput) -> tuple[Upstream, ...] | None:

@@ -13,7 +13,6 @@ from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.record import ClusterRecord, MemberRecord, RecordUpdate, StopCause
 from services.recovery.core.decision.declarations import why_drift_returns
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.verification import (
@@ -25,6 +24,7 @@ from services.recovery.core.model.verification import (
     VerificationState,
 )
 from services.recovery.core.servers.inventory import Table
+from services.recovery.core.servers.record import ClusterRecord, MemberRecord, RecordUpdate, StopCause
 from services.recovery.core.servers.replicate_from import configured_delay, filters_of
 from services.shared.registry.policy import Policy, matches_table
 from services.shared.topology.drift import Cause, Drift, handling_of

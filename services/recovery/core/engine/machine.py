@@ -26,6 +26,7 @@ from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import instance_of, is_absent, silence
 from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.hooks import HookPoint
+from services.recovery.core.model.operations import StopReplica
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepState
@@ -53,7 +54,6 @@ from services.recovery.core.safety.no_avoidable_loss import why_abandons, why_on
 from services.recovery.core.safety.single_writer import possible_writers, why_never_writable, why_second_writer
 from services.recovery.core.steps.catalogue import as_command, command_class
 from services.recovery.core.steps.command import Command, Context, GuardResult, StepResult
-from services.recovery.core.steps.operations import StopReplica
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, TypeVar
 
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     DEFAULT_DIALECT,
     Operation,
     Operations,

@@ -21,6 +21,7 @@ from services.recovery.core.candidates.choice import Choice, choose, explain
 from services.recovery.core.candidates.eligibility import RefusedCandidate, loss_refusal, why_banned
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, fetched_drift, only_in_relay_log, outcome
 from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below, instance_of, is_absent
+from services.recovery.core.model.operations import EndRescue
 from services.recovery.core.model.plan import CandidateVerdict, Loss, Plan, PlanRefusal, PromotionCandidate, Refusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.backlog import apply_backlog
@@ -59,7 +60,6 @@ from services.recovery.core.steps.catch_up import CatchUpCommand, catch_up_step
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.steps.fence import FenceCommand, fence_step, lock_out_step
 from services.recovery.core.steps.freeze import freeze_steps
-from services.recovery.core.steps.operations import EndRescue
 from services.recovery.core.steps.rescue import RescueCommand, end_rescue_step, rescue_step
 from services.shared.mysql.extra_transactions import Has
 from services.shared.registry.policy import LossRule

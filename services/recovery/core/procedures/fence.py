@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from services.recovery.core.model.operations import SetReadOnly, dialect_of
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
 from services.recovery.core.procedures.rewind import check_rows, kill_for_rewind
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
@@ -11,7 +12,6 @@ from services.recovery.core.safety.loss import actual_loss
 from services.recovery.core.steps.catalogue import as_command
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.steps.fence import FenceResult, fence_step, is_held_up_by_own_commits
-from services.recovery.core.steps.operations import SetReadOnly, dialect_of
 from services.recovery.core.steps.verify import verify_step
 from services.shared.topology.role import Role
 

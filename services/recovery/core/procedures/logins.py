@@ -17,6 +17,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from services.recovery.core.model.operations import ReleaseCommits, dialect_of
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.procedures.promotion import direct_followers, will_acknowledge
@@ -26,7 +27,6 @@ from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.servers.replicate_from import configured_delay, has_filters, why_not_replicate_from
 from services.recovery.core.steps.configure import waits_for
 from services.recovery.core.steps.log_in import is_move, is_visit, move_step, trial_step, visit_step
-from services.recovery.core.steps.operations import ReleaseCommits, dialect_of
 from services.shared.topology.instance import Instance
 
 

@@ -10,12 +10,12 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.model.finding import Finding
+from services.recovery.core.model.operations import Degrade, WaitForClients
 from services.recovery.core.model.recovery import AUTOMATIC
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.procedures.logins import has_moved
 from services.recovery.core.procedures.promotion import awaited_count, will_acknowledge
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.steps.operations import Degrade, WaitForClients
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import STALE_AFTER
 

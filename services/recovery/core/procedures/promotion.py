@@ -10,24 +10,8 @@ from typing import Final
 from services.recovery.core.candidates.outcome import only_in_relay_log
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.cluster.stops import STOPPED
-from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
-from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.procedures.upstream import upstream_steps
-from services.recovery.core.safety.closed_writes import keeping_closed
-from services.recovery.core.safety.degradation import may_degrade
-from services.recovery.core.safety.durability import before_writes, desired, enforced
-from services.recovery.core.safety.loss import why_crash_may_lose
-from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
-from services.recovery.core.servers.positions import executed, received, without
-from services.recovery.core.steps import sequences
-from services.recovery.core.steps.apply import ApplyCommand, apply_step
-from services.recovery.core.steps.catalogue import as_command
-from services.recovery.core.steps.command import Command, GuardResult, StepResult
-from services.recovery.core.steps.configure import how_to_protect, waits_for, why_unprotected
-from services.recovery.core.steps.detach import detach_step
-from services.recovery.core.steps.fence import final_fence_step, is_held_up_by_own_commits
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model import sequences
+from services.recovery.core.model.operations import (
     Degrade,
     EnableEvent,
     Operations,
@@ -41,6 +25,22 @@ from services.recovery.core.steps.operations import (
     started_threads,
     undo_of,
 )
+from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
+from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
+from services.recovery.core.procedures.upstream import upstream_steps
+from services.recovery.core.safety.closed_writes import keeping_closed
+from services.recovery.core.safety.degradation import may_degrade
+from services.recovery.core.safety.durability import before_writes, desired, enforced
+from services.recovery.core.safety.loss import why_crash_may_lose
+from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
+from services.recovery.core.servers.positions import executed, received, without
+from services.recovery.core.steps.apply import ApplyCommand, apply_step
+from services.recovery.core.steps.catalogue import as_command
+from services.recovery.core.steps.command import Command, GuardResult, StepResult
+from services.recovery.core.steps.configure import how_to_protect, waits_for, why_unprotected
+from services.recovery.core.steps.detach import detach_step
+from services.recovery.core.steps.fence import final_fence_step, is_held_up_by_own_commits
 from services.recovery.core.steps.promote import PromoteResult, enable_events, promote_step
 from services.recovery.core.steps.publish import PublishResult, RouteResult
 from services.recovery.core.steps.repoint import (

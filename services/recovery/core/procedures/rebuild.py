@@ -10,6 +10,8 @@ from typing import Final
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.drift import rewound
 from services.recovery.core.cluster.situation import Situation, instance_of
+from services.recovery.core.model import sequences
+from services.recovery.core.model.operations import InstallPlugin, dialect_of
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
@@ -28,9 +30,7 @@ from services.recovery.core.servers.copies import (
 )
 from services.recovery.core.servers.inventory import Inventory, why_not_cloned
 from services.recovery.core.servers.replicate_from import configured_delay, has_filters
-from services.recovery.core.steps import sequences
 from services.recovery.core.steps.configure import degrade_step
-from services.recovery.core.steps.operations import InstallPlugin, dialect_of
 from services.recovery.core.steps.rebuild import (
     CompareCommand,
     ExportCommand,

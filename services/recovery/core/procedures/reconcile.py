@@ -12,6 +12,20 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.cluster.situation import Situation, instance_of
+from services.recovery.core.model.operations import (
+    EndDegradation,
+    InstallSemiSync,
+    Operation,
+    Operations,
+    PersistOptions,
+    SetChannelTimers,
+    SetReadOnly,
+    SetSemiSync,
+    StartReplica,
+    StopReplica,
+    Threads,
+    dialect_of,
+)
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.procedures.refusals import refused
@@ -26,20 +40,6 @@ from services.recovery.core.safety.durability import (
     why_unattainable,
 )
 from services.recovery.core.steps.configure import release_step, restore_flushing_step
-from services.recovery.core.steps.operations import (
-    EndDegradation,
-    InstallSemiSync,
-    Operation,
-    Operations,
-    PersistOptions,
-    SetChannelTimers,
-    SetReadOnly,
-    SetSemiSync,
-    StartReplica,
-    StopReplica,
-    Threads,
-    dialect_of,
-)
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back, why_not_in_force
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ThreadState

@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from services.recovery.core.cluster.drift import needs_row_check
 from services.recovery.core.cluster.situation import Situation, instance_of, silence, sources_above
+from services.recovery.core.model.operations import SetReadOnly
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.procedures.fence import fence_and_compare
@@ -23,7 +24,6 @@ from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
 from services.recovery.core.steps.attach import attach_step
 from services.recovery.core.steps.configure import release_step
-from services.recovery.core.steps.operations import SetReadOnly
 from services.recovery.core.steps.suspend import import_step
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, why_cannot_catch_up
 from services.shared.registry.durability import never_falls_back

@@ -11,6 +11,8 @@ from collections.abc import Sequence
 
 from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.situation import Situation, instance_of, silence
+from services.recovery.core.model import sequences
+from services.recovery.core.model.operations import SetReadOnly, SetSemiSync
 from services.recovery.core.model.plan import NO_PROMOTION, Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
 from services.recovery.core.procedures.in_order import in_order
@@ -21,9 +23,7 @@ from services.recovery.core.procedures.stopped_replica import reconnection
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.recovery.core.safety.durability import before_writes
 from services.recovery.core.safety.loss import flushes_each_commit
-from services.recovery.core.steps import sequences
 from services.recovery.core.steps.fence import fence_step
-from services.recovery.core.steps.operations import SetReadOnly, SetSemiSync
 from services.shared.registry.durability import may_acknowledge
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance

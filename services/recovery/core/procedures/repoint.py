@@ -23,7 +23,21 @@ from datetime import timedelta
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation, instance_of, silence, sources_above
+from services.recovery.core.model import sequences
 from services.recovery.core.model.change import ChangeRefusal, Refused
+from services.recovery.core.model.operations import (
+    NO_THREADS,
+    ChangeSource,
+    ExpectSource,
+    PositionOf,
+    StartReplicaUntil,
+    StopReplica,
+    Threads,
+    WaitForPosition,
+    WaitForReplication,
+    WaitForTransactions,
+    leaving_stopped,
+)
 from services.recovery.core.model.step import Step
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.servers.positions import (
@@ -38,21 +52,7 @@ from services.recovery.core.servers.positions import (
     without,
 )
 from services.recovery.core.servers.replicate_from import unread_settings, why_not_replicate_from, why_out_of_order
-from services.recovery.core.steps import sequences
 from services.recovery.core.steps.change import change_step, start_step, stop_step
-from services.recovery.core.steps.operations import (
-    NO_THREADS,
-    ChangeSource,
-    ExpectSource,
-    PositionOf,
-    StartReplicaUntil,
-    StopReplica,
-    Threads,
-    WaitForPosition,
-    WaitForReplication,
-    WaitForTransactions,
-    leaving_stopped,
-)
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel

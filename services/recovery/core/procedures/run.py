@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.drift import drift_by_restart
-from services.recovery.core.cluster.record import SavedFlushing
 from services.recovery.core.cluster.situation import Situation, absent, instance_of, unreadable
+from services.recovery.core.model.operations import RelaxFlushing, RestoreFlushing
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
@@ -23,10 +23,10 @@ from services.recovery.core.servers.copies import (
     no_copy_host,
 )
 from services.recovery.core.servers.positions import as_applied
+from services.recovery.core.servers.record import SavedFlushing
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.steps.fence import FenceResult
-from services.recovery.core.steps.operations import RelaxFlushing, RestoreFlushing
 from services.recovery.core.steps.repoint import BacklogResult
 from services.recovery.core.steps.rescue import RescueResult
 from services.shared.topology.drift import Drifts

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from services.recovery.core.cluster.record import PASSING_CAUSES, MemberRecord
 from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.cluster.stops import pauses_past_return, stop_cause
+from services.recovery.core.model.operations import StartReplica
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
+from services.recovery.core.model.sequences import channel_name
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.fence import require
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Procedure, Run
+from services.recovery.core.servers.record import PASSING_CAUSES, MemberRecord
 from services.recovery.core.steps.change import change_step
-from services.recovery.core.steps.operations import StartReplica
 from services.recovery.core.steps.reconnect import reconnect_step
-from services.recovery.core.steps.sequences import channel_name
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 

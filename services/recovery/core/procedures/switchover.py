@@ -22,6 +22,7 @@ from services.recovery.core.candidates.eligibility import (
 )
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
 from services.recovery.core.cluster.situation import Situation, silence
+from services.recovery.core.model.operations import WaitForClients
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
@@ -63,14 +64,13 @@ from services.recovery.core.steps.block import (
 from services.recovery.core.steps.catch_up import CatchUpCommand, await_step
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.demote import demote_step
-from services.recovery.core.steps.operations import WaitForClients
 from services.recovery.core.steps.preflight import PreflightResult, preflight_steps
 from services.recovery.core.steps.promote import PromoteResult
 from services.shared.mysql.gtid import GtidSet, parse_gtid_set
+from services.shared.replication.readiness import Flaw, text_of
 from services.shared.topology.drift import drift_text, why_loss_hidden
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.readiness import Flaw, text_of
 
 NO_LOSS = Loss(
     LossState.PROVEN_NONE,

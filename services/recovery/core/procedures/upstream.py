@@ -12,13 +12,7 @@ from dataclasses import replace
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model import advised
-from services.recovery.core.model.plan import NO_PROMOTION, Plan
-from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
-from services.recovery.core.procedures.fence import require
-from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
-from services.recovery.core.safety.durability import imports_asynchronously
-from services.recovery.core.servers.positions import applied_all
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     ConnectUpstream,
     ExpectPassword,
     Operation,
@@ -33,7 +27,14 @@ from services.recovery.core.steps.operations import (
     Threads,
     dialect_of,
 )
+from services.recovery.core.model.plan import NO_PROMOTION, Plan
+from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
+from services.recovery.core.procedures.fence import require
+from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
+from services.recovery.core.safety.durability import imports_asynchronously
+from services.recovery.core.servers.positions import applied_all
 from services.shared.mysql.change_source import ChannelConfig
+from services.shared.replication.upstreams import channel_of, described
 from services.shared.topology.channel import (
     ACCOUNT_ERRORS,
     ReplicationChannel,
@@ -43,7 +44,6 @@ from services.shared.topology.channel import (
     UpstreamState,
 )
 from services.shared.topology.instance import Instance
-from services.shared.topology.upstreams import channel_of, described
 
 
 def reconcile_upstreams(run: Run) -> Procedure[None]:

@@ -9,9 +9,9 @@ from __future__ import annotations
 from dataclasses import replace
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.record import Closure
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import Step
+from services.recovery.core.servers.record import Closure
 
 
 def closure_by(recovery: Recovery) -> Closure | None:

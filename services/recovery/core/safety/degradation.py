@@ -16,10 +16,10 @@ from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model.operations import EndDegradation
 from services.recovery.core.model.step import StepState
 from services.recovery.core.safety.durability import acknowledges, enforced, should_acknowledge
 from services.recovery.core.servers.positions import has_received
-from services.recovery.core.steps.operations import EndDegradation
 from services.shared.registry.durability import never_falls_back
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -16,9 +16,9 @@ from services.recovery.core.candidates.outcome import ReplicaSet, why_no_acknowl
 from services.recovery.core.candidates.worst_case import Harm, levelled, weaknesses
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model.operations import Degrade, SetSemiSync
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.servers.positions import by_position, executed, received, without
-from services.recovery.core.steps.operations import Degrade, SetSemiSync
 from services.shared.registry.durability import (
     AFTER_SYNC,
     NO_FALLBACK,

@@ -15,7 +15,6 @@ from functools import reduce
 from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.cluster.situation import Situation, instance_of, is_absent, silence
 from services.recovery.core.model.plan import (
     AcknowledgedState,
@@ -40,6 +39,7 @@ from services.recovery.core.servers.positions import (
     union,
     union_all,
 )
+from services.recovery.core.servers.record import MemberRecord
 from services.recovery.core.steps.fence import FenceResult, may_have_ended_wait
 from services.recovery.core.steps.rescue import RescueResult
 from services.shared.mysql.extra_transactions import (

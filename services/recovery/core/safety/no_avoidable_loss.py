@@ -16,9 +16,10 @@ from typing import Final
 from services.recovery.core.candidates.outcome import why_no_donor
 from services.recovery.core.cluster.classify import new_setback
 from services.recovery.core.cluster.member import is_receiving
-from services.recovery.core.cluster.record import MemberRecord
 from services.recovery.core.cluster.situation import Situation, instance_of
+from services.recovery.core.model.operations import StartReplica, StopReplica, Threads
 from services.recovery.core.model.plan import Loss
+from services.recovery.core.model.sequences import NOT_YET_KNOWN
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.safety.durability import is_confirmed_strict, is_disturbed
 from services.recovery.core.servers.positions import (
@@ -37,8 +38,7 @@ from services.recovery.core.servers.positions import (
     unapplied,
     without,
 )
-from services.recovery.core.steps.operations import StartReplica, StopReplica, Threads
-from services.recovery.core.steps.sequences import NOT_YET_KNOWN
+from services.recovery.core.servers.record import MemberRecord
 from services.shared.mysql.extra_transactions import (
     Has,
     Same,

@@ -9,10 +9,10 @@ from typing import Final
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.drift import rewound
 from services.recovery.core.cluster.member import Member
+from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.servers.agents import TailSearch
 from services.recovery.core.servers.positions import common, parsed
-from services.recovery.core.steps.operations import dialect_of
 from services.shared.mysql.extra_transactions import Same, compare, newest_by_server
 from services.shared.mysql.gtid import MariadbGtidSet
 from services.shared.registry.policy import Policy

@@ -15,8 +15,8 @@ from datetime import timedelta
 from functools import cached_property
 from typing import cast
 
-from services.recovery.core.steps import sequences
-from services.recovery.core.steps.operations import StartReplica, StopReplica, dialect_of, sql_of
+from services.recovery.core.model import sequences
+from services.recovery.core.model.operations import StartReplica, StopReplica, dialect_of, sql_of
 from services.shared.mysql.change_source import change_channel
 from services.shared.mysql.dialect import literal
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, written_as_replica

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from services.recovery.core.cluster.record import SavedFlushing
 from services.recovery.core.model.recovery import PromotionPosition, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.servers.positions import as_applied, by_position
+from services.recovery.core.servers.record import SavedFlushing
 from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.instance import Instance

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
+from services.recovery.core.model.operations import Operations, SetDelay, StartReplica, StopReplica, Threads, dialect_of
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.steps.applier import ApplierCommand
 from services.recovery.core.steps.command import DryRun, StepResult
-from services.recovery.core.steps.operations import Operations, SetDelay, StartReplica, StopReplica, Threads, dialect_of
 from services.recovery.core.steps.repoint import RepointCommand
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from services.recovery.core.cluster.record import EffectKind
+from services.recovery.core.model.operations import ChangeSource, Operations, StartReplica, StopReplica
+from services.recovery.core.model.sequences import new_channel
 from services.recovery.core.model.step import Step, StepKind, step_on
+from services.recovery.core.servers.record import EffectKind
 from services.recovery.core.steps.command import Command, Context
-from services.recovery.core.steps.operations import ChangeSource, Operations, StartReplica, StopReplica
-from services.recovery.core.steps.sequences import new_channel
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -5,11 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import timedelta
 
-from services.recovery.core.model.recovery import RecoveryOptions
-from services.recovery.core.model.step import Step, StepKind, StepState, step_on
-from services.recovery.core.steps.command import Command, DryRun, StepResult
-from services.recovery.core.steps.fence import fence_operations
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     KillSessions,
     SetReadLock,
     SetReadOnly,
@@ -18,6 +14,10 @@ from services.recovery.core.steps.operations import (
     dialect_of,
     undo_of,
 )
+from services.recovery.core.model.recovery import RecoveryOptions
+from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.steps.command import Command, DryRun, StepResult
+from services.recovery.core.steps.fence import fence_operations
 from services.shared.topology.instance import Instance
 
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from services.recovery.core.model.operations import Operations, StartReplica
+from services.recovery.core.model.sequences import apply_received, channel_name_from, repoint
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.servers.positions import by_position
 from services.recovery.core.steps.applier import ApplierCommand
 from services.recovery.core.steps.command import DryRun, StepResult
-from services.recovery.core.steps.operations import Operations, StartReplica
-from services.recovery.core.steps.sequences import apply_received, channel_name_from, repoint
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

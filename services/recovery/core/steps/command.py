@@ -12,12 +12,12 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import ClassVar, Protocol
 
-from services.recovery.core.cluster.record import EffectKind
 from services.recovery.core.model.hooks import HookCall, HookPoint
+from services.recovery.core.model.operations import Degrade, EndDegradation, Operations, SetSemiSync, dialect_of
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
-from services.recovery.core.steps.operations import Degrade, EndDegradation, Operations, SetSemiSync, dialect_of
+from services.recovery.core.servers.record import EffectKind
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

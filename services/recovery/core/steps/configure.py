@@ -4,11 +4,7 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from services.recovery.core.cluster.record import SavedFlushing
-from services.recovery.core.model.recovery import SemiSyncSource
-from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.steps.command import Command, DryRun, StepResult
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     Degrade,
     Operations,
     RelaxFlushing,
@@ -16,6 +12,10 @@ from services.recovery.core.steps.operations import (
     RestoreFlushing,
     SetSemiSync,
 )
+from services.recovery.core.model.recovery import SemiSyncSource
+from services.recovery.core.model.step import Step, StepKind, step_on
+from services.recovery.core.servers.record import SavedFlushing
+from services.recovery.core.steps.command import Command, DryRun, StepResult
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from services.recovery.core.model.operations import ChangeSource, Operations, ResetReplica, StopReplica
+from services.recovery.core.model.sequences import NOT_YET_KNOWN, new_channel, remove_channels
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.steps.command import Command
-from services.recovery.core.steps.operations import ChangeSource, Operations, ResetReplica, StopReplica
-from services.recovery.core.steps.sequences import NOT_YET_KNOWN, new_channel, remove_channels
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from services.recovery.core.model.operations import ChangeSource, StopReplica
 from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.sequences import repoint, stop_receiving
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.servers.positions import kept
 from services.recovery.core.steps.command import Command
-from services.recovery.core.steps.operations import ChangeSource, StopReplica
-from services.recovery.core.steps.sequences import repoint, stop_receiving
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import DETACHED, InstanceKey
 from services.shared.topology.role import Role

@@ -6,11 +6,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from services.recovery.core.cluster.record import EffectKind
 from services.recovery.core.model.hooks import HookCall, HookPoint
-from services.recovery.core.model.step import Step, StepKind, StepState, step_on
-from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     KeepReadLock,
     KillSessions,
     Operations,
@@ -21,6 +18,9 @@ from services.recovery.core.steps.operations import (
     SetSemiSync,
     dialect_of,
 )
+from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.servers.record import EffectKind
+from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
 from services.recovery.core.steps.read_only import refuse_writes
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.instance import Instance

@@ -7,11 +7,11 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
+from services.recovery.core.model.operations import StartReplica, StopReplica
+from services.recovery.core.model.sequences import stop_receiving
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.servers.positions import applied_all, read_from
 from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
-from services.recovery.core.steps.operations import StartReplica, StopReplica
-from services.recovery.core.steps.sequences import stop_receiving
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

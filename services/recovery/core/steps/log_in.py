@@ -8,10 +8,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.servers.positions import channel_from
-from services.recovery.core.steps.command import Command
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     ChangeSource,
     Operations,
     SetSemiSync,
@@ -25,7 +22,10 @@ from services.recovery.core.steps.operations import (
     dialect_of,
     undo_of,
 )
-from services.recovery.core.steps.sequences import channel_name
+from services.recovery.core.model.sequences import channel_name
+from services.recovery.core.model.step import Step, StepKind, step_on
+from services.recovery.core.servers.positions import channel_from
+from services.recovery.core.steps.command import Command
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

@@ -6,13 +6,13 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from services.recovery.core.cluster.record import EffectKind
+from services.recovery.core.model.operations import EnableEvent, Operations, SetReadOnly, StartReplica, dialect_of
 from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.sequences import remove_channels, repoint, resume_replication
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.servers.record import EffectKind
 from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
-from services.recovery.core.steps.operations import EnableEvent, Operations, SetReadOnly, StartReplica, dialect_of
 from services.recovery.core.steps.read_only import refuse_writes
-from services.recovery.core.steps.sequences import remove_channels, repoint, resume_replication
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from services.recovery.core.model.operations import SetReadOnly
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.steps.command import Command, DryRun, StepResult
-from services.recovery.core.steps.operations import SetReadOnly
 from services.shared.topology.instance import Instance
 
 

@@ -7,6 +7,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.hooks import HookPoint
+from services.recovery.core.model.operations import AllowDonor, Clone, Operations, PersistReadOnly, SetReadOnly
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.core.servers.copies import (
@@ -16,7 +17,6 @@ from services.recovery.core.servers.inventory import Inventory
 from services.recovery.core.steps.attach import ChannelCommand
 from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
 from services.recovery.core.steps.hook import HookCommand
-from services.recovery.core.steps.operations import AllowDonor, Clone, Operations, PersistReadOnly, SetReadOnly
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from datetime import timedelta
 
+from services.recovery.core.model.operations import StartReplica, StopReplica, Threads
+from services.recovery.core.model.sequences import channel_name_from
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.steps.command import Command
-from services.recovery.core.steps.operations import StartReplica, StopReplica, Threads
-from services.recovery.core.steps.sequences import channel_name_from
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

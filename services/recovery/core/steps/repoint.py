@@ -5,11 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.servers.positions import channel_from
-from services.recovery.core.steps.applier import ApplierCommand
-from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     NO_THREADS,
     ChangeSource,
     KillSessions,
@@ -21,7 +17,11 @@ from services.recovery.core.steps.operations import (
     dialect_of,
     leaving_stopped,
 )
-from services.recovery.core.steps.sequences import repoint
+from services.recovery.core.model.sequences import repoint
+from services.recovery.core.model.step import Step, StepKind, step_on
+from services.recovery.core.servers.positions import channel_from
+from services.recovery.core.steps.applier import ApplierCommand
+from services.recovery.core.steps.command import StepResult
 from services.shared.mysql.change_source import LATER
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ReplicationChannel

@@ -5,12 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass, fields, replace
 from datetime import datetime, timedelta
 
+from services.recovery.core.model.operations import EndRescue, StartRescue
+from services.recovery.core.model.sequences import stop_and_start
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.servers.agents import LogOffer, host_of, verification_of
 from services.recovery.core.servers.positions import as_applied, channel_from, executed, read_from
 from services.recovery.core.steps.command import Command, DryRun, StepResult
-from services.recovery.core.steps.operations import EndRescue, StartRescue
-from services.recovery.core.steps.sequences import stop_and_start
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel
 from services.shared.topology.instance import Instance

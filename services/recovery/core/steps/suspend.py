@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.cluster.record import EffectKind
+from services.recovery.core.model.operations import KillSessions, RefuseWriteTransactions, SetReadOnly, SetSemiSync
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.servers.record import EffectKind
 from services.recovery.core.steps.command import Command
-from services.recovery.core.steps.operations import KillSessions, RefuseWriteTransactions, SetReadOnly, SetSemiSync
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 

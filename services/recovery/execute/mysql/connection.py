@@ -13,7 +13,7 @@ from itertools import product
 from typing import Final
 
 from services.recovery.core.engine.lease import LeaseGuard
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     EnableEvent,
     Kill,
     KillIdle,

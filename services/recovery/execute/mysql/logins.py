@@ -15,10 +15,10 @@ from typing import Final, NamedTuple, NoReturn
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.controller.node import RecoveryNode
+from services.recovery.core.model.operations import ExpectPassword
 from services.recovery.core.procedures.rebuild import is_cloned
 from services.recovery.core.procedures.upstream import password_checks
 from services.recovery.core.servers.inventory import why_not_cloned
-from services.recovery.core.steps.operations import ExpectPassword
 from services.recovery.core.steps.promote import enable_events, stopped_events
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession

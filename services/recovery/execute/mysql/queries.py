@@ -20,11 +20,11 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.cluster.record import SavedFlushing
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.model.operations import StartReplica, Threads
 from services.recovery.core.model.software import Software
 from services.recovery.core.procedures.changes.context import GtidReadiness, QuerySession, ServerDetails
-from services.recovery.core.steps.operations import StartReplica, Threads
+from services.recovery.core.servers.record import SavedFlushing
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.mysql.connection import SqlSession
 from services.recovery.execute.mysql.tables import open_memory_tables
@@ -71,13 +71,13 @@ from services.shared.mysql.replication_status import (
     with_status_settings,
 )
 from services.shared.mysql.results import Row
+from services.shared.replication.upstreams import with_upstreams
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync, ServerSettings, WaitCause
 from services.shared.topology.sources import with_sources
-from services.shared.topology.upstreams import with_upstreams
 from services.shared.topology.value import altered
 
 _MYSQL: Final = (

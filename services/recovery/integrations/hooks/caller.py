@@ -46,11 +46,11 @@ from services.recovery.core.steps.hook import HookCommand
 from services.recovery.integrations.traces.spans import trace_headers
 from services.recovery.messages.convert import keys_to_proto, recovery_to_proto
 from services.recovery.ports import CallHook
-from services.shared.runtime.assembly import OpenChannel
 from services.shared.runtime.clock import monotonic_s
-from services.shared.runtime.grpc_client import end_if_cancelled, open_channel
-from services.shared.runtime.settings import ServiceSettings
-from services.shared.runtime.status import transport_message
+from services.shared.runtime.config.settings import ServiceSettings
+from services.shared.runtime.rpc.assembly import OpenChannel
+from services.shared.runtime.rpc.grpc_client import end_if_cancelled, open_channel
+from services.shared.runtime.rpc.status import transport_message
 from services.shared.topology.convert import key_to_proto
 
 _OURS: Final = "PRIMACY_"

@@ -26,9 +26,9 @@ from services.recovery.core.model.hooks import (
     PostEvent,
     RunProgram,
 )
-from services.shared.runtime.mapping import duration_from_proto
-from services.shared.runtime.values import parse_duration, parse_host_port
-from services.shared.topology.snapshot_file import SnapshotFileError, read_message
+from services.shared.mapping import duration_from_proto
+from services.shared.offline.snapshot_file import SnapshotFileError, read_message
+from services.shared.runtime.config.values import parse_duration, parse_host_port
 
 _MAY_VETO: Final = "detection_may_veto"
 _KEYS: Final = (*(point.value for point in HookPoint), _MAY_VETO)

@@ -12,11 +12,11 @@ import grpc
 from primacy.consensus.v1 import audit_pb2, audit_pb2_grpc
 
 from services.recovery.integrations.notifications.messages import Notification
-from services.shared.runtime.callers import SERVICE
+from services.shared.mapping import time_from_proto, time_to_proto
 from services.shared.runtime.clock import utc_now, wall_clock_ms
 from services.shared.runtime.errors import DependencyUnavailable
-from services.shared.runtime.mapping import time_from_proto, time_to_proto
-from services.shared.runtime.status import transport_message
+from services.shared.runtime.rpc.status import transport_message
+from services.shared.runtime.security.callers import SERVICE
 
 SENT: Final = "/primacy.recovery.v1.NotificationService/Send"
 """Method in the audit records of messages. There is none with this name: no client can send a message."""

@@ -12,8 +12,8 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import ClusterCache, NodeState
-from services.recovery.core.cluster.record import ClusterRecord
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.servers.record import ClusterRecord
 from services.recovery.health.routers import misconfigured
 from services.recovery.integrations.proxysql.rows import (
     OFFLINE_HARD,
@@ -24,11 +24,11 @@ from services.recovery.integrations.proxysql.rows import (
     WantedCluster,
 )
 from services.shared.registry.policy import Mode
+from services.shared.replication.data_age import DEFAULT_MAX_LAG, down_primary
+from services.shared.replication.readiness import verdict_on
 from services.shared.runtime.clock import utc_now
-from services.shared.topology.data_age import DEFAULT_MAX_LAG, down_primary
 from services.shared.topology.instance import is_endpoint
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.readiness import verdict_on
 
 _REPLACING: Final = frozenset(
     {

@@ -16,8 +16,8 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 from services.recovery.integrations.publish.key_value_entries import TOKEN, StoredEntries, Write, key_of
 from services.recovery.integrations.publish.ports import StoreUnavailable
-from services.shared.runtime.grpc_client import end_if_cancelled
-from services.shared.runtime.status import transport_message
+from services.shared.runtime.rpc.grpc_client import end_if_cancelled
+from services.shared.runtime.rpc.status import transport_message
 
 _Field = descriptor_pb2.FieldDescriptorProto
 _BYTES: Final = "bytes"

@@ -15,8 +15,8 @@ from typing import Final, NoReturn, Protocol, TypeVar
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
 from services.recovery.integrations.publish.key_value_entries import StoredEntries, Write
+from services.shared.mapping import time_to_proto
 from services.shared.runtime.clock import utc_now
-from services.shared.runtime.mapping import time_to_proto
 from services.shared.topology.key import InstanceKey
 
 _FIRST_PAUSE_S: Final = 0.2

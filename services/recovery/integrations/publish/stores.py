@@ -47,7 +47,7 @@ from services.recovery.integrations.publish.ports import (
     keep_correct,
 )
 from services.shared.mysql.tcp import ADDRESSES, AddressCache
-from services.shared.runtime.grpc_client import open_channel
+from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)

@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.recovery import Recovery, trace_ids
 from services.recovery.core.model.step import Step, StepState
-from services.shared.runtime.spans import PastSpan, Value
+from services.shared.runtime.telemetry.spans import PastSpan, Value
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Evidence

@@ -17,11 +17,11 @@ from services.consensus.core.state.commands import Command, Origin
 from services.consensus.core.state.machine import Machine
 from services.consensus.core.state.registry import Item
 from services.consensus.core.state.trust import key_refusal, trusted_signers
-from services.shared.runtime.certificates import Signer, key_id, new_key, signer_record
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import InvalidField
-from services.shared.runtime.roles import Grant
-from services.shared.runtime.trust import member_id_of
+from services.shared.runtime.security.certificates import Signer, key_id, new_key, signer_record
+from services.shared.runtime.security.roles import Grant
+from services.shared.runtime.security.trust import member_id_of
 
 KEY, DIGEST = "ab" * 32, "cd" * 32
 MEMBER_ID = member_id_of(KEY)

@@ -10,11 +10,11 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, LeftOut, Refused
+from services.recovery.core.model.operations import Operation, PersistOptions, PersistVariable, SetReadOnly, dialect_of
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.reconcile import timers_step
 from services.recovery.core.steps.change import change_step
-from services.recovery.core.steps.operations import Operation, PersistOptions, PersistVariable, SetReadOnly, dialect_of
 from services.shared.mysql.settable import SETTABLE
 from services.shared.topology.instance import Instance
 

@@ -14,12 +14,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
-from services.recovery.core.model.step import Step
-from services.recovery.core.procedures.changes.context import ChangeContext, GtidReadiness
-from services.recovery.core.procedures.repoint import check_sets, check_settings, source_step
-from services.recovery.core.servers.positions import executed, missing
-from services.recovery.core.steps.change import change_step
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     ChangeSource,
     ObserveWorkload,
     PositionOf,
@@ -29,12 +24,17 @@ from services.recovery.core.steps.operations import (
     WaitForPosition,
     WaitForTransactions,
 )
+from services.recovery.core.model.step import Step
+from services.recovery.core.procedures.changes.context import ChangeContext, GtidReadiness
+from services.recovery.core.procedures.repoint import check_sets, check_settings, source_step
+from services.recovery.core.servers.positions import executed, missing
+from services.recovery.core.steps.change import change_step
 from services.shared.mysql.gtid import GTID_MODES, MariadbGtidSet
+from services.shared.replication.upstreams import described
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
-from services.shared.topology.upstreams import described
 
 Readiness = Mapping[InstanceKey, GtidReadiness]
 

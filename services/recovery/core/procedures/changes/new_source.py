@@ -12,7 +12,18 @@ from types import MappingProxyType
 
 from services.recovery.core.candidates.choice import choose_source
 from services.recovery.core.candidates.outcome import outcome
+from services.recovery.core.model import sequences
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, LeftOut, Refused
+from services.recovery.core.model.operations import (
+    ChangeSource,
+    StartReplica,
+    StopReplica,
+    Threads,
+    WaitForReplication,
+    WaitForTransactions,
+    dialect_of,
+    sql_of,
+)
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.replication import acknowledges, was_running
@@ -28,18 +39,7 @@ from services.recovery.core.procedures.repoint import (
     steps_by_gtid,
     steps_by_position,
 )
-from services.recovery.core.steps import sequences
 from services.recovery.core.steps.change import change_step
-from services.recovery.core.steps.operations import (
-    ChangeSource,
-    StartReplica,
-    StopReplica,
-    Threads,
-    WaitForReplication,
-    WaitForTransactions,
-    dialect_of,
-    sql_of,
-)
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance

@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
+from services.recovery.core.model.operations import Operation, ResetPersisted, SetSemiSync, dialect_of, sql_of
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.safety.durability import STOCK_TIMEOUT
 from services.recovery.core.steps.change import change_step
-from services.recovery.core.steps.operations import Operation, ResetPersisted, SetSemiSync, dialect_of, sql_of
 from services.shared.registry.durability import NO_FALLBACK
 from services.shared.topology.instance import Instance
 

@@ -4,16 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.cluster.record import StopCause
+from services.recovery.core.model import sequences
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
-from services.recovery.core.model.step import Step
-from services.recovery.core.procedures.changes.context import ChangeContext
-from services.recovery.core.procedures.repoint import check_gtid, check_gtid_mode, check_settings, source_step
-from services.recovery.core.procedures.upstream import password_renewal
-from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
-from services.recovery.core.steps import sequences
-from services.recovery.core.steps.change import change_step, start_step, stop_step
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     ChangeSource,
     InjectEmpty,
     ResetReplica,
@@ -27,7 +20,14 @@ from services.recovery.core.steps.operations import (
     WaitForReplication,
     dialect_of,
 )
-from services.recovery.core.steps.sequences import channel_name
+from services.recovery.core.model.sequences import channel_name
+from services.recovery.core.model.step import Step
+from services.recovery.core.procedures.changes.context import ChangeContext
+from services.recovery.core.procedures.repoint import check_gtid, check_gtid_mode, check_settings, source_step
+from services.recovery.core.procedures.upstream import password_renewal
+from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
+from services.recovery.core.servers.record import StopCause
+from services.recovery.core.steps.change import change_step, start_step, stop_step
 from services.shared.mysql.change_source import LATER
 from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule

@@ -13,13 +13,7 @@ from typing import Final
 
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
-from services.recovery.core.procedures.changes.context import ChangeContext
-from services.recovery.core.safety.durability import before_writes
-from services.recovery.core.safety.no_avoidable_loss import why_abandons
-from services.recovery.core.safety.single_writer import possible_writers, why_never_writable, why_second_writer
-from services.recovery.core.servers.positions import executed, missing
-from services.recovery.core.steps.change import change_step
-from services.recovery.core.steps.operations import (
+from services.recovery.core.model.operations import (
     MAX_INJECTED,
     InjectEmpty,
     Kill,
@@ -29,6 +23,12 @@ from services.recovery.core.steps.operations import (
     WaitForClients,
     dialect_of,
 )
+from services.recovery.core.procedures.changes.context import ChangeContext
+from services.recovery.core.safety.durability import before_writes
+from services.recovery.core.safety.no_avoidable_loss import why_abandons
+from services.recovery.core.safety.single_writer import possible_writers, why_never_writable, why_second_writer
+from services.recovery.core.servers.positions import executed, missing
+from services.recovery.core.steps.change import change_step
 from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance

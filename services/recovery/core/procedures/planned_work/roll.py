@@ -14,13 +14,13 @@ from datetime import timedelta
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.core.cluster.record import StopCause
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.planned_work import Roll
 from services.recovery.core.procedures.planned_work import upgrades
 from services.recovery.core.procedures.planned_work.drains import DrainTerms, drain, plan_drain, undrain, unprotected
 from services.recovery.core.procedures.planned_work.moves import Move, Store, Waiting, Workplace
 from services.recovery.core.servers.inventory import Table, listed, volatile_tables
+from services.recovery.core.servers.record import StopCause
 from services.shared.registry.items import moment
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

@@ -1,0 +1,1 @@
+"""Groups servers into clusters, by their replication channels."""

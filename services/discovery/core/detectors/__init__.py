@@ -1,0 +1,1 @@
+"""Detects what one reading cannot show, by comparing readings over time or between servers."""

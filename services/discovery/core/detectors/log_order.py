@@ -1,0 +1,56 @@
+"""Determines `Instance.state_before_writes` of a MariaDB server, once for each process. Pure.
+
+A power cut can restore the channel of a new primary, which then receives further transactions of its predecessor. That
+is harmless if it logs them before its own writes. Only the binary log shows this order; see `would_skip`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from services.discovery.core.probes.replica_reports import Rows
+from services.shared.mysql.binlog import MARIADB_GTID, listed_earlier_gtids, listed_gtids
+from services.shared.mysql.dialect import literal
+from services.shared.topology.instance import Instance
+from services.shared.topology.process import has_restarted
+from services.shared.topology.value import altered
+
+_MOST_EVENTS: Final = 500
+_LONGEST_FILE: Final = 16 << 20
+"""In bytes. Commits wait while MariaDB lists events, and a restart starts a new file."""
+
+
+def select_first_events(old: Instance, new: Instance) -> str:
+    """Return the statement for the first events of the current file; empty = none is needed.
+
+    They are needed as soon as a server has written in a domain that has another writer.
+    """
+    state, end = new.mariadb_gtid_state, new.binlog_position
+    is_known = new.state_before_writes is not None and not has_restarted(old, new)
+    if state is None or end is None or is_known or end.position > _LONGEST_FILE:
+        return ""
+    own = str(new.server_id)
+    domains = {domain for domain, writer, _ in MARIADB_GTID.findall(new.binlog_gtid_position) if writer == own}
+    has_predecessor = domains and any(
+        domain in domains and writer != own for domain, writer, _ in MARIADB_GTID.findall(state.binlog_state)
+    )
+    return f"SHOW BINLOG EVENTS IN {literal(end.file)} LIMIT {_MOST_EVENTS}" if has_predecessor else ""
+
+
+def with_state_before_writes(old: Instance, new: Instance, events: Rows | None) -> Instance:
+    """Return a new reading with that state; `events` are the rows of `select_first_events`, None = not read."""
+    if events is not None:
+        return altered(new, state_before_writes=_state_before_writes(new.server_id, events))
+    is_outdated = new.state_before_writes is not None and has_restarted(old, new)
+    return altered(new, state_before_writes=None) if is_outdated else new
+
+
+def _state_before_writes(server_id: int, events: Rows) -> str:
+    if (earlier := listed_earlier_gtids(events)) is None:
+        return ""
+    newest = {f"{domain}-{writer}-": int(number) for domain, writer, number in MARIADB_GTID.findall(earlier)}
+    for gtid in listed_gtids(events):
+        if gtid.origin.endswith(f"-{server_id}-"):
+            break
+        newest[gtid.origin] = gtid.number
+    return ",".join(f"{origin}{number}" for origin, number in newest.items())

@@ -1,0 +1,61 @@
+"""Determines `Instance.read_only_write_time` from the probes over one connection. No I/O, no clock."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Final
+
+from services.discovery.core.probes.replica_reports import Rows
+from services.shared.mysql.dialect import literal
+from services.shared.mysql.own_writes import continued_write_time, is_harmless, own_position, stays_partly_read_only
+from services.shared.topology.instance import Instance
+from services.shared.topology.value import altered
+
+_MOST_EVENTS: Final = 100
+
+
+class ReadOnlyWrites:
+    """Compares each reading of a read-only server with the last one that included the binary log position."""
+
+    def __init__(self) -> None:
+        self._baseline: Instance | None = None
+        self._unexplained = False
+        """The position advanced before the baseline, and the events did not show why."""
+
+    def select_events(self, instance: Instance) -> str:
+        """Return the statement for the events that have advanced the server's own position; empty = none is needed."""
+        baseline = self._baseline
+        if baseline is None or baseline.read_only_write_time is not None or not self._has_advanced(instance):
+            return ""
+        start, end = baseline.binlog_position, instance.binlog_position
+        if start is None or end is None:
+            return ""
+        offset = f" FROM {start.position:d}" if start.file == end.file else ""  # An older file may be purged.
+        return f"SHOW BINLOG EVENTS IN {literal(end.file)}{offset} LIMIT {_MOST_EVENTS}"
+
+    def observe(self, instance: Instance, events: Rows, now: datetime) -> Instance:
+        """Return a new reading with its `read_only_write_time`; `events` are the rows of `select_events`."""
+        if self._baseline is not None and not stays_partly_read_only(self._baseline, instance):
+            self._baseline = None
+        write_time = None if self._baseline is None else continued_write_time(self._baseline, instance, now)
+        own_events = [event for event in events if int(event["Server_id"]) == instance.server_id]
+        # On a busy replica, replicated events fill the list. A backup then advances the position once, a client again.
+        unexplained = self._has_advanced(instance) and not 0 < len(events) < _MOST_EVENTS
+        if not all(map(is_harmless, own_events)) or (unexplained and self._unexplained):
+            write_time = now
+        if write_time != instance.read_only_write_time:
+            instance = altered(instance, read_only_write_time=write_time)
+        if _has_current_position(instance):
+            self._baseline, self._unexplained = instance, unexplained
+        return instance
+
+    def _has_advanced(self, instance: Instance) -> bool:
+        baseline = self._baseline
+        if baseline is None or not _has_current_position(instance) or not stays_partly_read_only(baseline, instance):
+            return False
+        return own_position(baseline) != own_position(instance)
+
+
+def _has_current_position(instance: Instance) -> bool:
+    """Return whether the last probe read the binary log position; short probes do not."""
+    return instance.binlog_position_time == instance.gtid_read_time

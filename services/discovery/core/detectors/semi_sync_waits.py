@@ -1,0 +1,70 @@
+"""Determines `SemiSync.wait_start_time` from successive probes of one server. No I/O, no clock."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from typing import Final
+
+from services.discovery.core.probes.observe import by_name, number
+from services.discovery.core.probes.replica_reports import Rows
+from services.shared.mysql.dialect import parse_version
+from services.shared.registry.durability import AFTER_SYNC
+from services.shared.topology.instance import Instance
+from services.shared.topology.server import Flavor
+from services.shared.topology.value import altered
+
+MOST_PENDING: Final = 100
+"""The count of waiting sessions can stay too high, as after a reset of MariaDB's binary log during a wait."""
+_COUNTS_ONLY_ACKNOWLEDGED: Final = (10, 11, 7)
+"""Earlier releases of MariaDB count a killed commit as acknowledged (MDEV-32551)."""
+
+
+class SemiSyncWaits:
+    """Tracks the newest probe of which all waiting commits have been acknowledged.
+
+    A server reports how many commits wait, but not for how long. They are acknowledged in order, so the n commits that
+    waited at a probe are complete when n more have been acknowledged. A smaller advance proves nothing: with
+    `AFTER_COMMIT`, many commits wait at once, each with its own timeout.
+    """
+
+    def __init__(self) -> None:
+        self._server_uuid = ""
+        self._wait_start_time: datetime | None = None
+        # Of later probes, in ascending order: the number of acknowledgements that completes its commits, and its start.
+        self._pending: list[tuple[int, datetime]] = []
+
+    def observe(self, instance: Instance, status: Rows, probe_start_time: datetime) -> Instance:
+        """Return a new reading with its `wait_start_time`; `status` are the rows of `SELECT_STATUS`, if it was read."""
+        if instance.server_uuid != self._server_uuid:
+            self._server_uuid, self._wait_start_time, self._pending = instance.server_uuid, None, []
+        semi_sync = instance.semi_sync
+        if semi_sync.source_status:
+            self._count(instance, by_name(status), probe_start_time)
+        elif semi_sync.source_status is False:  # No commit waits.
+            self._wait_start_time, self._pending = probe_start_time, []
+        start_time = self._wait_start_time if semi_sync.source_enabled else None
+        if start_time == semi_sync.wait_start_time:
+            return instance
+        return altered(instance, semi_sync=altered(semi_sync, wait_start_time=start_time))
+
+    def _count(self, instance: Instance, counters: dict[str, str], probe_start_time: datetime) -> None:
+        acknowledged, waiting = number(counters.get("source_yes_tx")), number(counters.get("source_wait_sessions"))
+        if acknowledged is None or waiting is None or (waiting and _may_count_out_of_order(instance)):
+            return
+        # The status is not read atomically, but by name: a commit that completes in between is counted twice.
+        needed = acknowledged + waiting
+        # An earlier probe that needs as many is superseded. That also covers a reset of the counter.
+        self._pending = [(count, time) for count, time in self._pending[1 - MOST_PENDING :] if count < needed]
+        self._pending.append((needed, probe_start_time))
+        while self._pending and self._pending[0][0] <= acknowledged:
+            _, self._wait_start_time = self._pending.pop(0)
+
+
+def _may_count_out_of_order(server: Instance) -> bool:
+    """Return whether a killed commit can count before an older one. With `AFTER_SYNC`, only the oldest one waits."""
+    if server.flavor is not Flavor.MARIADB or server.semi_sync.wait_point == AFTER_SYNC:
+        return False
+    try:
+        return parse_version(server.version) < _COUNTS_ONLY_ACKNOWLEDGED
+    except ValueError:
+        return True

@@ -1,0 +1,1 @@
+"""The statements of a probe, and the parsing of their results."""

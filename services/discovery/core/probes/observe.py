@@ -1,0 +1,491 @@
+"""Converts the rows of a probe to an instance, for both flavors. Pure. The statements are in `statements`.
+
+Galera clusters (MariaDB, Percona XtraDB Cluster) are represented as replication groups. All members accept writes, so
+each is a primary of the group. The cluster is identified by its state UUID, because members report the addresses of
+others only if these are configured, and otherwise `AUTO`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from datetime import datetime, timedelta
+from typing import Any, Final
+
+from services.discovery.core.clusters.membership import mariadb_server_uuid
+from services.discovery.core.probes.replica_reports import Row, Rows, log_readers, reported_replicas
+from services.shared.mysql.binlog import MARIADB_GTID, first_listed_gtid, listed_earlier_gtids
+from services.shared.mysql.process import process_of
+from services.shared.mysql.read_only import parse_switch, read_only_of, tx_read_only_of
+from services.shared.mysql.replication_status import (
+    ContactTimes,
+    channels_from_rows,
+    reported_span,
+    with_failed_workers,
+    with_heartbeats,
+    with_mysql_settings,
+    with_status_settings,
+)
+from services.shared.topology.channel import BinlogPosition, ReplicationChannel
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import DEFAULT_PORT, InstanceKey
+from services.shared.topology.server import (
+    Flavor,
+    GroupMember,
+    GroupMemberRole,
+    GroupMemberState,
+    GroupState,
+    IdleEvent,
+    MariadbGtidState,
+    SemiSync,
+    ServerSettings,
+)
+from services.shared.topology.value import Value, altered
+
+_STATES: Final = {state.value: state for state in GroupMemberState}
+_DAY: Final = timedelta(days=1)
+_ROLES: Final = {role.value: role for role in GroupMemberRole}
+
+
+def number(text: str | None) -> int | None:
+    """Return the value of an integer variable; None for anything else."""
+    return int(text) if text is not None and text.isdecimal() else None
+
+
+def by_name(rows: Rows) -> dict[str, str]:
+    """Return variables by name; semi-synchronous ones without prefix, with `source` and `replica` in their names."""
+    variables: dict[str, str] = {}
+    for row in rows:
+        name = str(row["Variable_name"]).lower()
+        if name.startswith("rpl_semi_sync_"):
+            name = name.removeprefix("rpl_semi_sync_").replace("master", "source").replace("slave", "replica")
+        variables[name] = str(row["Value"])
+    return variables
+
+
+def with_variables(semi_sync: SemiSync, variables: Mapping[str, str], flavor: Flavor | None) -> SemiSync:
+    """Return the semi-synchronous state, updated from variables."""
+    timeout = number(variables.get("source_timeout"))
+    count = number(variables.get("source_wait_for_replica_count"))
+    if flavor is Flavor.MARIADB and "source_enabled" in variables:
+        count = 1  # MariaDB has no such variable: it always waits for one acknowledgement.
+    return altered(
+        semi_sync,
+        source_enabled=parse_switch(variables.get("source_enabled")),
+        wait_for_replica_count=count,
+        timeout=None if timeout is None else reported_span(timeout / 1000),
+        replica_enabled=parse_switch(variables.get("replica_enabled")),
+        wait_point=variables.get("source_wait_point", ""),
+        waits_without_replicas=parse_switch(variables.get("source_wait_no_replica")),
+    )
+
+
+def with_status(semi_sync: SemiSync, counters: Mapping[str, str] | None, now: datetime) -> SemiSync:
+    """Return the semi-synchronous state, updated from status variables.
+
+    Args:
+        counters: The status variables; None = not read this time, so the status becomes unknown instead of outdated.
+    """
+    known = semi_sync.source_enabled is not None or semi_sync.replica_enabled is not None
+    if not known:
+        return semi_sync  # Without the plugin there is no status.
+    status = counters or {}
+    return altered(
+        semi_sync,
+        source_status=parse_switch(status.get("source_status")),
+        clients=number(status.get("source_clients")),
+        replica_status=parse_switch(status.get("replica_status")),
+        unacknowledged_count=number(status.get("source_no_tx")),
+        read_time=now if counters is not None else None,
+    )
+
+
+def server_settings(variables: Mapping[str, str], events: Rows = ()) -> ServerSettings:
+    """Return the settings of a server.
+
+    Args:
+        variables: Its variables by name.
+        events: The rows of `SELECT_IDLE_EVENTS`.
+    """
+
+    def first(*names: str) -> str | None:
+        return next((variables[name] for name in names if name in variables), None)
+
+    return ServerSettings(
+        binlog_row_image=variables.get("binlog_row_image", ""),
+        sync_binlog=number(first("sync_binlog")),
+        flush_log_at_commit=number(first("innodb_flush_log_at_trx_commit")),
+        binlog_expire=_span(first("binlog_expire_logs_seconds"), _span(first("expire_logs_days"), None, _DAY)),
+        binlog_encryption=parse_switch(first("binlog_encryption", "encrypt_binlog")),
+        binlog_transaction_compression=parse_switch(first("binlog_transaction_compression", "log_bin_compress")),
+        report_host=variables.get("report_host", ""),
+        report_port=number(first("report_port")),
+        port=number(first("port")),
+        replica_net_timeout=_span(first("replica_net_timeout", "slave_net_timeout"), None),
+        parallel_workers=number(
+            first("replica_parallel_workers", "slave_parallel_workers", "slave_parallel_threads")
+        ),
+        preserve_commit_order=parse_switch(first("replica_preserve_commit_order", "slave_preserve_commit_order")),
+        max_connections=number(first("max_connections")),
+        offline_mode=parse_switch(first("offline_mode")),
+        gtid_domain_id=number(first("gtid_domain_id")),
+        enforce_gtid_consistency=variables.get("enforce_gtid_consistency", ""),
+        idle_events=tuple(
+            IdleEvent(str(row["db"]), str(row["name"]), str(row["definer"]), str(row["status"]) != "DISABLED")
+            for row in events
+        ),
+    )  # fmt: skip
+
+
+def _span(text: str | None, otherwise: timedelta | None, unit: timedelta = timedelta(seconds=1)) -> timedelta | None:
+    value = number(text)
+    return otherwise if value is None else reported_span(value * unit.total_seconds())
+
+
+def group_state(
+    previous: GroupState | None, server_uuid: str, members: Rows, variables: Mapping[str, str] | None
+) -> GroupState | None:
+    """Return the replication group of a server, or None.
+
+    Args:
+        previous: The group as known before.
+        server_uuid: UUID of the server that was read.
+        members: Rows of `SELECT_GROUP_MEMBERS`; columns that a version lacks are absent.
+        variables: Its variables by name; None = not read by this probe.
+    """
+    name = previous.name if previous is not None else ""
+    single = previous.single_primary if previous is not None else None
+    if variables is not None:
+        name = variables.get("group_replication_group_name", "")
+        single = parse_switch(variables.get("group_replication_single_primary_mode"))
+    all_members = tuple(sorted((_member(row) for row in members if row["MEMBER_ID"]), key=lambda member: member.key))
+    own = next((member for member in all_members if member.server_uuid == server_uuid), None)
+    if not name or own is None:
+        return None
+    view_id = next((str(row["VIEW_ID"]) for row in members if row.get("VIEW_ID")), "")
+    return GroupState(name, single, own.state, own.role, view_id, all_members)
+
+
+def _member(row: Row) -> GroupMember:
+    return GroupMember(
+        InstanceKey.reported(str(row["MEMBER_HOST"]), int(row["MEMBER_PORT"] or 0) or DEFAULT_PORT),
+        str(row["MEMBER_ID"]).lower(),
+        _STATES.get(str(row["MEMBER_STATE"]).lower(), GroupMemberState.UNKNOWN),
+        _role(row),
+        str(row.get("MEMBER_VERSION") or ""),
+    )
+
+
+def _role(row: Row) -> GroupMemberRole:
+    """Return the role of a member; MySQL 5.7 only shows the UUID of the primary, or none if all are primaries."""
+    if "MEMBER_ROLE" in row or row.get("PRIMARY_ID") is None:
+        return _ROLES.get(str(row.get("MEMBER_ROLE", "")).lower(), GroupMemberRole.UNKNOWN)
+    leads = row["PRIMARY_ID"] in ("", row["MEMBER_ID"])
+    return GroupMemberRole.PRIMARY if leads else GroupMemberRole.SECONDARY
+
+
+_NAMES: Final = (
+    "wsrep_cluster_state_uuid",
+    "wsrep_cluster_status",
+    "wsrep_cluster_conf_id",
+    "wsrep_local_state_comment",
+    "wsrep_local_index",
+    "wsrep_incoming_addresses",
+    "wsrep_ready",
+)
+SELECT_WSREP: Final = f"SHOW GLOBAL STATUS WHERE Variable_name IN ({', '.join(map(repr, _NAMES))})"
+_NO_UUID: Final = "00000000-0000-0000-0000-000000000000"
+_SERVING: Final = ("synced", "donor")
+"""Prefixes of the state of a member that applies the transactions of the cluster; a donor may lag temporarily."""
+
+
+def wsrep_state(status: Mapping[str, str]) -> GroupState | None:
+    """Return the Galera cluster of a server as a replication group, or None.
+
+    A member that has lost its cluster is in state ERROR but remains a member, because its data belongs to the cluster.
+
+    Args:
+        status: Its status variables by name.
+    """
+    name = status.get("wsrep_cluster_state_uuid", "").lower()
+    if name in ("", _NO_UUID):
+        return None
+    return GroupState(
+        name,
+        single_primary=False,
+        state=_state(status),
+        role=GroupMemberRole.PRIMARY,
+        view_id=status.get("wsrep_cluster_conf_id", ""),
+        members=tuple(sorted(_others(status), key=lambda member: member.key)),
+    )
+
+
+def _state(status: Mapping[str, str]) -> GroupMemberState:
+    comment = status.get("wsrep_local_state_comment", "").lower()
+    if status.get("wsrep_cluster_status", "").lower() == "primary" and status.get("wsrep_ready", "").lower() == "on":
+        return GroupMemberState.ONLINE if comment.startswith(_SERVING) else GroupMemberState.RECOVERING
+    return GroupMemberState.RECOVERING if comment.startswith("join") else GroupMemberState.ERROR
+
+
+def _others(status: Mapping[str, str]) -> Iterator[GroupMember]:
+    """Yield the other members with a known address; their server UUIDs are not available."""
+    for index, address in enumerate(status.get("wsrep_incoming_addresses", "").split(",")):
+        host, _, port = address.strip().rpartition(":")
+        if str(index) == status.get("wsrep_local_index") or not host or not port.isdecimal():
+            continue
+        key = InstanceKey.reported(host, int(port) or DEFAULT_PORT)
+        yield GroupMember(key, state=GroupMemberState.ONLINE, role=GroupMemberRole.PRIMARY)
+
+
+_UUID_LENGTH: Final = 36
+_MAX_TRACE_LENGTH: Final = 32
+_LONGEST_NAME: Final = 255
+
+
+class ProbeRows(Value, frozen=True):
+    """The rows of the statements of one probe; None = not executed, not permitted, or unchanged.
+
+    Attributes:
+        dynamic: Row of `select_dynamic`.
+        replication: Rows of the replication status.
+        heartbeats: Rows of `select_heartbeats`.
+        static: Row of `select_static`.
+        process: Rows of `select_process`.
+        replicas: Rows of the replicas statement.
+        dump_threads: Rows of the dump threads, in a full probe or if a replica reports no host.
+        dump_uuids: Rows of `SELECT_DUMP_UUIDS`, if the replicas have changed.
+        binary_log: Rows of the binary log status.
+        oldest_events: Rows of `SELECT_OLDEST_EVENTS`.
+        semi_sync: Rows of `SELECT_SEMI_SYNC_VARIABLES`.
+        status: Rows of `SELECT_STATUS`.
+        settings: Rows of `SELECT_SETTINGS`.
+        events: Rows of `SELECT_IDLE_EVENTS`.
+        connections: Rows of `SELECT_CONNECTIONS`.
+        appliers: Rows of `SELECT_APPLIERS`.
+        filters: Rows of `select_filters`.
+        failed_workers: Rows of `SELECT_FAILED_WORKERS`.
+        group_members: Rows of `SELECT_GROUP_MEMBERS`.
+        wsrep: Rows of `SELECT_WSREP`.
+        thread_starts: MariaDB: the counters of started replication threads; only a change of them matters.
+        skip_trace: At most one row, with the trace of a skipped transaction.
+    """
+
+    dynamic: Row
+    replication: Rows | None = None
+    heartbeats: Rows | None = None
+    static: Row | None = None
+    process: Rows | None = None
+    replicas: Rows | None = None
+    dump_threads: Rows | None = None
+    dump_uuids: Rows | None = None
+    binary_log: Rows | None = None
+    oldest_events: Rows | None = None
+    semi_sync: Rows | None = None
+    status: Rows | None = None
+    settings: Rows | None = None
+    events: Rows | None = None
+    connections: Rows | None = None
+    appliers: Rows | None = None
+    filters: Rows | None = None
+    failed_workers: Rows | None = None
+    group_members: Rows | None = None
+    wsrep: Rows | None = None
+    thread_starts: Rows | None = None
+    skip_trace: Rows | None = None
+
+
+def observe(
+    previous: Instance, flavor: Flavor, rows: ProbeRows, now: datetime, signs: ContactTimes | None = None
+) -> Instance:
+    """Return the instance that a probe has read.
+
+    Args:
+        previous: The instance from earlier probes of the same server; values that were not read now are copied from it.
+        now: Wall time of this node at the end of the probe.
+        signs: The signs of life over the same connection; None if the server itself reports when it last received from
+            its sources.
+    """
+    read_only, super_read_only = read_only_of(rows.dynamic)
+    facts: dict[str, Any] = {
+        "flavor": flavor,
+        "read_only": read_only,
+        "super_read_only": super_read_only,
+        "tx_read_only": tx_read_only_of(rows.dynamic),
+        "gtid_mode": _short(rows.dynamic.get("gtid_mode") or ""),
+        "executed_gtid_set": _gtids(rows.dynamic["executed"]),
+        "binlog_gtid_position": _gtids(rows.dynamic.get("binlog_pos")),
+        "gtid_read_time": now,
+        "channels": _channels(previous, rows, now, signs, flavor),
+    }
+    if flavor is Flavor.MARIADB:
+        replica, state = _gtids(rows.dynamic.get("replica_pos")), _gtids(rows.dynamic.get("binlog_state"))
+        facts["mariadb_gtid_state"] = MariadbGtidState(replica, state)
+    if rows.static is not None:
+        facts |= _static(previous.key, rows.static)
+    if rows.oldest_events is not None and facts.get("log_replica_updates"):
+        purged = _before_oldest_log(rows.oldest_events, facts["mariadb_gtid_state"])
+        has_transaction = any(event["Event_type"] == "Gtid" for event in rows.oldest_events)
+        facts |= {"purged_gtid_set": purged, "has_complete_log": has_transaction and not purged}
+    if rows.process is not None:
+        facts["process"] = process_of(rows.process)
+    if rows.skip_trace is not None:
+        facts["skip_trace"] = _skip_trace(rows.skip_trace, flavor, facts.get("process", previous.process))
+    if rows.binary_log is not None:
+        facts |= {"binlog_position": _binlog_position(rows.binary_log), "binlog_position_time": now}
+    if rows.dump_threads is not None:
+        facts["log_readers"] = log_readers(rows.dump_threads)
+    if rows.replicas is not None:
+        reports = reported_replicas(previous.key, rows.replicas, rows.dump_threads or (), rows.dump_uuids or ())
+        facts |= {"replica_reports": reports, "reported_replicas": tuple(sorted({one.key for one in reports}))}
+    newer = altered(previous, **facts, **_of_server(previous, flavor, rows, now, facts.get("server_uuid", "")))
+    return with_membership(previous, newer)
+
+
+def _skip_trace(rows: Rows, flavor: Flavor, process: int) -> str:
+    """Return a time or a number, which consensus stores. MariaDB's number starts again with each process."""
+    trace = re.sub(r"[^0-9:. -]", "", str(rows[0]["trace"] or "")[:_MAX_TRACE_LENGTH]) if rows else ""
+    return f"{process}/{trace}" if trace and flavor is Flavor.MARIADB else trace
+
+
+def with_membership(previous: Instance, newer: Instance) -> Instance:
+    """Return a reading in which a member that reports no group is an offline member of its former one.
+
+    After a restart, MySQL shows no member until group replication is started, and MariaDB may run without Galera. The
+    data still belongs to the group, until the server replicates from a source or is forgotten.
+    """
+    if previous.group is None or newer.group is not None or newer.sources or newer.server_uuid != previous.server_uuid:
+        return newer
+    offline = GroupMemberState.OFFLINE
+    members = () if previous.group.is_wsrep else (GroupMember(newer.key, newer.server_uuid, offline),)
+    return altered(
+        newer, group=GroupState(previous.group.name, previous.group.single_primary, offline, members=members)
+    )
+
+
+def _of_server(
+    previous: Instance, flavor: Flavor, rows: ProbeRows, now: datetime, server_uuid: str
+) -> dict[str, Any]:  # fmt: skip
+    facts: dict[str, Any] = {}
+    semi_sync = previous.semi_sync
+    if rows.semi_sync is not None:
+        semi_sync = with_variables(semi_sync, by_name(rows.semi_sync), flavor)
+    status = None if rows.status is None else by_name(rows.status)
+    facts["semi_sync"] = with_status(semi_sync, status, now)
+    if status is not None:
+        uptime = number(status.get("uptime"))
+        facts["uptime"] = previous.uptime if uptime is None else reported_span(uptime)
+        facts["connection_count"] = number(status.get("threads_connected"))
+    elif previous.uptime is not None and previous.gtid_read_time is not None:
+        # A restart closes the connection, and a new one starts with the status. Until then the uptime is extrapolated.
+        facts["uptime"] = previous.uptime + max(now - previous.gtid_read_time, timedelta())
+    variables = None if rows.settings is None else by_name(rows.settings)
+    if variables is not None:
+        facts["settings"] = server_settings(variables, rows.events or ())
+    if rows.group_members is not None:
+        uuid = server_uuid or previous.server_uuid
+        facts["group"] = group_state(previous.group, uuid, rows.group_members, variables)
+    galera = None if rows.wsrep is None else wsrep_state(by_name(rows.wsrep))
+    has_left = rows.wsrep is not None and previous.group is not None and previous.group.is_wsrep
+    if galera is not None or has_left:  # Otherwise the group is unchanged, also if its members could not be read.
+        facts["group"] = galera or facts.get("group")
+    return facts
+
+
+def _with_settings(
+    channels: tuple[ReplicationChannel, ...], rows: ProbeRows, flavor: Flavor
+) -> tuple[ReplicationChannel, ...]:
+    if flavor is Flavor.MARIADB:
+        return with_status_settings(channels, rows.replication or ())
+    return with_mysql_settings(channels, rows.connections or (), rows.appliers or (), rows.filters or ())
+
+
+def _channels(
+    previous: Instance, rows: ProbeRows, now: datetime, signs: ContactTimes | None, flavor: Flavor
+) -> tuple[ReplicationChannel, ...]:
+    channels = previous.channels
+    if rows.replication is not None:
+        channels = channels_from_rows(rows.replication)
+        if rows.static is not None:  # A full probe reads the settings again.
+            channels = _with_settings(channels, rows, flavor)
+        else:
+            channels = _with_kept(channels, previous.channels)
+    if rows.failed_workers is not None:
+        channels = with_failed_workers(channels, rows.failed_workers)
+    if rows.heartbeats is not None:
+        channels = with_heartbeats(channels, rows.heartbeats, now)
+    if signs is not None:
+        channels = signs.note(channels, now)
+    return channels
+
+
+def _with_kept(
+    channels: tuple[ReplicationChannel, ...], before: tuple[ReplicationChannel, ...]
+) -> tuple[ReplicationChannel, ...]:
+    """Return the channels with rarely read values from the last full probe."""
+    known = {channel.name: channel for channel in before}
+    return tuple(_kept(channel, known[channel.name]) if channel.name in known else channel for channel in channels)
+
+
+def _kept(channel: ReplicationChannel, old: ReplicationChannel) -> ReplicationChannel:
+    if channel.source != old.source:  # A re-point resets the heartbeat and the errors, but keeps the filters.
+        return altered(channel, settings=old.settings)
+    heartbeat_period = channel.heartbeat_period or old.heartbeat_period
+    return altered(channel, settings=old.settings, failed_workers=old.failed_workers, heartbeat_period=heartbeat_period)
+
+
+def server_uuid(key: InstanceKey, row: Row) -> str:
+    """Return the identity of a server from the row of `select_static`.
+
+    Raises:
+        ValueError: It is longer than a server UUID, and some stores could not save it.
+    """
+    if "server_uuid" not in row:
+        return mariadb_server_uuid(key, int(row["server_id"]))
+    uuid = str(row["server_uuid"]).lower()
+    if len(uuid) > _UUID_LENGTH:
+        raise ValueError(f"{uuid[:80]!r} is not a server UUID")
+    return uuid
+
+
+def _short(value: object) -> str:
+    """Return a text from a server, shortened: the history stores each change of it."""
+    return str(value)[:_LONGEST_NAME]
+
+
+def _static(key: InstanceKey, row: Row) -> dict[str, Any]:
+    return {
+        "server_uuid": server_uuid(key, row),
+        "server_id": int(row["server_id"]),
+        "version": _short(row["version"]),
+        "version_comment": _short(row["version_comment"]),
+        "hostname": _short(row["hostname"]),
+        "log_bin": parse_switch(row["log_bin"]),
+        "log_replica_updates": parse_switch(row["log_replica_updates"]),
+        "binlog_format": _short(row["binlog_format"]),
+        "purged_gtid_set": _gtids(row.get("purged")),
+        "has_complete_log": False,
+    }
+
+
+def _before_oldest_log(events: Rows, state: MariadbGtidState) -> str:
+    """Return the position of a MariaDB server before its oldest binary log, which stands for `gtid_purged`.
+
+    The head of that file lists what was purged. On a server that was made from a backup the list is empty, and only the
+    first transaction shows the gap. Without `gtid_strict_mode`, a replica that needs something from there gets no
+    error: it continues after the gap, as tried on MariaDB 10.11.
+    """
+    listed = MARIADB_GTID.findall(listed_earlier_gtids(events) or "")  # The last entry of a domain is its newest.
+    position = {domain: f"{domain}-{writer}-{number}" for domain, writer, number in listed}
+    if (first := first_listed_gtid(events)) is not None and first.number > 1:
+        position.setdefault(first.origin.partition("-")[0], str(first._replace(number=first.number - 1)))
+    has_logged_nothing = bool(events) and not (position or state.binlog_state)
+    return state.replica_position if has_logged_nothing else ",".join(position.values())
+
+
+def _binlog_position(rows: Rows) -> BinlogPosition | None:
+    return BinlogPosition(str(rows[0]["File"]), int(rows[0]["Position"])) if rows else None
+
+
+def _gtids(value: object) -> str:
+    text = str(value or "")
+    return "".join(text.split()) if "\n" in text or " " in text else text

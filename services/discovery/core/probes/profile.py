@@ -1,0 +1,167 @@
+"""The profile of a server: the accounts, settings and certificate that applications depend on. Pure."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Final
+
+from services.discovery.core.probes.replica_reports import Rows
+from services.shared.mysql.auth_plugins import HAS_ACTIVE_PLUGIN
+from services.shared.mysql.dialect import Dialect, literal
+
+LIMITS: Final = ("max_connections", "max_allowed_packet")
+"""Settings in which a higher value serves as well."""
+OF_SERIES: Final = ("sql_mode", "character_set_server", "collation_server")
+"""Settings whose defaults and spellings change with an upgrade."""
+_SETTINGS: Final = {
+    **{name: f"@@GLOBAL.{name}" for name in (*LIMITS, *OF_SERIES, "lower_case_table_names")},
+    # The offset, because `SYSTEM` can mean any zone, and one zone has many names.
+    "time_zone": "CONCAT('UTC offset ', TIME_FORMAT("
+    "TIMEDIFF(CONVERT_TZ(UTC_TIMESTAMP(), '+00:00', @@GLOBAL.time_zone), UTC_TIMESTAMP()), '%H:%i'))",
+}
+_PRIVILEGES: Final = (
+    "GROUP_CONCAT(IF(PRIVILEGE_TYPE IN ('SELECT', 'INSERT', 'UPDATE', 'DELETE', 'EXECUTE', 'CREATE', 'ALTER', 'DROP',"
+    " 'INDEX', 'LOCK TABLES', 'CREATE TEMPORARY TABLES'), PRIVILEGE_TYPE, NULL))"
+)
+"""Those that applications use. The administrative ones differ between versions."""
+_NAME: Final = "CONCAT(CONVERT({} USING utf8mb4), '@', CONVERT({} USING utf8mb4))"
+EVERYWHERE: Final = "*.*"
+
+Grant = tuple[str, str]
+"""A privilege, and what it is on: `*.*`, `schema.*`, `schema.name` or `schema.table.column`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Account:
+    """An account on one server.
+
+    Attributes:
+        state: `locked` or `expired`; empty = neither.
+        missing_plugin: Its authentication plugin, if that is not active.
+        digest: Equal for equal passwords; empty: the hash has a salt, so it cannot be compared.
+        grants: With those of its roles; None: they are not visible.
+    """
+
+    state: str = ""
+    missing_plugin: str = ""
+    digest: str = ""
+    grants: frozenset[Grant] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Profile:
+    """The result of `select_profile`.
+
+    Attributes:
+        accounts: By `user@host`.
+        users: The names that have had sessions; without `has_history`, only those that have one now.
+        expire_time: That of its TLS certificate; None = it shows none.
+        replicators: The accounts with `REPLICATION SLAVE`.
+    """
+
+    series: tuple[int, ...]
+    gtid_set: str
+    accounts: Mapping[str, Account]
+    users: frozenset[str]
+    has_history: bool
+    settings: Mapping[str, str]
+    expire_time: datetime | None = None
+    replicators: frozenset[str] = frozenset()
+
+
+def select_profile(dialect: Dialect) -> str:
+    """Return the one statement that reads a profile. It reads no table of an application."""
+    return " UNION ALL ".join(_selects(dialect))
+
+
+def _select(kind: str, name: str, value: str = "''", detail: str = "''", *, rows: str = "DUAL") -> str:
+    """Return a part of the union. System tables have various collations, which a union cannot mix."""
+    columns = {"name": name, "value": value, "detail": detail}
+    converted = (f"CONVERT({sql} USING utf8mb4) COLLATE utf8mb4_bin AS {column}" for column, sql in columns.items())
+    return f"SELECT {literal(kind)} AS kind, {', '.join(converted)} FROM {rows}"  # noqa: S608
+
+
+def _selects(dialect: Dialect) -> Iterator[str]:
+    account = _NAME.format("User", "Host")
+    if dialect.mariadb:
+        users = "mysql.user JOIN mysql.global_priv USING (User, Host) WHERE LENGTH(Host) > 0"
+        is_locked, position = "Priv REGEXP '\"account_locked\": ?true'", "gtid_current_pos"
+        status = "information_schema.SESSION_STATUS"
+        yield _select("role", account, _NAME.format("Role", "''"), rows="mysql.roles_mapping")
+    else:
+        users, is_locked, position = "mysql.user", "account_locked = 'Y'", "gtid_executed"
+        status = "performance_schema.session_status"
+        if dialect.divides_super:
+            member, role = _NAME.format("TO_USER", "TO_HOST"), _NAME.format("FROM_USER", "FROM_HOST")
+            yield _select("role", member, role, rows="mysql.role_edges")
+    state = f"IF({is_locked}, 'locked', IF(CAST(password_expired AS BINARY) = 'Y', 'expired', ''))"
+    # A few digits of the digest show a difference, and are of no use for guessing the password.
+    digest = "IF(ASCII(authentication_string) = ASCII('*'), LEFT(SHA2(authentication_string, 256), 4), '')"
+    yield _select("account", account, state, digest, rows=users)
+    yield _select(
+        "plugin", account, "plugin", rows=f"mysql.user WHERE LENGTH(plugin) > 0 AND NOT ({HAS_ACTIVE_PLUGIN})"
+    )
+    yield _select("replicator", account, rows="mysql.user WHERE CAST(Repl_slave_priv AS BINARY) = 'Y'")
+    for level, scope, columns in (
+        ("USER", literal(EVERYWHERE), "GRANTEE"),
+        ("SCHEMA", "CONCAT(TABLE_SCHEMA, '.*')", "GRANTEE, TABLE_SCHEMA"),
+        ("TABLE", "CONCAT(TABLE_SCHEMA, '.', TABLE_NAME)", "GRANTEE, TABLE_SCHEMA, TABLE_NAME"),
+        (
+            "COLUMN",
+            "CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME)",
+            "GRANTEE, TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME",
+        ),
+    ):
+        rows = f"information_schema.{level}_PRIVILEGES GROUP BY {columns}"
+        yield _select("grant", "REPLACE(GRANTEE, '''', '')", _PRIVILEGES, scope, rows=rows)
+    routine = "CONCAT(CONVERT(Db USING utf8mb4), '.', CONVERT(Routine_name USING utf8mb4))"
+    yield _select("grant", account, "'EXECUTE'", routine, rows="mysql.procs_priv WHERE Proc_priv & 1")
+    yield _select("session", "USER", rows=f"{dialect.processlist} GROUP BY USER")
+    yield _select("history", "USER", rows="performance_schema.users")
+    yield _select("certificate", "VARIABLE_VALUE", rows=f"{status} WHERE VARIABLE_NAME = 'Ssl_server_not_after'")
+    yield _select("position", f"@@GLOBAL.{position}")
+    yield from (_select("setting", literal(name), value) for name, value in _SETTINGS.items())
+
+
+def profile_of(rows: Rows, series: tuple[int, ...]) -> Profile:
+    """Return the profile in the rows of `select_profile`."""
+    parts = defaultdict[str, list[tuple[str, str, str]]](list)
+    for row in rows:
+        parts[str(row["kind"])].append((str(row["name"] or ""), str(row["value"] or ""), str(row["detail"] or "")))
+    grants, roles = defaultdict[str, set[Grant]](set), defaultdict[str, list[str]](list)
+    for name, privileges, scope in parts["grant"]:
+        grants[name].update((privilege, scope) for privilege in privileges.split(",") if privilege)
+    for name, role, _ in parts["role"]:
+        roles[name].append(role)
+    visible = {name for name, _, scope in parts["grant"] if scope == EVERYWHERE}  # Each account has at least USAGE.
+    plugins = {name: plugin for name, plugin, _ in parts["plugin"]}
+
+    def grants_of(name: str) -> frozenset[Grant] | None:
+        holders = [name]
+        for holder in holders:
+            holders.extend([role for role in roles[holder] if role not in holders])
+        return frozenset(grant for holder in holders for grant in grants[holder]) if name in visible else None
+
+    return Profile(
+        series,
+        "".join("".join(gtid_set.split()) for gtid_set, _, _ in parts["position"]),
+        {
+            name: Account(state, plugins.get(name, ""), digest, grants_of(name))
+            for name, state, digest in parts["account"]
+        },
+        frozenset(name for name, _, _ in (*parts["session"], *parts["history"]) if name),
+        bool(parts["history"]),
+        {name: value for name, value, _ in parts["setting"]},
+        next((_time_of(text) for text, _, _ in parts["certificate"]), None),
+        frozenset(name for name, _, _ in parts["replicator"]),
+    )
+
+
+def _time_of(text: str) -> datetime | None:
+    try:
+        return datetime.strptime(text, "%b %d %H:%M:%S %Y GMT").replace(tzinfo=UTC)
+    except ValueError:
+        return None

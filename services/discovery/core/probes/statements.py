@@ -1,0 +1,289 @@
+"""The statements of probes, by depth, and the privileges that they need. Pure.
+
+A routine probe takes one round trip. A second one follows only if the first result requires it, such as for replicas
+without a host name or appliers with an error. Values that rarely change are read over a new connection, once a minute,
+and on request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Final
+
+from services.discovery.core.model import ProbeDepth
+from services.discovery.core.probes.observe import SELECT_WSREP
+from services.shared.mysql.dialect import Dialect, literal
+from services.shared.mysql.process import select_process
+from services.shared.mysql.replication_status import (
+    SELECT_APPLIERS,
+    SELECT_CONNECTIONS,
+    SELECT_FAILED_WORKERS,
+    select_filters,
+    select_heartbeats,
+)
+from services.shared.topology.channel import NO_CONFLICT_ERRORS
+from services.shared.topology.instance import Instance
+from services.shared.topology.reading import ReadingGap
+
+MANDATORY: Final = frozenset({"dynamic", "replication", "static"})
+"""Statements without which a server cannot be read."""
+
+SELECT_SEMI_SYNC_VARIABLES: Final = "SHOW GLOBAL VARIABLES LIKE 'rpl_semi_sync_%'"
+SELECT_OLDEST_EVENTS: Final = "SHOW BINLOG EVENTS LIMIT 4"
+"""MariaDB: the three events at the head of the oldest binary log, and the GTID of its first transaction."""
+SELECT_STATUS: Final = (
+    "SHOW GLOBAL STATUS WHERE Variable_name IN ('Uptime', 'Threads_connected') OR Variable_name LIKE 'Rpl_semi_sync_%'"
+)
+SELECT_GROUP_MEMBERS: Final = (
+    "SELECT m.*, (SELECT MAX(s.VIEW_ID) FROM performance_schema.replication_group_member_stats s"
+    " WHERE s.MEMBER_ID = @@server_uuid) AS VIEW_ID FROM performance_schema.replication_group_members m"
+)
+"""Includes the view id of the queried server; without a group it is NULL or empty."""
+_SELECT_OLD_GROUP_MEMBERS: Final = SELECT_GROUP_MEMBERS.replace(
+    " FROM performance_schema.replication_group_members",
+    ", (SELECT VARIABLE_VALUE FROM performance_schema.global_status"
+    " WHERE VARIABLE_NAME = 'group_replication_primary_member') AS PRIMARY_ID"
+    " FROM performance_schema.replication_group_members",
+)
+"""MySQL 5.7 shows no roles, but the UUID of the primary; empty if each member is one."""
+_SETTINGS: Final = (
+    "binlog_row_image",
+    "sync_binlog",
+    "innodb_flush_log_at_trx_commit",
+    "binlog_expire_logs_seconds",
+    "expire_logs_days",
+    "binlog_encryption",
+    "encrypt_binlog",
+    "binlog_transaction_compression",
+    "log_bin_compress",
+    "report_host",
+    "report_port",
+    "port",
+    "replica_net_timeout",
+    "slave_net_timeout",
+    "replica_parallel_workers",
+    "slave_parallel_workers",
+    "slave_parallel_threads",
+    "replica_preserve_commit_order",
+    "slave_preserve_commit_order",
+    "max_connections",
+    "offline_mode",
+    "enforce_gtid_consistency",
+    "gtid_domain_id",
+    "group_replication_group_name",
+    "group_replication_single_primary_mode",
+)
+SELECT_SETTINGS: Final = (
+    "SHOW GLOBAL VARIABLES WHERE Variable_name IN (" + ", ".join(f"'{name}'" for name in _SETTINGS) + ")"
+)
+"""A server returns only the variables that it has, so this works for all versions."""
+SELECT_DUMP_UUIDS: Final = (
+    "SELECT MAX(LOWER(CONVERT(LEFT(v.VARIABLE_VALUE, 36) USING utf8mb4))) AS uuid FROM performance_schema.threads t"
+    " LEFT JOIN performance_schema.user_variables_by_thread v"
+    " ON v.THREAD_ID = t.THREAD_ID AND v.VARIABLE_NAME IN ('slave_uuid', 'replica_uuid')"
+    " WHERE t.PROCESSLIST_COMMAND LIKE 'Binlog Dump%' GROUP BY t.THREAD_ID"
+    " UNION ALL SELECT 'read' FROM performance_schema.threads WHERE PROCESSLIST_ID = CONNECTION_ID()"
+)
+"""The server UUID of each replica that reads the binary log; empty for one that names none, such as MariaDB. The last
+row shows that threads are visible. A client can set this variable to any value of up to a gigabyte."""
+SELECT_IDLE_EVENTS: Final = (
+    "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS definer, STATUS AS status"
+    " FROM information_schema.EVENTS WHERE STATUS <> 'ENABLED' ORDER BY EVENT_SCHEMA, EVENT_NAME LIMIT 1000"
+)
+_SELECT_LAST_CONFLICT: Final = (
+    "SELECT CONCAT(MAX(LOGGED)) AS trace FROM performance_schema.error_log WHERE PRIO = 'Error' AND SUBSYSTEM = 'Repl'"  # noqa: S608
+    " AND DATA LIKE '% SQL for channel %' AND DATA REGEXP 'execut|on query|cannot be converted'"
+    f" AND RIGHT(DATA, 6) NOT IN {tuple(f'{number:06}' for number in sorted(NO_CONFLICT_ERRORS))}"
+)
+"""MySQL: when an applier last failed at a transaction. Only its text tells such a line from one of a receiver."""
+_SELECT_STARTS_AFTER_SKIP: Final = (
+    "SELECT (SELECT CONCAT(SUM(VARIABLE_VALUE)) FROM information_schema.GLOBAL_STATUS"
+    " WHERE VARIABLE_NAME IN ('Com_start_slave', 'Com_start_all_slaves')) AS trace"
+    " FROM information_schema.SYSTEM_VARIABLES"
+    " WHERE VARIABLE_NAME = 'sql_slave_skip_counter' AND GLOBAL_VALUE_ORIGIN = 'SQL'"
+)
+"""MariaDB counts no skips. It shows only that the counter was ever set, so each later start may have been one."""
+_SELECT_THREAD_STARTS: Final = "SHOW GLOBAL STATUS LIKE 'Com_start%'"
+"""MariaDB: shows when the statement above has to be repeated. That one needs a temporary table on disk."""
+
+_GRANTS: Final = {
+    "dynamic": "SELECT",
+    "static": "SELECT",
+    "replication": "REPLICATION CLIENT",
+    "replicas": "REPLICATION SLAVE",
+    "dump_threads": "PROCESS",
+    "binary_log": "REPLICATION CLIENT",
+    "binlog_events": "REPLICATION SLAVE",
+    "binlog_head": "REPLICATION SLAVE",
+}
+_MARIADB_GRANTS: Final = {
+    "replication": "REPLICA MONITOR",
+    "replicas": "REPLICATION MASTER ADMIN",
+    "binary_log": "BINLOG MONITOR",
+    "binlog_events": "BINLOG MONITOR",
+    "binlog_head": "BINLOG MONITOR",
+    "first_events": "BINLOG MONITOR",
+    "oldest_events": "BINLOG MONITOR",
+    "dump_threads": "PROCESS",
+}
+_PERFORMANCE_SCHEMA: Final = frozenset(
+    {
+        "heartbeats",
+        "connections",
+        "appliers",
+        "filters",
+        "failed_workers",
+        "skip_trace",
+        "group_members",
+        "dump_uuids",
+        "commit_waits",
+        "blocker",
+    }
+)
+
+
+def select_dynamic(dialect: Dialect) -> str:
+    """Return the statement for values that change continuously or determine verdicts."""
+    if dialect.mariadb:
+        names = {
+            "read_only": "read_only",
+            "executed": "gtid_current_pos",
+            "binlog_pos": "gtid_binlog_pos",
+            "replica_pos": "gtid_slave_pos",
+            "binlog_state": "gtid_binlog_state",
+        }
+    else:
+        names = {
+            "read_only": "read_only",
+            "super_read_only": "super_read_only",
+            "executed": "gtid_executed",
+            "gtid_mode": "gtid_mode",
+        }
+    return _select(names | {"tx_read_only": dialect.transaction_read_only_variable})
+
+
+def select_static(dialect: Dialect) -> str:
+    """Return the statement for values that rarely change."""
+    names = {
+        "version": "version",
+        "version_comment": "version_comment",
+        "hostname": "hostname",
+        "server_id": "server_id",
+        "log_bin": "log_bin",
+        "log_replica_updates": dialect.log_replica_updates_variable,
+        "binlog_format": "binlog_format",
+    }
+    if not dialect.mariadb:
+        names |= {"server_uuid": "server_uuid", "purged": "gtid_purged"}
+    return _select(names)
+
+
+def _select(names: Mapping[str, str]) -> str:
+    return "SELECT " + ", ".join(f"@@GLOBAL.{variable} AS {name}" for name, variable in names.items())
+
+
+def _select_group_members(dialect: Dialect) -> str:
+    return SELECT_GROUP_MEMBERS if dialect.names_transactions else _SELECT_OLD_GROUP_MEMBERS
+
+
+def _select_skip_trace(dialect: Dialect) -> str:
+    if dialect.mariadb:
+        return _SELECT_STARTS_AFTER_SKIP
+    return _SELECT_LAST_CONFLICT if dialect.shows_error_log else ""
+
+
+def statements_for(dialect: Dialect, depth: ProbeDepth, last: Instance, *, fresh: bool) -> Mapping[str, str]:
+    """Return the statements of a probe by name, in order; `fresh`: its connection is new."""
+    asked = ProbeDepth.FULL if fresh else depth
+    semi_sync = bool(last.semi_sync.source_enabled or last.semi_sync.replica_enabled)
+    # A primary may have a channel from an upstream, and no replica.
+    is_source = not last.channels or bool(last.replica_reports) or last.read_only is False
+    return _statements(dialect, asked, semi_sync, last.group is not None, bool(last.channels), is_source)
+
+
+@lru_cache(maxsize=256)
+def _statements(
+    dialect: Dialect, depth: ProbeDepth, semi_sync: bool, in_group: bool, is_replica: bool, is_source: bool
+) -> dict[str, str]:  # fmt: skip
+    full = depth is ProbeDepth.FULL
+    routine = full or depth is ProbeDepth.ROUTINE
+    # The status is read by each probe, because the proof of a failover without loss requires it to be as recent as the
+    # probe. The same applies to the semi-synchronous variables of a source, even if it was off: without an
+    # acknowledging replica it blocks every commit from the moment it is switched on. Reading them costs a server 0.8 ms
+    # of CPU.
+    wanted = {
+        "dynamic": select_dynamic(dialect),
+        "replication": dialect.show_replication_status,
+        "heartbeats": select_heartbeats(dialect) if not dialect.mariadb and (full or is_replica) else "",
+        "thread_starts": _SELECT_THREAD_STARTS if dialect.mariadb and (full or is_replica) else "",
+        "skip_trace": _select_skip_trace(dialect) if full or (is_replica and not dialect.mariadb) else "",
+        "static": select_static(dialect) if full else "",
+        "process": select_process(dialect) if full else "",
+        "settings": SELECT_SETTINGS if full else "",
+        "events": SELECT_IDLE_EVENTS if full else "",
+        "connections": SELECT_CONNECTIONS if full and not dialect.mariadb else "",
+        "appliers": SELECT_APPLIERS if full and not dialect.mariadb else "",
+        "filters": select_filters(dialect) if full and not dialect.mariadb else "",
+        "group_members": _select_group_members(dialect) if not dialect.mariadb and (full or in_group) else "",
+        "wsrep": SELECT_WSREP if full or in_group else "",
+        "semi_sync": SELECT_SEMI_SYNC_VARIABLES if full or (routine and (semi_sync or is_source)) else "",
+        "replicas": dialect.show_replicas if routine else "",
+        "binary_log": dialect.show_binary_log_status if routine else "",
+        "oldest_events": SELECT_OLDEST_EVENTS if full and dialect.mariadb else "",
+        "dump_threads": dialect.select_dump_threads if full else "",
+        "status": SELECT_STATUS if full or semi_sync else "",
+        "dump_uuids": SELECT_DUMP_UUIDS if full and not dialect.mariadb else "",  # After the list of replicas.
+    }
+    return {name: sql for name, sql in wanted.items() if sql}
+
+
+def further_statements(
+    dialect: Dialect,
+    seen: Instance,
+    *,
+    unnamed_replicas: bool,
+    new_replicas: bool = False,
+    new_starts: bool = False,
+    heartbeats_read: bool = True,
+    status_read: bool = True,
+) -> dict[str, str]:  # fmt: skip
+    """Return the statements for a second round trip, depending on the results of the first.
+
+    Args:
+        seen: The instance from the first round trip.
+        unnamed_replicas: A replica reports no host, or the list of replicas cannot be read.
+        new_replicas: It reports other replicas than before.
+        new_starts: A replication thread was started since the last probe, and the skip trace was not read.
+        heartbeats_read: The first round trip included heartbeats; it does not if no channel was known.
+        status_read: The first round trip included the status; it does not if semi-synchronous replication was off.
+    """
+    further = {}
+    if seen.channels and not heartbeats_read and not dialect.mariadb:
+        further["heartbeats"] = select_heartbeats(dialect)
+    if seen.semi_sync.source_enabled and not status_read:
+        further["status"] = SELECT_STATUS
+    if new_starts:
+        further["skip_trace"] = _select_skip_trace(dialect)
+    if unnamed_replicas:
+        further["dump_threads"] = dialect.select_dump_threads
+    if new_replicas and not dialect.mariadb:
+        further["dump_uuids"] = SELECT_DUMP_UUIDS
+    known = any(channel.failed_workers for channel in seen.channels)
+    if not dialect.mariadb and (known or any(channel.sql_errno for channel in seen.channels)):
+        further["failed_workers"] = SELECT_FAILED_WORKERS
+    return further
+
+
+def gap(name: str, number: int, problem: str, user: str, *, mariadb: bool) -> ReadingGap:
+    """Return the gap that a rejected statement leaves, with its remedy."""
+    return ReadingGap(name, number, problem[:1024], remedy(name, user, mariadb=mariadb))
+
+
+def remedy(name: str, user: str, *, mariadb: bool) -> str:
+    """Return the GRANT statement that permits an account to run a probe statement; empty if unknown."""
+    if name in _PERFORMANCE_SCHEMA:
+        grant, scope = "SELECT", "performance_schema.*"
+    else:
+        grant, scope = (_MARIADB_GRANTS if mariadb else _GRANTS).get(name, ""), "*.*"
+    return f"GRANT {grant} ON {scope} TO {literal(user)}" if grant else ""

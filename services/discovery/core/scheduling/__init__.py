@@ -1,0 +1,1 @@
+"""Decides which servers are probed when, and which responses must be parsed."""

@@ -1,0 +1,62 @@
+"""The first probes after a start: their order, and when a cluster has been read. No I/O, no clock."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+
+from services.discovery.core.topology.topology import Topology
+from services.shared.topology.key import InstanceKey
+
+
+class FirstRound:
+    """Reads cluster by cluster, those with a record first, so that each is protected without waiting for the others.
+
+    Attributes:
+        unread: The endpoints whose first probe has not ended.
+    """
+
+    def __init__(self, topology: Topology, keys: Iterable[InstanceKey]) -> None:
+        self._topology = topology
+        self.unread = set(keys)
+        self._reported: deque[InstanceKey] = deque()
+        self._initial: deque[InstanceKey] = deque()
+
+    def begin(self) -> None:
+        """Queue the stored instances and the seeds, by the records that are known now."""
+        topology, published = self._topology, self._topology.published_endpoints
+
+        def place(key: InstanceKey) -> tuple[bool, str, InstanceKey]:
+            if (stored := topology.instances.get(key)) is None:
+                return key not in published, "", key
+            return topology.record(stored.cluster_id) is None, stored.cluster_id, key
+
+        self._initial.extend(sorted(self.unread, key=place))
+
+    def put_ahead(self, key: InstanceKey) -> None:
+        """Queue an endpoint of a cluster that is being read."""
+        self._reported.append(key)
+
+    @property
+    def has_next(self) -> bool:
+        return bool(self._reported or self._initial)
+
+    def take(self) -> InstanceKey:
+        """Return the next endpoint; it may have been read or forgotten while it was queued."""
+        return (self._reported or self._initial).popleft()
+
+    def has_read(self, cluster_id: str) -> bool:
+        """Return whether the rest of the round is not expected to add a member to a cluster.
+
+        Each member, and each endpoint that one reports, has been probed. Only a record or a healthy primary lists all
+        members: any unread seed may be a replica of a dead primary.
+        """
+        topology, members = self._topology, self._topology.members(cluster_id)
+        if not (
+            self.unread.isdisjoint(members) and all(self.unread.isdisjoint(topology.neighbours(key)) for key in members)
+        ):
+            return False
+        if (record := topology.record(cluster_id)) is None or not record.members:
+            return topology.is_healthy(cluster_id)
+        known = {topology.instances[key].server_uuid for key in members}
+        return all(member.server_uuid in known for member in record.members)

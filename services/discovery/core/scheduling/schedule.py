@@ -1,0 +1,418 @@
+"""Schedules probes: when each instance is due, and which waiting probe gets the next free slot. Pure.
+
+The intervals have jitter, and backoff for instances that fail, except for primaries and for members that may be down.
+If probes start late, this node is overloaded: servers are slow or CPU time is short. Then the intervals of all healthy
+replicas grow equally, so that primaries are still probed on time.
+
+Each pool has its own slots, so probes in different pools never wait for each other. Within a pool, a free slot goes to
+the probe with the highest rank, then to the one that has waited longest; among healthy replicas, to the one with the
+oldest reading, so that an overload delays all of them equally. The last slots are reserved for higher ranks: a hanging
+server occupies its slot until the deadline, and a pool full of hanging replicas must still have a slot for a primary. A
+probe that takes long gives its slot to the next one and continues outside the pool. Otherwise, servers that start to
+hang would block all others in their pool until their deadlines.
+"""
+
+from __future__ import annotations
+
+import enum
+import heapq
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from itertools import islice
+from typing import Final
+
+from services.discovery.core.model import PoolState, ProbeFailure
+from services.discovery.core.topology.topology import Topology
+from services.shared.registry.policy import Policy
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import FailureKind
+
+_NS: Final = 1_000_000_000
+DEAD_POLL_FIRST_NS: Final = _NS
+"""First interval after a failed probe: short, to detect a restarted server or a returned former primary soon."""
+_GROWTH: Final = 1.5
+LONGEST_STRETCH: Final = 4.0
+"""Maximum factor by which the intervals of healthy replicas grow."""
+_LATE_SHARE: Final = 0.1
+"""A probe is late if it starts more than this share of a poll interval after its due time."""
+_FASTER, _SLOWER = 0.2, 0.5
+"""How much the intervals shrink or grow during one round of probes that are all on time or all late."""
+_AT_EASE: Final = 2.0
+"""The same after a tenth of a round in which every probe was on time: the overload, such as the loss of a data centre,
+is then over. With `_FASTER` alone, readings stayed old for a minute."""
+_MANY: Final = 1000
+"""A fleet of at least this size needs longer than an interval to start."""
+MOST_PRIMARIES_PER_S: Final = 300
+"""Maximum number of routine probes of healthy primaries per second; with more primaries, their interval grows. A killed
+primary is detected by its closed connections, so this delays only the detection of one that hangs."""
+MOST_AWAITED_PER_S: Final = 50
+"""Members that do not respond are probed without backoff, because one that starts writable is a second writer until it
+is read. They share this number of probes per second; with more of them, their interval grows up to the backoff."""
+_BATCH, _EARLY_NS, _BATCHED_FLEET = 32, 60_000_000, 200
+"""In a fleet of at least this size, a smaller batch of probes is filled with those that are due within this time.
+Probes cost less together than after a wake-up each. None starts later because of this."""
+_DEFAULT_FAILURE_TIMEOUT: Final = Policy().failure_timeout
+_FEW: Final = 50
+"""Minimum fleet size for this calculation, because a single late probe would weigh too much in a smaller fleet."""
+
+
+_Heap = list[tuple[int, InstanceKey]]
+
+
+@dataclass(frozen=True, slots=True)
+class Pace:
+    """The intervals between probes.
+
+    Attributes:
+        poll_ns: The interval for an instance that responds.
+        primary_poll_ns: The interval for an instance that accepted writes when it was last read, even if it does not
+            respond: a hung primary and a returned former primary must be detected soon.
+        jitter: Share of an interval by which it varies, 0 to 0.5.
+        dead_poll_max_ns: The maximum interval for an instance that does not respond.
+    """
+
+    poll_ns: int
+    primary_poll_ns: int
+    jitter: float
+    dead_poll_max_ns: int
+
+
+class Schedule:
+    """The due time of each instance, in nanoseconds of boot time. Every known instance has exactly one."""
+
+    def __init__(self, pace: Pace) -> None:
+        self._pace = pace
+        self._due_ns: dict[InstanceKey, int] = {}
+        self._pause_ns: dict[InstanceKey, int] = {}
+        self._failures: dict[InstanceKey, int] = {}
+        self._primaries: set[InstanceKey] = set()
+        self._awaited: set[InstanceKey] = set()
+        self._heaps: tuple[_Heap, _Heap] = ([], [])  # Of other instances, and of primaries.
+        self._on_time = 0  # Successive probes that started on time.
+        self.stretch = 1.0
+        """Current factor for the intervals of healthy replicas."""
+        self._starting = True  # Some instances have never been probed: in a large fleet, these come first.
+
+    def pause_ns(self, key: InstanceKey) -> int:
+        """Return the planned interval between the last and the next probe of an instance; 0 before the first."""
+        return self._pause_ns.get(key, 0)
+
+    def is_primary(self, key: InstanceKey) -> bool:
+        """Return whether an instance has the interval of a primary."""
+        return key in self._primaries
+
+    def note_started(self, now_ns: int) -> None:
+        """End the long intervals of the start, once all instances have been probed."""
+        self._starting = False
+        for key, due_ns in list(self._due_ns.items()):
+            if due_ns - now_ns > self._pace.poll_ns:
+                self.at(key, now_ns + int((due_ns - now_ns) / LONGEST_STRETCH))
+
+    def note_begin(self, key: InstanceKey, begin_ns: int, *, is_overloaded: bool = False) -> None:
+        """Record the start of a probe of a healthy replica, before `after_probe`; late ones increase `stretch`.
+
+        The first probes do not count: at the start, all instances are due at once.
+
+        Args:
+            is_overloaded: The event loop keeps running late, so the probe counts as late in any case.
+        """
+        if key not in self._pause_ns:
+            return
+        late = is_overloaded or begin_ns - self._due_ns.get(key, begin_ns) > _LATE_SHARE * self._pace.poll_ns
+        self._on_time = 0 if late else self._on_time + 1
+        fleet = max(len(self._due_ns), _FEW)
+        faster = _AT_EASE if self._on_time > fleet // 10 else _FASTER
+        self.stretch = min(max(self.stretch * (1 + (_SLOWER if late else -faster) / fleet), 1.0), LONGEST_STRETCH)
+
+    def at(self, key: InstanceKey, due_ns: int) -> None:
+        """Set the due time of an instance."""
+        self._due_ns[key] = due_ns
+        heapq.heappush(self._heaps[key in self._primaries], (due_ns, key))
+
+    def after_probe(
+        self,
+        key: InstanceKey,
+        now_ns: int,
+        *,
+        answered: bool,
+        chance: float,
+        primary: bool = False,
+        awaited: bool = False,
+        failure_timeout: timedelta | None = None,
+    ) -> None:
+        """Schedule the next probe of an instance after a probe.
+
+        Args:
+            now_ns: When the probe ended.
+            answered: Whether it succeeded.
+            chance: A uniform random number in 0..1, for the jitter.
+            primary: Whether it accepted writes when it was last read.
+            awaited: Whether it is a member of a cluster, and has not responded.
+            failure_timeout: That of a primary, by its policy.
+        """
+        failures = 0 if answered else self._failures.get(key, 0) + 1
+        self._failures[key] = failures
+        (self._primaries.add if primary else self._primaries.discard)(key)
+        (self._awaited.add if awaited else self._awaited.discard)(key)
+        wait_ns = self._wait_ns(failures)
+        if awaited:
+            wait_ns = min(wait_ns, max(self._wait_ns(1), len(self._awaited) * _NS // MOST_AWAITED_PER_S))
+        if primary:
+            shared_ns = len(self._primaries) * _NS // MOST_PRIMARIES_PER_S
+            wait_ns = min(wait_ns, max(self._primary_poll_ns(failure_timeout if answered else None), shared_ns))
+        if answered and self._starting and len(self._due_ns) > _MANY:
+            wait_ns *= LONGEST_STRETCH
+        self._pause_ns[key] = int(wait_ns * (1 + self._pace.jitter * (2 * chance - 1)))
+        self.at(key, now_ns + self._pause_ns[key])
+
+    def _primary_poll_ns(self, failure_timeout: timedelta | None) -> float:
+        """Return the interval for a primary. It adds to the failure timeout, so it shrinks in proportion to that."""
+        share = 1.0 if failure_timeout is None else min(failure_timeout / _DEFAULT_FAILURE_TIMEOUT, 1.0)
+        return self._pace.primary_poll_ns * share
+
+    def _wait_ns(self, failures: int) -> float:
+        if failures == 0:
+            return self._pace.poll_ns * self.stretch
+        grown = min(DEAD_POLL_FIRST_NS, self._pace.poll_ns) * _GROWTH ** min(failures - 1, 40)
+        return min(grown, max(self._pace.dead_poll_max_ns, self._pace.poll_ns))
+
+    def remove(self, key: InstanceKey) -> None:
+        """Remove an instance; unknown ones are ignored."""
+        self._due_ns.pop(key, None)
+        self._failures.pop(key, None)
+        self._pause_ns.pop(key, None)
+        self._primaries.discard(key)
+        self._awaited.discard(key)
+
+    def take_due(self, now_ns: int, room: int) -> list[InstanceKey]:
+        """Return the due instances, primaries first; call `after_probe`, `at` or `remove` for each of them later.
+
+        Args:
+            room: Maximum number of primaries, and of other instances; the rest remains due.
+        """
+        others, primaries = self._heaps
+        due = dict.fromkeys(islice(iter(lambda: self._pop_due(primaries, now_ns), None), room))
+        while room > 0 and (key := self._pop_due(others, now_ns)) is not None:
+            if key not in due:
+                due[key] = None
+                room -= 1
+        if due and len(self._due_ns) >= _BATCHED_FLEET:
+            most = min(_BATCH, len(due) + room)
+            for heap in (primaries, others):
+                while len(due) < most and (key := self._pop_due(heap, now_ns + _EARLY_NS)) is not None:
+                    due[key] = None
+        return list(due)
+
+    def _pop_due(self, heap: _Heap, now_ns: int) -> InstanceKey | None:
+        next_ns = self._first_ns(heap)
+        return heapq.heappop(heap)[1] if next_ns is not None and next_ns <= now_ns else None
+
+    def next_due_ns(self) -> int | None:
+        """Return when the next instance is due; None = there is none."""
+        other_ns, primary_ns = map(self._first_ns, self._heaps)
+        if other_ns is None or primary_ns is None:
+            return primary_ns if other_ns is None else other_ns
+        return min(other_ns, primary_ns)
+
+    def _first_ns(self, heap: _Heap) -> int | None:
+        while heap and self._due_ns.get(heap[0][1]) != heap[0][0]:  # It was rescheduled or removed.
+            heapq.heappop(heap)
+        return heap[0][0] if heap else None
+
+
+class Pool(enum.IntEnum):
+    """The pools of probes, the most important first."""
+
+    BURST = 0
+    """Probes of a burst, on which a verdict depends."""
+    PRIMARY = 1
+    """Routine probes of primaries, even if the last probe failed."""
+    ROUTINE = 2
+    """Routine probes of other servers whose last probe succeeded."""
+    SUSPECT = 3
+    """Routine probes of other servers whose last probe failed."""
+
+
+class Rank(enum.IntEnum):
+    """The importance of an instance, highest first."""
+
+    PRIMARY = 0
+    """A published primary, or an instance that appears to be a primary."""
+    SOURCE = 1
+    """An instance with replicas."""
+    LEAF = 2
+    """An instance without replicas."""
+
+
+LONG_S: Final = 0.1
+"""A probe that has run for this long, 100 times the usual duration, continues outside its pool."""
+PLACES_ASIDE: Final = 64
+"""Maximum number of probes outside the pools: enough for 40 servers per second that start to hang, with a reserve."""
+
+LONGEST_WAIT_S: Final[Mapping[Pool, float]] = {
+    Pool.BURST: 0.5,
+    Pool.PRIMARY: 5.0,
+    Pool.ROUTINE: 60.0,
+    Pool.SUSPECT: 15.0,
+}
+"""Maximum wait for a slot. Routine probes wait longer than an interval: while 10,000 servers start, probes that give up
+and ask again cost more processor time than those that run."""
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Slot:
+    """The priority with which a probe requests a slot. The smaller of two values takes precedence.
+
+    Attributes:
+        read_s: When the instance was last read, in seconds of wall time; 0 = never.
+    """
+
+    pool: Pool
+    rank: Rank
+    read_s: float = field(default=0.0, compare=False)
+
+
+class NoSlot(Exception):
+    """A probe did not start, because its pool was full for too long. This says nothing about the server."""
+
+    def __init__(self, key: InstanceKey) -> None:
+        super().__init__(f"the pool for a probe of {key} was full for too long; it will be probed later")
+
+
+class ProbePools:
+    """The running and the waiting probes of each pool."""
+
+    def __init__(self, sizes: Mapping[Pool, int]) -> None:
+        """Create empty pools.
+
+        Args:
+            sizes: Number of slots of each pool, at least 1.
+        """
+        self._sizes = dict(sizes)
+        self._taken = dict.fromkeys(Pool, 0)
+        self._aside: set[InstanceKey] = set()
+        self._placed: dict[InstanceKey, Pool] = {}
+        self._waiting: dict[InstanceKey, tuple[Slot, int]] = {}
+        self._queues: dict[Pool, dict[Rank, list[tuple[float, int, InstanceKey]]]] = {
+            pool: {rank: [] for rank in Rank} for pool in Pool
+        }
+        self._asked = 0
+
+    def ask(self, key: InstanceKey, slot: Slot) -> bool:
+        """Take a slot if one is free, else join the queue; return whether a slot was taken.
+
+        A probe that is already waiting keeps the higher of both priorities.
+        """
+        before = self._waiting.get(key)
+        if before is not None and before[0] <= slot:
+            return False
+        self._waiting.pop(key, None)
+        if self._has_room(slot.pool, slot.rank):
+            self._take(key, slot.pool)
+            return True
+        self._asked += 1
+        self._waiting[key] = (slot, self._asked)
+        since_s = slot.read_s if slot.pool is Pool.ROUTINE else 0.0
+        heapq.heappush(self._queues[slot.pool][slot.rank], (since_s, self._asked, key))
+        return False
+
+    def state(self, pool: Pool, waited: Mapping[InstanceKey, timedelta]) -> PoolState:
+        """Return the state of a pool.
+
+        Args:
+            waited: The waiting time of each waiting probe.
+        """
+        waiting = [key for key, (slot, _) in self._waiting.items() if slot.pool is pool]
+        longest = max((waited[key] for key in waiting if key in waited), default=None)
+        return PoolState(pool.name.lower(), self._sizes[pool], self._taken[pool], len(waiting), longest)
+
+    def set_aside(self, key: InstanceKey) -> list[InstanceKey]:
+        """Let a long routine probe continue without a slot, up to `PLACES_ASIDE`; return the probes that can start."""
+        pool = self._placed.get(key)
+        if pool not in (Pool.PRIMARY, Pool.ROUTINE) or len(self._aside) >= PLACES_ASIDE:
+            return []
+        admitted = self.leave(key)
+        self._aside.add(key)
+        return admitted
+
+    def leave(self, key: InstanceKey) -> list[InstanceKey]:
+        """Release a slot, or leave the queue; return the probes that can start."""
+        self._waiting.pop(key, None)
+        self._aside.discard(key)
+        pool = self._placed.pop(key, None)
+        if pool is None:
+            return []
+        self._taken[pool] -= 1
+        return self._admit(pool) if self._waiting else []
+
+    def _admit(self, pool: Pool) -> list[InstanceKey]:
+        admitted: list[InstanceKey] = []
+        while heads := [(*self._first(pool, rank), rank) for rank in Rank if self._is_awaited(pool, rank)]:
+            _, _, key, rank = min(heads) if pool is Pool.ROUTINE else heads[0]
+            heapq.heappop(self._queues[pool][rank])
+            del self._waiting[key]
+            self._take(key, pool)
+            admitted.append(key)
+        return admitted
+
+    def _first(self, pool: Pool, rank: Rank) -> tuple[float, int, InstanceKey]:
+        return self._queues[pool][rank][0]
+
+    def _is_awaited(self, pool: Pool, rank: Rank) -> bool:
+        """Return whether a probe of a rank is waiting and a slot is free for it; remove cancelled queue entries."""
+        queue = self._queues[pool][rank]
+        if not queue or not self._has_room(pool, rank):
+            return False
+        while queue and self._waiting.get(queue[0][2]) != (Slot(pool, rank), queue[0][1]):
+            heapq.heappop(queue)
+        return bool(queue)
+
+    def _take(self, key: InstanceKey, pool: Pool) -> None:
+        self._placed[key] = pool
+        self._taken[pool] += 1
+
+    def _has_room(self, pool: Pool, rank: Rank) -> bool:
+        """Return whether a rank may take one more slot: an eighth of the slots is reserved for each higher rank."""
+        size = self._sizes[pool]
+        return self._taken[pool] < max(1, size - size * rank // 8)
+
+
+def rank_of(topology: Topology, key: InstanceKey) -> Rank:
+    """Return the rank of an instance; an unknown one counts as a replica without replicas."""
+    instance = topology.instances.get(key)
+    has_replicas = topology.has_replicas(key)
+    if instance is not None and (is_published(topology, instance) or _looks_primary(instance, has_replicas)):
+        return Rank.PRIMARY
+    return Rank.SOURCE if has_replicas else Rank.LEAF
+
+
+def is_published(topology: Topology, instance: Instance) -> bool:
+    """Return whether an instance is the published primary of its cluster."""
+    cluster = topology.clusters.get(instance.cluster_id)
+    return cluster is not None and cluster.primary == instance.key
+
+
+def _looks_primary(instance: Instance, has_replicas: bool) -> bool:
+    if instance.channels_in_use:
+        return instance.co_primary and instance.read_only is False
+    return instance.read_only is False or has_replicas
+
+
+def place_of(rank: Rank, failure: ProbeFailure | None, read_time: datetime | None = None) -> Slot:
+    """Return the pool and priority of a routine probe.
+
+    Args:
+        failure: The failure of its last probe; None = it succeeded.
+        read_time: When it was last read; None = never.
+    """
+    suspect = Pool.ROUTINE if failure is None else Pool.SUSPECT
+    read_s = 0.0 if read_time is None else read_time.timestamp()
+    return Slot(Pool.PRIMARY if rank is Rank.PRIMARY else suspect, after_hanging(rank, failure), read_s)
+
+
+def after_hanging(rank: Rank, failure: ProbeFailure | None) -> Rank:
+    """Return the rank for a probe: one lower if the last probe hung, as the next one may occupy its slot for long."""
+    hung = failure is not None and failure.kind is FailureKind.TIMEOUT
+    return Rank(min(rank + 1, Rank.LEAF)) if hung else rank

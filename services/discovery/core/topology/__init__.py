@@ -1,0 +1,1 @@
+"""The current topology, and its changes."""

@@ -1,0 +1,163 @@
+"""Applies probe results to the topology so that each server appears once, even if it has several endpoints. No I/O."""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Iterable
+from dataclasses import replace
+from datetime import datetime
+
+from services.discovery.core.model import Delta, ProbeFailure, ProbeResult
+from services.discovery.core.topology.feed import Gathered
+from services.discovery.core.topology.topology import Topology
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.value import altered
+
+
+class ResultMerger:
+    """Applies probe results to a topology."""
+
+    def __init__(self, topology: Topology, seeds: Iterable[InstanceKey] = ()) -> None:
+        self._topology = topology
+        self._seeds = frozenset(seeds)
+        self._endpoints = topology.endpoints
+
+    def with_main_endpoints(self, result: ProbeResult) -> ProbeResult:
+        """Return a result with the main endpoints of the sources in its channels, and its upstreams separated."""
+        if isinstance(result.outcome, ProbeFailure) or not result.outcome.channels:
+            return result
+        outcome = self._topology.with_upstreams(self._endpoints.with_sources(result.outcome))
+        return result if outcome is result.outcome else replace(result, outcome=outcome)
+
+    def apply(self, result: ProbeResult) -> Delta:
+        """Apply a result from `with_main_endpoints`; an unknown endpoint becomes known."""
+        key, outcome = result.key, result.outcome
+        if isinstance(outcome, ProbeFailure):
+            if self._endpoints.known_as(key) == key:
+                if self.is_abandoned(key, outcome.number):
+                    self._endpoints.note_own(key, None)  # It has not moved to another endpoint.
+                return self._topology.apply(result)
+            self._endpoints.note_failure(key)
+            return Delta()
+        home = self._endpoints.server_at(outcome)
+        if home is None:
+            return self._take_own(result, outcome)
+        readers, recorded = self._topology.replicas(home), self._topology.recorded_endpoint(home, outcome)
+        left = self._endpoints.has_left(home, result.finish_time)
+        if left or self._endpoints.prefers(key, home, readers, recorded, self._seeds):
+            return self._move(home, result, outcome)
+        return self._take_further(home, result, outcome)
+
+    def is_abandoned(self, key: InstanceKey, error_number: int) -> bool:
+        """Return whether an instance counts as dead even if another of its endpoints responds.
+
+        This is the case if its main endpoint refuses connections, a replica has lost it, and no replica receives from
+        it over another endpoint. Otherwise, any server could pretend to be this instance and so prevent its failover.
+
+        Args:
+            error_number: The error of the last probe of its main endpoint.
+        """
+        replicas = [replica for replica in self._topology.replicas(key) if replica.reading.succeeded]
+        receiving = [
+            channel.endpoint
+            for replica in replicas
+            for channel in replica.channels
+            if channel.source == key and channel.io_state is ThreadState.ON
+        ]
+        lost = len(receiving) < len(replicas) and not any(endpoint != key for endpoint in receiving)
+        return error_number == errno.ECONNREFUSED and lost
+
+    def apply_elsewhere(self, key: InstanceKey, result: ProbeResult) -> Delta:
+        """Apply the reading of an instance from an additional endpoint, because its main endpoint does not respond."""
+        assert isinstance(result.outcome, Instance)
+        new = not self._endpoints.is_left(key)
+        self._endpoints.note_own(key, result.finish_time)
+        known = self._topology.instances[key]
+        outcome = altered(result.outcome, key=key, server_uuid=known.server_uuid)
+        changes = Gathered()
+        changes.add(self._topology.apply(replace(result, key=key, outcome=outcome)))
+        if new:
+            changes.add(self._topology.renew(key, result.finish_time))
+        return changes.delta()
+
+    def forget(self, key: InstanceKey, now: datetime) -> Delta:
+        """Remove an endpoint; a main endpoint is removed with all additional ones."""
+        home = self._endpoints.known_as(key)
+        self._endpoints.forget(key)
+        return self._topology.forget(key, now) if home == key else self._topology.renew(home, now)
+
+    def _take_own(self, result: ProbeResult, probed: Instance) -> Delta:
+        """Apply the reading of an instance from its main endpoint."""
+        key, now = result.key, result.finish_time
+        left = self._endpoints.known_as(key)
+        awaiting = self._endpoints.note(probed)
+        self._endpoints.note_own(key, None)
+        known = self._topology.instances.get(key)
+        aliases = [channel.configured_source for channel in probed.channels if channel.configured_source is not None]
+        resolved = bool(aliases) and known is not None and known.sources != probed.sources
+        # An upstream that was taken for a source is no part of the cluster.
+        foreign = [
+            channel.source for channel in probed.upstreams if known is not None and channel.source in known.sources
+        ]
+        if left == key and not awaiting and not resolved and not foreign:  # The usual case.
+            return self._topology.apply(result)
+        changes = Gathered()
+        if left != key:  # The endpoint now leads to another server.
+            changes.add(self.forget(key, now))
+            self._endpoints.note(probed)
+        changes.add(self._topology.apply(result))
+        changes.add(self._point((*sorted(awaiting), *(replica.key for replica in self._topology.replicas(left))), now))
+        changes.add(self._forget_unread((*aliases, *foreign), now))
+        return changes.delta()
+
+    def _take_further(self, home: InstanceKey, result: ProbeResult, probed: Instance) -> Delta:
+        """Apply the reading of an instance from an additional endpoint if its main endpoint does not respond."""
+        changes, now = Gathered(), result.finish_time
+        left = self._endpoints.known_as(result.key)
+        readers = [replica.key for replica in self._topology.replicas(left)]
+        if result.key in self._topology.instances:
+            self._endpoints.forget(result.key)
+            changes.add(self._topology.forget(result.key, now))
+        if self._endpoints.add(result.key, home):
+            changes.add(self._point(readers, now))
+            for affected in (home, left):
+                changes.add(self._topology.renew(affected, now))
+        reading = self._topology.instances[home].reading
+        fails = reading.has_failed or self._endpoints.is_left(home)
+        if fails and not self.is_abandoned(home, reading.error_number):
+            changes.add(self.apply_elsewhere(home, result))
+        return changes.delta()
+
+    def _move(self, old: InstanceKey, result: ProbeResult, probed: Instance) -> Delta:
+        """Change the main endpoint of a server."""
+        changes, now = Gathered(), result.finish_time
+        readers = [replica.key for key in (old, result.key) for replica in self._topology.replicas(key)]
+        self._topology.enter_as(result.key, old)
+        self._endpoints.move(old, result.key)
+        changes.add(self._topology.apply(result))
+        self._endpoints.note(probed)
+        changes.add(self._topology.forget(old, now))
+        changes.add(self._point(readers, now))
+        return changes.delta()
+
+    def _point(self, readers: Iterable[InstanceKey], now: datetime) -> Delta:
+        """Derive the sources of some replicas again; remove endpoints that were only known as one of these sources."""
+        changes = Gathered()
+        for key in dict.fromkeys(readers):
+            known = self._topology.instances.get(key)
+            if known is None:
+                continue
+            changes.add(self._topology.point(self._endpoints.with_sources(known), now))
+            changes.add(self._forget_unread(known.sources, now))
+        return changes.delta()
+
+    def _forget_unread(self, sources: Iterable[InstanceKey], now: datetime) -> Delta:
+        """Remove those of some former sources that were never read and have no replicas."""
+        changes = Gathered()
+        for source in sources:
+            left = self._topology.instances.get(source)
+            if left is not None and not left.server_uuid and not self._topology.replicas(source):
+                changes.add(self._topology.forget(source, now))
+        return changes.delta()

@@ -1,0 +1,140 @@
+"""Applies the tables of `rules.py` to a cluster. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+
+from services.recovery.core.cluster.classify import State
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.decision.admission import with_admissions
+from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Row, Wait
+from services.recovery.core.decision.directory import importing_writer, sole_writer
+from services.recovery.core.decision.standbys import standby_calls
+from services.recovery.core.decision.upstreams import upstream_calls, upstreams_to_record
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.procedures.rebuild import rebuild_order
+from services.recovery.core.rules.dispatch import choose
+from services.recovery.core.rules.drift import with_drift
+from services.recovery.core.rules.rules import NOTES, OF_PRIMARY, PUBLICATIONS, REPAIRS, WRITERS, Call, Table
+from services.recovery.core.safety.degradation import degrade_deadline
+from services.recovery.core.servers.record import ClusterRecord, MemberRecord
+from services.shared.topology.instance import Instance
+from services.shared.topology.role import Role
+
+
+def decide(stored: DecisionInput) -> Decision:
+    """Return what to record and to do in a cluster now, and what is waited for."""
+    decision = Decision()
+    if (writer := _new_primary(stored, decision.rows)) is not None:
+        return replace(decision, publish=writer)
+    if stored.cluster.primary is None:
+        choose((Action(Row.OTHER_FINDING, finding, is_reported=True) for finding in stored.findings), stored, decision)
+        return decision
+
+    known = with_drift(with_admissions(stored))
+    known = _with_notes(known, known.cluster.others, decision.rows)
+    known = _with_notes(known, [known.primary], decision.rows)
+    calls = list(_calls(known))
+    # Plans and guards read the stored record, so only a fence starts before new facts about data are stored.
+    is_stored = known.open is not None or _data_facts(known.cluster) == _data_facts(stored.cluster)
+    choose((call for call in calls if is_stored or isinstance(call, Wait) or call.is_fence), known, decision)
+
+    if known.open is None:  # An open procedure alone changes roles.
+        before = {member.record.server_uuid: member.record for member in stored.cluster.members}
+        after = {record.server_uuid: record for record in _without_idle_back_offs(known, calls)}
+        decision.notes = [record for uuid, record in after.items() if record != before.get(uuid)]
+        decision.removed = [uuid for uuid in before if uuid not in after]
+        decision.upstreams = upstreams_to_record(known)
+    elif known.open.kind is RecoveryKind.REBUILD and not stored.primary.record.drift:
+        # A copy takes hours, and the evidence of drift passes. That of the primary is for its server, too.
+        pairs = zip(stored.cluster.members, with_drift(stored).cluster.members, strict=True)
+        decision.notes = [now.record for old, now in pairs if now.record != old.record and now.key != known.open.failed]
+    is_empty = not (calls or decision.notes or decision.upstreams is not None) and known is stored
+    decision.deadline = degrade_deadline(known.cluster, known.primary.key)
+    decision.is_settled = is_empty and _is_whole(known.cluster)
+    return decision
+
+
+def first_members(unpublished: DecisionInput, record: ClusterRecord) -> list[MemberRecord]:
+    """Return the members of the first record of a cluster with `NOTES` applied, which saves a second log entry."""
+    known = with_drift(replace(unpublished, cluster=replace(unpublished.cluster, record=record)))
+    return [member.record for member in _with_notes(known, known.cluster.others, set()).cluster.members]
+
+
+def _data_facts(cluster: Cluster) -> dict[str, object]:
+    records = (member.record for member in cluster.members)
+    return {record.server_uuid: (record.drift, record.errant) for record in records if record.drift or record.errant}
+
+
+def _new_primary(known: DecisionInput, rows: set[Row]) -> Instance | None:
+    """Return the writer to publish: the first one of a cluster, its primary at a new address, or one of a row."""
+    cluster, primary = known.cluster, known.cluster.primary
+    if known.open is not None or (primary is not None and primary.leads):
+        return None
+    writer = sole_writer(cluster.snapshot, cluster.cluster_id)
+    if writer is None and primary is None:
+        writer = importing_writer(cluster.snapshot, cluster.cluster_id)
+    if writer is None or known.other_record(writer.server_uuid) is not None:
+        return None
+    if primary is None or (primary.instance is None and writer.server_uuid == primary.record.server_uuid):
+        return writer
+    member = next((member for member in cluster.others if member.record.server_uuid == writer.server_uuid), None)
+    if member is None or primary.state is State.UNREAD or (rule := PUBLICATIONS.rule_for(member, known)) is None:
+        return None
+    rows.add(rule.row)
+    return writer
+
+
+def _with_notes(known: DecisionInput, members: Iterable[Member], rows: set[Row]) -> DecisionInput:
+    notes = {}
+    for member in members:
+        if (rule := NOTES.rule_for(member, known)) is not None:
+            rows.add(rule.row)
+            effect = rule.effect
+            note = replace(member.record, role=effect) if isinstance(effect, Role) else effect(member, known)
+            notes[note.server_uuid] = note
+    return known.with_members([notes.get(member.record.server_uuid, member.record) for member in known.cluster.members])
+
+
+def _calls(known: DecisionInput) -> Iterator[Action | Wait]:
+    """Yield what the tables call for, the most urgent first. A copy takes longest, so it follows every rejoin."""
+    cluster, primary = known.cluster, known.primary
+    yield from _calls_of(WRITERS, cluster.others, known)
+    yield from _calls_of(OF_PRIMARY, [primary], known)
+    if not cluster.is_repairable:
+        return
+    yield from upstream_calls(known)
+    repairs = list(_calls_of(REPAIRS, cluster.others, known))
+    copies = [call for call in repairs if isinstance(call, Wait) or call.kind is RecoveryKind.REBUILD]
+    yield from (call for call in repairs if call not in copies)
+    yield from sorted(copies, key=lambda call: rebuild_order(cluster.snapshot, call.server))
+    if known.durability_differs:
+        yield known.action(
+            Row.RECONCILIATION, RecoveryKind.RECONCILE, primary.key, "its durability differs from policy"
+        )
+    yield from standby_calls(known)
+
+
+def _calls_of(table: Table[Call], members: Iterable[Member], known: DecisionInput) -> Iterator[Action | Wait]:
+    for member in members:
+        if (rule := table.rule_for(member, known)) is not None:
+            yield from rule.effect(rule.row, member, known)
+
+
+def _without_idle_back_offs(known: DecisionInput, calls: Iterable[Action | Wait]) -> Iterator[MemberRecord]:
+    """Yield the record of each member, without its back-off if it responds and no longer needs that procedure."""
+    needed = {(call.server, call.kind) for call in calls if isinstance(call, Action)}
+    is_judged = known.cluster.is_led  # Otherwise most rows call for nothing.
+    for member in known.cluster.members:
+        kind = member.record.failed_kind
+        is_idle = kind is not None and is_judged and member.reading is not None and (member.key, kind) not in needed
+        yield member.record.without_back_off() if is_idle else member.record
+
+
+def _is_whole(cluster: Cluster) -> bool:
+    """Return whether all members are in their roles, and no reading is awaited."""
+    primary = cluster.primary
+    is_led = primary is not None and cluster.is_led and not primary.has_restarted
+    return is_led and not cluster.awaits_reading and all(member.role is Role.REPLICA for member in cluster.others)

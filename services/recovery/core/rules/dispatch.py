@@ -1,0 +1,147 @@
+"""Chooses among the procedures that the rows of `decide` call for, and records why the others wait. Pure.
+
+A procedure starts if every gate is open and its dry run succeeds. The first one that can start wins. While a procedure
+is open, only fences run beside it, and an outage cancels it if it is less urgent.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from services.recovery.core.advice import refusal
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Wait
+from services.recovery.core.decision.directory import keeps_primary, why_superseded
+from services.recovery.core.decision.evidence import is_current
+from services.recovery.core.decision.gates import blocked_by, first_blocker, gates_of
+from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
+from services.recovery.core.model.operations import Degrade
+from services.recovery.core.model.plan import Plan
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.safety.durability import awaited_servers, has_other_acknowledger
+from services.shared.registry.policy import Mode
+
+_LASTING: Final = (BlockerKind.ANTI_FLAPPING, BlockerKind.PAUSED, BlockerKind.DOWNTIME, BlockerKind.RECOVERIES_DISABLED)
+"""Gates that stay closed for minutes, so that a dry run for their advice delays no failover."""
+
+
+@dataclass(frozen=True, slots=True)
+class Refused:
+    """Why a procedure cannot start: a closed gate, a `plan` that is a refusal, or neither: an outdated reading."""
+
+    blocked: BlockedFinding | None = None
+    plan: Plan | None = None
+
+
+def choose(calls: Iterable[Action | Wait], known: DecisionInput, decision: Decision) -> None:
+    """Add to a decision the first call that can start, and a wait for each one that cannot."""
+    if known.open is not None and _suspends_needlessly(known.open, known):
+        decision.cancels_repairs.append(known.primary.key)
+    for call in calls:
+        decision.rows.add(call.row)
+        if isinstance(call, Wait):
+            decision.waits.append(call)
+        elif known.open is not None:
+            _beside(known.open, call, known, decision)
+        elif (refused := refusal_of(call, known)) is not None:
+            _wait(call, refused.blocked, known, decision)
+        elif decision.procedure is None:
+            decision.procedure = call
+            if call.kind is not None and call.kind.counts_as_promotion:
+                break  # Every further dry run would lengthen the outage.
+
+
+def refusal_of(action: Action, known: DecisionInput) -> Refused | None:
+    """Return what keeps a procedure from starting, apart from another one that is open."""
+    if (blocked := _blocker(action, known, despite="open_recovery")) is not None:
+        return Refused(blocked)
+    if action.is_reported and not is_current(action.finding, known):
+        return Refused()
+    if action.is_fence or action.kind is RecoveryKind.REWIND or (action.kind is not None and action.kind.reconciles):
+        return None  # No dry run refuses these.
+    plan = known.plan(action)
+    if action.is_met_by(plan):
+        return None
+    return Refused(blocked_by(action.finding, refusal.of_refusal(known, action, plan)), plan)
+
+
+def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> BlockedFinding | None:
+    """Return the first closed gate of a call, apart from the one with this name."""
+    gates = [gate for gate in gates_of(action) if gate.name != despite]
+    blocked = first_blocker(action.finding, known.gate_context(action.finding), gates)
+    if blocked is not None and blocked.blocker in _LASTING:
+        return replace(blocked, advice=refusal.without_refused_bypass(known, action, blocked.advice))
+    if blocked is None or blocked.blocker is not BlockerKind.LAST_ATTEMPT_FAILED:
+        return blocked
+    return replace(blocked, advice=refusal.of_failed_attempt(known, action, blocked))
+
+
+def _beside(running: Recovery, action: Action, known: DecisionInput, decision: Decision) -> None:
+    """Decide about a call while another procedure is open: a fence runs beside it, and an outage cancels it."""
+    is_own = running.failed == action.server and running.kind is action.kind
+    cancels = not is_own and _is_more_urgent(action, running, known)
+    fences = action.is_fence and instance_of(known.cluster.snapshot, action.server).admits_writes
+    if (cancels or fences) and refusal_of(action, known) is None:
+        (decision.cancels_repairs if cancels else decision.fences).append(action.server)
+    if action.is_reported:
+        blocked = _blocker(action, known)
+        is_next = blocked is not None and blocked.blocker is BlockerKind.RECOVERY_OPEN
+        # A change may be why a failover is refused. For any other recovery that is refused, it may be the repair.
+        if is_next and action.kind and (action.kind.counts_as_promotion or refusal_of(action, known) is None):
+            decision.cancels_changes.append(action.server)
+        if running.failed != action.server:
+            _wait(action, blocked, known, decision)
+
+
+def _suspends_needlessly(running: Recovery, known: DecisionInput) -> bool:
+    """Return whether a rebuild keeps the primary read-only, although commits could now complete without its server."""
+    if running.kind is not RecoveryKind.REBUILD or running.suspended is None:
+        return False
+    situation = known.situation(running.suspended)
+    may_degrade = situation.policy.may_degrade and not known.cluster.contenders
+    return may_degrade or not situation.policy.is_strict or has_other_acknowledger(situation, running.failed)
+
+
+def _is_more_urgent(action: Action, running: Recovery, known: DecisionInput) -> bool:
+    """Return whether writes depend on a call more than on the open procedure."""
+    primary = known.cluster.primary
+    if not running.is_preemptible:
+        return False
+    if action.kind is RecoveryKind.REJOIN and running.kind is RecoveryKind.REBUILD and primary is not None:
+        awaited = awaited_servers(known.situation(primary.key))
+        return action.server != running.failed and any(server.key == action.server for server in awaited)
+    if action.kind is RecoveryKind.DEGRADE:  # A rebuild may have ended the wait itself, after the last reading.
+        return not (running.kind is RecoveryKind.REBUILD and any(step.operations_of(Degrade) for step in running.steps))
+    if action.kind is None or action.kind.counts_as_promotion:
+        return action.kind is not None
+    if primary is None or action.server != primary.key or (running.change and running.failed == action.server):
+        return False
+    if action.kind is RecoveryKind.READ_ONLY_PRIMARY and running.suspended:
+        return False
+    # No procedure fences the primary that it relies on. A switchover makes it read-only on purpose.
+    repairs = (RecoveryKind.RECONNECT, RecoveryKind.READ_ONLY_PRIMARY, RecoveryKind.RESTARTED_PRIMARY)
+    return action.is_fence or (action.kind in repairs and running.kind is not RecoveryKind.SWITCHOVER)
+
+
+def _wait(action: Action, blocked: BlockedFinding | None, known: DecisionInput, decision: Decision) -> None:
+    """Add why a call is not followed, unless it needs no recovery, or its server already waits for something."""
+    finding = action.finding
+    is_waiting = any(wait.blocked.instance == action.server for wait in decision.waits)
+    if blocked is None or is_waiting or not finding.calls_for_recovery:
+        return
+    on_leader, mode = blocked, known.policy_of(action.server).mode
+    if blocked.blocker is BlockerKind.NOT_LEADER:
+        on_leader = _blocker(action, known, despite="lease") or blocked
+    elif blocked.blocker is BlockerKind.POLICY and mode is Mode.ADVISE and action.is_reported:
+        plan = known.plan(action) if finding.actionable and action.kind is not None else None
+        on_leader = blocked = replace(blocked, reason=f"{blocked.reason}; {refusal.planned(plan)}")
+    decision.waits.append(Wait(action.row, blocked, on_leader, action, _is_obsolete(finding, known.cluster)))
+
+
+def _is_obsolete(finding: Finding, cluster: Cluster) -> bool:
+    has_no_claim = finding.instance in cluster.replaced or keeps_primary(finding, cluster.snapshot, cluster.record)
+    return has_no_claim and bool(why_superseded(finding, cluster.snapshot, cluster.record))

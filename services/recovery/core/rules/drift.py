@@ -1,0 +1,87 @@
+"""Writes the drift of each member into the record, before any row of the decision applies. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from services.recovery.core.cluster.classify import State
+from services.recovery.core.cluster.drift import after_promotion, passed_on
+from services.recovery.core.cluster.member import Member, is_receiving
+from services.recovery.core.cluster.skips import with_skip_trace
+from services.recovery.core.cluster.stops import has_conflict, has_passed_conflict
+from services.recovery.core.decision import evidence
+from services.recovery.core.decision.decision import DecisionInput
+from services.recovery.core.servers.positions import executed, received
+from services.recovery.core.servers.record import MemberRecord, StopCause
+from services.recovery.core.servers.replicate_from import has_filters
+from services.shared.topology.drift import Cause, Drift, Drifts
+from services.shared.topology.role import Role
+
+
+def with_drift(known: DecisionInput) -> DecisionInput:
+    """Return the input with the drift that each member shows, has from its source, or gets from a promotion."""
+    known = _with_new_drift(known)
+    if not known.cluster.records_skip_traces:
+        return known
+    return known.with_members([with_skip_trace(member.record, member.reading) for member in known.cluster.members])
+
+
+def _with_new_drift(known: DecisionInput) -> DecisionInput:
+    shown = {member.record.server_uuid: _shown(member, known) for member in known.cluster.members}
+    readings = (member.reading for member in known.cluster.others if member.reading is not None)
+    if not any(shown.values()) and not any(map(has_conflict, readings)):
+        return known
+    primary = known.primary
+    # A primary that has used GTIDs again is replaced if a replica has the originals, so it must be confirmed first.
+    stays = primary.is_comparable or primary.state is State.SAME_PROCESS
+    of_all = after_promotion(primary.record) if stays else ()
+    records = []
+    for member in known.cluster.members:
+        own = shown[member.record.server_uuid]
+        if member is primary:
+            records.append(replace(member.record, drift=() if of_all else own))
+            continue
+        fed = [drift for source in _feeding(member, known) for drift in passed_on(shown[source.record.server_uuid])]
+        records.append(_with_reading(member, own).with_drift(*fed, *of_all))
+    return known.with_members(records)
+
+
+def _shown(member: Member, known: DecisionInput) -> Drifts:
+    """Return the drift of a member by its record and its reading; the primary gets some only by a restart."""
+    if member.reading is None or (member.role is Role.PRIMARY and not member.has_restarted):
+        return member.record.drift
+    return known.cluster.drift_of(member.reading)
+
+
+def _with_reading(member: Member, drifts: Drifts) -> MemberRecord:
+    """Return a record with its drift and its conflict. Drift does not extend to what follows its cause."""
+    record, reading = replace(member.record, drift=drifts), member.reading
+    if reading is None:
+        return record
+    if has_conflict(reading):
+        record = replace(record, stop_cause=StopCause.CONFLICT)
+    elif has_passed_conflict(record, reading):
+        record = record.without_conflict()
+    if Drift(Cause.FILTERED) in drifts and has_filters(reading) is False:
+        has = received(reading, reading.sources[0]) if reading.sources else executed(reading)
+        record = record.without_drift(Cause.FILTERED).with_drift(Drift(Cause.FILTERED, str(has or "")))
+    return record
+
+
+def _feeding(member: Member, known: DecisionInput) -> Iterator[Member]:
+    """Yield the members whose transactions a member may have received since they have had drift."""
+    last = member.instance if member.state is State.SILENT else member.reading  # It may still replicate.
+    for source in (source for source in known.cluster.members if last is not None and source.key in last.sources):
+        # MariaDB accepts a replica of a domain that it has lost altogether, and sends it nothing.
+        if source.role is not Role.PRIMARY or (
+            not source.is_comparable and _has_reconnected(member, source) and not evidence.still_lacking(member, known)
+        ):
+            yield source
+
+
+def _has_reconnected(replica: Member, source: Member) -> bool:
+    """An IO thread reports a connection to an ended process until its timeout, so the source must confirm it."""
+    if replica.reading is None or source.reading is None or not is_receiving(replica.reading, source.key):
+        return False
+    return any(report.server_id == replica.reading.server_id for report in source.reading.replica_reports)

@@ -1,0 +1,213 @@
+"""What a row of `rules.py` does with a member: it changes its record, calls for a procedure, or waits. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from services.recovery.core.advice import divergence, outage, split_brain
+from services.recovery.core.cluster.classify import State
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.cluster.stops import stop_cause
+from services.recovery.core.decision import evidence
+from services.recovery.core.decision.decision import Action, DecisionInput, Row, Wait
+from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.rules.conditions import rejoin_of
+from services.recovery.core.safety.degradation import why_degrade
+from services.recovery.core.servers.record import MemberRecord
+from services.shared.topology.drift import Cause, Drift
+from services.shared.topology.role import Role
+
+_REASONS: Final = {
+    Row.FORMER_PRIMARY_IS_WRITABLE: "it takes writes, but has the role `{role}`",
+    Row.FORMER_PRIMARY_IS_UNFENCED: "privileged accounts can write there, but it has the role `{role}`",
+    Row.RESTART_ENDS_A_FENCE: "a restart has ended its fence, and it has the role `{role}`",
+    Row.REPLICA_STARTS_WRITABLE: "it is a replica, and has started writable",
+    Row.FORMER_PRIMARY_STARTS_WRITABLE: "it is a former primary, and has started writable",
+    Row.READ_ONLY_IS_BYPASSED: "privileged clients still write to this former primary",
+    Row.FORMER_PRIMARY_CANNOT_REJOIN: "it has the role `{role}`",
+    Row.RESTART_IN_A_SPLIT_BRAIN: "it has started writable, and another member may have been promoted",
+    Row.WRITES_ARE_CLOSED: "it takes writes, although an operator has closed them",
+    Row.RESTART_WITHOUT_SEMI_SYNC: "it has started writable, and its commits do not wait as strict durability requires",
+    Row.UNFINISHED_ROLLBACK: "a recovery has left it read-only, or with a channel",
+    Row.FENCE_IN_FLIGHT: "a statement of a recovery that was not rolled back may still reach it",
+    Row.OTHER_WRITER_AT_ITS_ADDRESS: "another server has the address of the primary",
+    Row.REINSTALLED_PRIMARY: "another server has the address of the primary",
+}
+
+# Notes.
+
+
+def confirm(member: Member, known: DecisionInput) -> MemberRecord:
+    """Record its process: of the primary with its position; of others if read-only, with why they have stopped."""
+    reading = member.reading
+    assert reading is not None
+    if member.role is Role.PRIMARY:
+        # A server that reports no process is confirmed in every decision, which must not write the log each time.
+        position = reading.executed_gtid_set if reading.process else ""
+        return replace(member.record, process=reading.process, position=position, owes_writes=False)
+    record, process = member.record, reading.process if reading.read_only else 0
+    cause = stop_cause(record, reading)
+    if (process, cause) == (record.process, record.stop_cause):
+        return record
+    return replace(record if process else record.unconfirmed(), process=process, stop_cause=cause)
+
+
+def confirm_as_replica(member: Member, known: DecisionInput) -> MemberRecord:
+    """Give it the role `replica`, and confirm it."""
+    return replace(confirm(member, known), role=Role.REPLICA)
+
+
+def exempt_as_replica(member: Member, _: DecisionInput) -> MemberRecord:
+    """Give it the role `replica` without a process, so that it may start writable."""
+    return replace(member.record.unconfirmed(), role=Role.REPLICA)
+
+
+def set_aside(member: Member, _: DecisionInput) -> MemberRecord:
+    """It is `diverged`, unless it awaits its fence or is being copied."""
+    return member.record if member.role in (Role.DEPOSED, Role.COPYING) else replace(member.record, role=Role.DIVERGED)
+
+
+def diverge_with_source(member: Member, known: DecisionInput) -> MemberRecord:
+    """It is `diverged`, with what the fence of its source has proven about their errant transactions."""
+    source = known.cluster.record_at(member.sources[0])
+    assert source is not None
+    return replace(member.record, role=Role.DIVERGED, errant=source.errant)
+
+
+def suspect_reused_gtids(member: Member, known: DecisionInput) -> MemberRecord:
+    return set_aside(member, known).with_drift(Drift(Cause.REUSED_GTIDS))
+
+
+def note_missed_restart(member: Member, _: DecisionInput) -> MemberRecord:
+    return member.record.with_drift(Drift(Cause.MISSED_RESTART))
+
+
+def keep(member: Member, _: DecisionInput) -> MemberRecord:
+    """Leave its record as it is."""
+    return member.record
+
+
+# Procedures.
+
+
+def fence(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+    """Make the server at its address read-only, and compare it with the primary."""
+    # A comparison would make a rival `diverged`, and so give up its writes without an operator.
+    primary, is_compared = known.primary, member.role not in (Role.PRIMARY, Role.RIVAL)
+    compared_with = primary.key if primary.reading is not None and is_compared else None
+    reason = _REASONS[row].format(role=member.role.value) if row in _REASONS else _loss(known)
+    yield known.action(row, RecoveryKind.FENCE, member.key, reason, compared_with)
+
+
+def fail_over(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
+    """Promote a replica in its place."""
+    yield known.action(row, RecoveryKind.DEAD_PRIMARY, primary.key, _REASONS.get(row) or _loss(known))
+
+
+def _loss(known: DecisionInput) -> str:
+    lost = evidence.lost_in_restart(known)
+    verb = "has lost" if lost or known.primary.state is State.LOST_DATA else "may have lost"
+    return f"{known.primary.key} {verb} transactions" + (f" in a restart ({lost})" if lost else "")
+
+
+def adopt(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
+    """Run a failover, with all its guards, whose target is the `claimed` member."""
+    (successor,) = known.cluster.contenders
+    reason = f"the primary takes no writes, and {successor.key} was promoted by hand"
+    adoption = known.action(row, RecoveryKind.DEAD_PRIMARY, primary.key, reason, successor.key)
+    failure = evidence.failure_of_primary(known)
+    yield adoption if failure is None else replace(adoption, finding=failure, is_reported=True)
+
+
+def follow_findings(row: Row, _: Member, known: DecisionInput) -> Iterator[Action]:
+    """Start the recovery of each finding of analysis, the most urgent first."""
+    return (Action(row, finding, is_reported=True) for finding in known.findings)
+
+
+def reopen(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
+    """End the sessions of earlier recoveries, remove a wrong channel, and make it writable unless writes are closed."""
+    if not primary.has_restarted:
+        yield known.action(row, RecoveryKind.READ_ONLY_PRIMARY, primary.key, _REASONS[row])
+    elif (primary.takes_writes or known.cluster.is_closed) and primary.reading is not None and primary.reading.channels:
+        reason = "it has restarted with the channel from its predecessor"
+        yield known.action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, reason)
+    else:
+        yield known.action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, "it has restarted read-only")
+
+
+def degrade(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
+    """Record that the cluster is degraded, then end its wait for replicas."""
+    yield known.action(row, RecoveryKind.DEGRADE, primary.key, why_degrade(known.situation(primary.key)))
+
+
+def rewind(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+    """Let its agent save them and cut them, so that its start rolls them back."""
+    reason = "it is about to start with transactions that it never acknowledged"
+    yield known.action(row, RecoveryKind.REWIND, member.key, reason, known.primary.key)
+
+
+def rejoin(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+    """Fence it and compare it with the primary; attach it if it has nothing more."""
+    yield rejoin_of(row, member, known)
+
+
+def start_replication(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+    """Start its stopped threads."""
+    assert member.reading is not None
+    channel = member.reading.channels[0]
+    error = channel.sql_errno or channel.io_errno
+    reason = f"its replication has stopped with error {error}" if error else "it has restarted without its replication"
+    yield known.action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, channel.source)
+
+
+def reconnect(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+    """Restart its IO thread, so that it connects now."""
+    reason = "its source is back, and it would wait for its next connection attempt"
+    yield known.action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, member.sources[0])
+
+
+def rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+    """Export what only it has, and replace its data with a copy."""
+    reason = f"it has the role `{member.role.value}`"
+    yield known.action(row, RecoveryKind.REBUILD, member.key, reason, known.primary.key)
+
+
+# Waits for an operator.
+
+
+def advise_choice(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
+    """Wait. The advice compares the primary with its rivals, and offers an adoption, a split or a rebuild."""
+    # Every promotion claims its server for a moment, and a rebuild removes the channel of its server.
+    changing = {known.open.successor, *(step.instance for step in known.open.steps)} if known.open else set()
+    contenders = (contender for contender in known.cluster.contenders if contender.key not in changing)
+    if any(contender.role is Role.RIVAL or contender.state is not State.UNREAD for contender in contenders):
+        yield known.wait(row, None, member.key, *split_brain.of_rivals(known))
+
+
+def advise_read_only(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
+    """Wait. The advice is to make it read-only, or to declare it."""
+    yield known.wait(row, None, member.key, *split_brain.of_undeclared_writer(known, member))
+
+
+def advise_adoption(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
+    """Wait. The advice names the most complete member, for `adopt`."""
+    remedy = outage.of_missing_replica(known, evidence.manual_candidates(known))
+    yield known.wait(row, RecoveryKind.DEAD_PRIMARY, primary.key, *remedy)
+
+
+def advise_detachment(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
+    """Wait. It may have applied foreign transactions, so the advice is to check its data, and to remove the channel."""
+    yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *outage.of_foreign_source(primary))
+
+
+def advise_start(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
+    """Wait. The advice is to start the silent replicas, or to forget them."""
+    remedy = outage.of_unreachable_replicas(primary, evidence.unreachable_replicas(known))
+    yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *remedy)
+
+
+def advise_rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
+    """Wait. The advice is a rebuild."""
+    yield known.wait(row, RecoveryKind.REBUILD, member.key, *divergence.of_rebuild(known, member))

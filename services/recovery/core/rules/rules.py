@@ -1,0 +1,308 @@
+"""When primacy does anything to a cluster, as five tables. `docs/concepts/roles.md` is generated from them. Pure.
+
+In each table, one row applies to a member: the first that matches, unless it names a row to come `after`, and that
+one matches too.
+
+A row exists for a situation of an ordinary day, or because safety or a true status needs it. A rare coincidence gets
+none: the member has drift, or is a rival, and an operator decides.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, Generic, TypeVar
+
+from services.recovery.core.cluster.classify import NEW_PROCESS, State
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.decision.decision import Action, DecisionInput, Row, Wait
+from services.recovery.core.rules import conditions as it
+from services.recovery.core.rules import effects as do
+from services.recovery.core.servers.record import MemberRecord
+from services.shared.topology.role import REPLACED, Role
+
+Condition = Callable[[Member, DecisionInput], bool]
+Note = Role | Callable[[Member, DecisionInput], MemberRecord]
+Call = Callable[[Row, Member, DecisionInput], Iterable[Action | Wait]]
+Effect = TypeVar("Effect")
+
+
+@dataclass(frozen=True, slots=True)
+class Rule(Generic[Effect]):
+    """A row of a table: it matches a member with one of its roles and one of its states, if all conditions hold."""
+
+    row: Row
+    sentence: str
+    roles: tuple[Role, ...]
+    states: tuple[State, ...]
+    conditions: list[Condition]
+    effect: Effect
+    after: Sequence[Row] = ()
+
+    def matches(self, member: Member, known: DecisionInput) -> bool:
+        is_meant = member.role in self.roles and member.state in self.states
+        return is_meant and all(condition(member, known) for condition in self.conditions)
+
+
+class Table(Generic[Effect]):
+    """Rules in the order in which people read them."""
+
+    def __init__(self, title: str, *rules: Rule[Effect]) -> None:
+        self.title = title
+        self.rules = rules
+        by_row = {rule.row: rule for rule in rules}
+
+        def with_earlier(rows: Iterable[Row]) -> Iterator[Row]:
+            for row in rows:
+                yield from (*with_earlier(by_row[row].after), row)
+
+        self._by_precedence = [by_row[row] for row in dict.fromkeys(with_earlier(by_row))]
+
+    def rule_for(self, member: Member, known: DecisionInput) -> Rule[Effect] | None:
+        return next((rule for rule in self._by_precedence if rule.matches(member, known)), None)
+
+
+PRIMARY, REPLICA, LEFT = (Role.PRIMARY,), (Role.REPLICA,), (Role.LEFT,)
+CLAIMED, RIVAL, DEPOSED, FENCED = (Role.CLAIMED,), (Role.RIVAL,), (Role.DEPOSED,), (Role.FENCED,)
+REPLICAS, CONTENDERS, UNUSABLE = REPLICA + LEFT, CLAIMED + RIVAL, (Role.DIVERGED, Role.COPYING)
+OTHERS = REPLICAS + CONTENDERS + REPLACED
+
+SAME, UNCONFIRMED = (State.SAME_PROCESS,), (State.UNCONFIRMED,)
+OTHER_SERVER, SILENT = (State.OTHER_SERVER,), (State.SILENT,)
+RESPONDS, ANY = SAME + UNCONFIRMED + NEW_PROCESS, tuple(State)
+
+# fmt: off
+OF_PRIMARY: Final = Table[Call](
+    "The primary",
+    Rule(Row.DEAD_PRIMARY,
+         "Its replicas have lost it too, or its disk has stalled, so the best replica is promoted.",
+         PRIMARY, ANY, [it.has_failed], do.follow_findings,
+         after=[Row.SPLIT_BRAIN_IN_AN_OUTAGE, Row.NO_REPLICA_LEFT, Row.REINSTALLED_PRIMARY, Row.PRIMARY_LOST_DATA,
+                Row.REPLICA_MAY_HAVE_MORE]),
+    Rule(Row.RESTARTED_PRIMARY,
+         "It is back before a failover, read-only, and no member has more, so it is made writable again.",
+         PRIMARY, NEW_PROCESS, [it.needs_reopening], do.reopen,
+         after=[Row.REPLICA_MAY_HAVE_MORE, Row.WRITES_ARE_CLOSED, Row.RESTART_WITHOUT_SEMI_SYNC]),
+    Rule(Row.FAILOVER_BY_SQL,
+         "You have promoted one replica while it was down or read-only, so a failover to that one completes your work.",
+         PRIMARY, ANY, [it.has_certain_successor, it.is_out], do.adopt,
+         after=[Row.OTHER_WRITER_AT_ITS_ADDRESS, Row.RESTART_IN_A_SPLIT_BRAIN, Row.RESTORED_INTO_ANOTHER_CLUSTER]),
+    Rule(Row.SPLIT_BRAIN_IN_AN_OUTAGE,
+         "It is down or read-only beside a `rival` or `claimed` member, so nothing is made writable until you choose.",
+         PRIMARY, ANY, [it.is_contested, it.is_out], do.advise_choice, after=[Row.FAILOVER_BY_SQL]),
+    Rule(Row.RESTART_IN_A_SPLIT_BRAIN,
+         "It has started writable, and another member may have been promoted, so it is fenced.",
+         PRIMARY, NEW_PROCESS, [it.is_contested, it.takes_writes], do.fence),
+    Rule(Row.NO_REPLICA_LEFT,
+         "It has failed, and no reachable member can be promoted automatically, so the status names one to adopt.",
+         PRIMARY, ANY, [it.needs_manual_promotion], do.advise_adoption),
+    Rule(Row.PRIMARY_LOST_DATA,
+         "It has restarted without transactions that a member has, so a replica is promoted.",
+         PRIMARY, NEW_PROCESS, [it.is_behind_member], do.fail_over, after=[Row.WRITABLE_AFTER_DATA_LOSS]),
+    Rule(Row.REPLICA_MAY_HAVE_MORE,
+         "An unreachable replica may have what it has lost in a restart, so it stays read-only until you start or"
+         " forget that replica.",
+         PRIMARY, NEW_PROCESS, [it.may_be_behind_silent_replica], do.advise_start),
+    Rule(Row.WRITABLE_AFTER_DATA_LOSS,
+         "It has started writable, and a member has or may have more, so it is fenced before one of these two.",
+         PRIMARY, NEW_PROCESS, [it.takes_writes, it.is_behind], do.fence),
+    Rule(Row.REINSTALLED_PRIMARY,
+         "A server with another UUID has its address, so a replica is promoted.",
+         PRIMARY, OTHER_SERVER, [], do.fail_over),
+    Rule(Row.OTHER_WRITER_AT_ITS_ADDRESS,
+         "A server with another UUID takes writes at its address, and is fenced.",
+         PRIMARY, OTHER_SERVER, [it.takes_writes], do.fence),
+    Rule(Row.RESTORED_INTO_ANOTHER_CLUSTER,
+         "It has restarted with a source in another cluster, so primacy waits until you have removed that channel.",
+         PRIMARY, NEW_PROCESS, [it.follows_other_cluster, it.is_out], do.advise_detachment),
+    Rule(Row.RESTART_WITHOUT_SEMI_SYNC,
+         "It has started writable without the wait of strict durability, so it is fenced, and then reopened with it.",
+         PRIMARY, NEW_PROCESS, [it.is_writable, it.has_lost_wait], do.fence),
+    Rule(Row.WRITES_ARE_CLOSED,
+         "It takes writes although you have closed them, so it is made read-only.",
+         PRIMARY, RESPONDS, [it.is_closed, it.takes_writes], do.fence),
+    Rule(Row.UNFINISHED_ROLLBACK,
+         "A failed switchover or failover has left it read-only or with a channel, so that is undone.",
+         PRIMARY, SAME + UNCONFIRMED, [it.is_owed_writes, it.needs_reopening], do.reopen),
+    Rule(Row.FENCE_IN_FLIGHT,
+         "It works, but a delayed statement of a failed recovery could still fence it, so that session is killed.",
+         PRIMARY, SAME, [it.is_owed_writes, it.is_ready], do.reopen),
+    Rule(Row.NO_REPLICA_ACKNOWLEDGES,
+         "With `--degrade-after`, it commits without a replica once none has acknowledged for that long, or the last"
+         " one is drained.",
+         PRIMARY, SAME + UNCONFIRMED, [it.must_degrade, it.is_uncontested], do.degrade),
+    Rule(Row.OTHER_FINDING,
+         "Any other finding, such as a dead intermediate primary, gets its recovery if the policy allows that.",
+         PRIMARY, ANY, [], do.follow_findings),
+)
+
+WRITERS: Final = Table[Call](
+    "Other writers",
+    Rule(Row.SPLIT_BRAIN,
+         "Beside the working primary, a member without a source takes writes or has its own; primacy changes neither"
+         " until you choose.",
+         CONTENDERS, ANY, [it.primary_is_in_service], do.advise_choice, after=[Row.READ_ONLY_IS_BYPASSED]),
+    Rule(Row.WRITABLE_CO_PRIMARY,
+         "A co-primary that you have not declared is writable, which is only reported.",
+         REPLICAS, RESPONDS, [it.is_writable, it.is_undeclared_co_primary, it.primary_is_in_service],
+         do.advise_read_only, after=[Row.REPLICA_STARTS_WRITABLE, Row.FORMER_PRIMARY_STARTS_WRITABLE]),
+    Rule(Row.FORMER_PRIMARY_IS_WRITABLE,
+         "A replaced primary, or a member that needs a rebuild, takes writes, so it is fenced at once.",
+         REPLACED, RESPONDS, [it.takes_writes], do.fence),
+    Rule(Row.FORMER_PRIMARY_IS_UNFENCED,
+         "Administrators could write on a replaced primary that cannot rejoin yet, so it is fenced.",
+         DEPOSED, RESPONDS, [it.admits_writes, it.repairs_wait], do.fence),
+    Rule(Row.RESTART_ENDS_A_FENCE,
+         "Administrators could write on a `fenced` or `diverged` member after its restart, so it is fenced again.",
+         (Role.FENCED, Role.DIVERGED), RESPONDS, [it.has_lost_fence, it.has_no_procedure], do.fence),
+    Rule(Row.REPLICA_STARTS_WRITABLE,
+         "A replica that was read-only has restarted writable, so it is made read-only.",
+         REPLICAS, NEW_PROCESS, [it.takes_writes], do.fence),
+    Rule(Row.FORMER_PRIMARY_STARTS_WRITABLE,
+         "So is a replica that was the primary, even if you had made it writable before its restart.",
+         REPLICAS, UNCONFIRMED, [it.takes_writes, it.was_primary, it.has_new_process], do.fence),
+    Rule(Row.READ_ONLY_IS_BYPASSED,
+         "Privileged clients keep writing on a read-only member that was the primary, so it is fenced.",
+         REPLICAS + RIVAL, RESPONDS, [it.takes_writes, it.is_read_only, it.was_primary], do.fence),
+)
+
+REPAIRS: Final = Table[Call](
+    "Repairs, while the primary works",
+    Rule(Row.FORMER_PRIMARY_RETURNS,
+         "It is fenced, and becomes a replica if it has nothing that the new primary lacks.",
+         DEPOSED, RESPONDS, [it.is_read_only, it.may_rejoin, it.can_rejoin_now], do.rejoin),
+    Rule(Row.FORMER_PRIMARY_CANNOT_REJOIN,
+         "It is fenced and compared; if it has transactions that the new primary lacks, it needs a rebuild.",
+         DEPOSED, RESPONDS, [it.is_read_only], do.fence),
+    Rule(Row.STOPPED_REPLICA,
+         "It is started again after a restart, a lock wait timeout, a deadlock or its last connection attempt; not"
+         " after another error, such as a duplicate key, or after you have stopped it.",
+         REPLICA, SAME, [it.has_passing_stop, it.may_be_started, it.can_resume], do.start_replication),
+    Rule(Row.SOURCE_IS_BACK,
+         "A replica would pause for long although its source has restarted, so its IO thread is restarted.",
+         REPLICA, SAME, [it.has_missed_return, it.may_be_started, it.can_resume], do.reconnect),
+    Rule(Row.REWIND,
+         "A crashed former primary is about to start with transactions that no client saw committed, so the optional"
+         " agent on its host saves them and cuts them from its binary log.",
+         DEPOSED, SILENT, [it.is_starting, it.may_be_rewound], do.rewind),
+    Rule(Row.LEFT_BEHIND,
+         "A `left` or `fenced` member is attached to the primary, unless it has transactions of its own.",
+         FENCED + LEFT, RESPONDS, [it.may_rejoin], do.rejoin, after=[Row.REJOIN_IS_REFUSED]),
+    Rule(Row.REJOIN_IS_REFUSED,
+         "With `--rebuild-automatically`, a member that cannot be attached is rebuilt.",
+         FENCED + LEFT, RESPONDS, [it.may_be_rebuilt, it.needs_copy], do.rebuild),
+    Rule(Row.AUTOMATIC_REBUILD,
+         "With `--rebuild-automatically`, a `diverged` or `copying` member is rebuilt.",
+         UNUSABLE, RESPONDS, [it.is_read_only, it.may_be_rebuilt], do.rebuild),
+    Rule(Row.ONLY_UNACKNOWLEDGED_WRITES,
+         "With `--rebuild-unacknowledged`, which strict durability implies, it is rebuilt if no client saw its errant"
+         " transactions committed.",
+         UNUSABLE, RESPONDS, [it.has_only_unacknowledged, it.may_discard_those], do.rebuild),
+    Rule(Row.NEEDS_REBUILD,
+         "Otherwise it stays read-only, and a rebuild is advised.",
+         UNUSABLE, RESPONDS, [it.is_read_only], do.advise_rebuild),
+    Rule(Row.REINSTALLED_FORMER_PRIMARY,
+         "A new server without a source has the address of a former primary, so a rebuild is advised.",
+         REPLACED, OTHER_SERVER, [it.was_primary, it.is_reinstalled], do.advise_rebuild),
+)
+
+PUBLICATIONS: Final = Table[None](
+    "A new primary without a recovery",
+    Rule(Row.SWITCHOVER_BY_SQL,
+         "You have made the primary a read-only replica of the only writer, which has all its transactions and any"
+         " required semi-sync.",
+         REPLICAS + CONTENDERS, SAME + UNCONFIRMED, [it.is_followed_by_primary, it.waits_as_required], None),
+    Rule(Row.PROMOTED_BY_ANOTHER_TOOL,
+         "The mode is not `act`, and the replicas have left the primary for the only writer.",
+         REPLICAS + CONTENDERS, RESPONDS, [it.is_only_watched, it.primary_is_abandoned], None),
+    Rule(Row.ELECTED_BY_ITS_GROUP,
+         "The replication group or Galera cluster of the primary has chosen another writer.",
+         OTHERS, RESPONDS, [it.is_in_group_of_primary], None),
+)
+
+NOTES: Final = Table[Note](
+    "Changes of the record alone",
+    Rule(Row.MISSED_A_DATA_LOSS,
+         "A member is unreachable when the primary continues without transactions that it had, so it has drift.",
+         OTHERS, SILENT, [it.primary_stays_after_loss], do.suspect_reused_gtids),
+    Rule(Row.SEVERE_DRIFT,
+         "A member with drift that forbids replication is `diverged`.",
+         OTHERS, ANY, [it.must_not_replicate], do.set_aside),
+    Rule(Row.MISSED_A_RESTART,
+         "A replica is unreachable when a primary that does not flush each commit continues, so it has drift.",
+         REPLICAS, SILENT, [it.primary_stays_unflushed], do.note_missed_restart),
+    Rule(Row.INTENDED_WRITER,
+         "A declared co-primary or a member of a group is a `replica` that may be writable.",
+         OTHERS, RESPONDS, [it.may_write_by_design], do.exempt_as_replica),
+    Rule(Row.PROMOTED_SERVER_IS_GONE,
+         "A `claimed` member is unreachable while the primary takes writes, so it is `deposed`.",
+         CLAIMED, SILENT + OTHER_SERVER, [it.primary_has_continued], Role.DEPOSED),
+    Rule(Row.TWO_WRITERS,
+         "A `claimed` member and the primary both take writes, so it is a `rival`.",
+         CLAIMED, SAME, [it.is_promoted, it.primary_has_continued], Role.RIVAL),
+    Rule(Row.PROMOTED_BY_SQL,
+         "A running replica was made writable, and receives from no source, so it is `claimed`.",
+         REPLICAS + CLAIMED, SAME, [it.is_promoted], Role.CLAIMED),
+    Rule(Row.RESTART_IS_NO_PROMOTION,
+         "A replica that has started writable keeps its role.",
+         REPLICAS, NEW_PROCESS, [it.is_writable], do.keep),
+    Rule(Row.UNEXPLAINED_WRITER,
+         "A writable member without a source, which was not seen read-only since its start, is a `rival`.",
+         REPLICAS + CONTENDERS, RESPONDS, [it.is_promoted], Role.RIVAL),
+    Rule(Row.DETACHED_WITH_WRITES,
+         "A replica without a channel may have transactions of its own, so it is a `rival`.",
+         REPLICA + CONTENDERS, RESPONDS, [it.may_have_branched], Role.RIVAL),
+    Rule(Row.RESTARTED_WITH_WRITES,
+         "So is a `left` member that has restarted in that state.",
+         LEFT, NEW_PROCESS, [it.may_have_branched], Role.RIVAL),
+    Rule(Row.SPLIT_BRAIN_HAS_ENDED,
+         "Any other `claimed` member or `rival` that responds is `left`.",
+         CONTENDERS, RESPONDS, [], Role.LEFT),
+    Rule(Row.REPAIRED_BY_HAND,
+         "A `fenced`, `diverged` or `copying` member replicates and is read-only, so it is a `replica`.",
+         FENCED + UNUSABLE, RESPONDS, [it.is_attached], do.confirm_as_replica),
+    Rule(Row.ATTACHED_BY_ANOTHER_TOOL,
+         "So is a `deposed` one, if the mode is not `act`.",
+         DEPOSED, RESPONDS, [it.is_only_watched, it.is_attached], do.confirm_as_replica),
+    Rule(Row.REPLICATES_AGAIN,
+         "A `left` member replicates from the primary, or from a replica that it need not leave, so it is a `replica`.",
+         LEFT, RESPONDS, [it.follows, it.may_keep_source], do.confirm_as_replica),
+    Rule(Row.LOG_OUT_OF_ORDER,
+         "A MariaDB member would skip transactions if it resumed from the primary, so it is `diverged`.",
+         REPLICAS + FENCED, RESPONDS, [it.would_skip], Role.DIVERGED),
+    Rule(Row.REJOIN_HAS_FAILED,
+         "A member cannot get or apply the binary log of the primary after a rejoin, so it is `diverged`.",
+         LEFT + FENCED, RESPONDS, [it.cannot_apply], Role.DIVERGED),
+    Rule(Row.RECEIVED_UNACKNOWLEDGED_WRITES,
+         "A `left` member has received from a former primary what no client saw committed, so it is `diverged` too.",
+         LEFT, RESPONDS, [it.shares_unacknowledged], do.diverge_with_source),
+    Rule(Row.POWER_CUT_UNDOES_A_MOVE,
+         "A MariaDB replica has restarted without its channel, or below the primary that was just replaced, so it is"
+         " `left`.",
+         REPLICA, (State.RESTARTED,), [it.has_earlier_channel], Role.LEFT),
+    Rule(Row.SOURCE_WAS_REPLACED,
+         "The source of a replica is a replaced primary or needs a rebuild, so the replica is `left`.",
+         REPLICA, RESPONDS, [it.has_replaced_source], Role.LEFT),
+    Rule(Row.SOURCE_LACKS_LOGS,
+         "An intermediate primary lacks the logs that a replica needs, so the replica is `left`.",
+         REPLICA, RESPONDS, [it.is_unserved, it.has_intermediate_source], Role.LEFT),
+    Rule(Row.REPLICA_IS_READ,
+         "The record keeps the start time of a replica, and why its replication has stopped.",
+         REPLICAS, RESPONDS, [], do.confirm),
+    Rule(Row.PRIMARY_IS_READ,
+         "The record gets the start time and the position of a working primary.",
+         PRIMARY, UNCONFIRMED, [it.is_ready], do.confirm),
+    Rule(Row.RESTART_IS_ACCEPTED,
+         "Both are renewed after a restart, if it works, no member has more, and none was promoted.",
+         PRIMARY, NEW_PROCESS, [it.is_ready, it.is_uncontested, it.has_kept_all], do.confirm),
+    Rule(Row.BINARY_LOG_WAS_RESET,
+         "The position is renewed after a reset of its binary log.",
+         PRIMARY, SAME, [it.has_outdated_record, it.is_ready], do.confirm),
+    Rule(Row.ROLLBACK_IS_NEEDLESS,
+         "A primary works although its rollback has failed, and primacy may not repeat that, so it is dropped.",
+         PRIMARY, SAME, [it.is_owed_writes, it.is_ready, it.cannot_be_reopened], do.confirm),
+)
+"""What the record learns from the readings. The other tables see these changes."""
+# fmt: on
+
+TABLES: Final = (OF_PRIMARY, WRITERS, REPAIRS, PUBLICATIONS, NOTES)

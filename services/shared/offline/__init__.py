@@ -1,0 +1,1 @@
+"""Files with a topology, for analysis and dry runs without servers."""

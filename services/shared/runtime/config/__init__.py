@@ -1,0 +1,1 @@
+"""The settings of a service, and the files and variables that they come from."""

@@ -1,0 +1,270 @@
+"""Reads settings from the node's file and from variables, and names each mistake with its place.
+
+A setting has one key, such as `mysql.user` or `discovery.poll`. Its value is the first of these that exists:
+
+1. the variable of the service: `PRIMACY_DISCOVERY_POLL`, `PRIMACY_DISCOVERY_LOG_LEVEL`;
+2. for a setting that services share, the variable of all: `PRIMACY_ALL_LOG_LEVEL`;
+3. the key in the table of the service: `discovery.poll`, `discovery.log_level`;
+4. for a setting that services share, its own key: `log_level`.
+
+A service ignores the tables of other services, so a mistake in one does not stop the others.
+"""
+
+from __future__ import annotations
+
+import difflib
+import re
+import tomllib
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Annotated, Any, Final, TypeVar
+
+from pydantic import ValidationError
+from pydantic.fields import FieldInfo
+from pydantic_core import ErrorDetails
+from pydantic_settings import BaseSettings, EnvSettingsSource
+
+from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.values import ALL_SERVICES, config_path
+
+DATA_DIR: Final = Path("/var/lib/primacy")
+"""Default of `data_dir` on a node that has a file."""
+_SHARED_TABLES: Final = ("tls", "mysql")
+_TABLES: Final = frozenset({*(service.label for service in Service), "ctl", "hooks", *_SHARED_TABLES})
+_HEADER: Final = re.compile(r"\s*(\[\[?)([\w. -]+)\]\]?\s*(#.*)?")
+_ASSIGNMENT: Final = re.compile(r"\s*([\w.-]+)\s*=")
+_INNER_PATH: Final = re.compile(r"([\w.\[\]]+): ")
+_PROBLEMS: Final = {"tuple_type": 'is not a list, such as ["a", "b"]', "extra_forbidden": "unknown key"}
+_INTERNAL: Final = object()
+
+T = TypeVar("T")
+SettingsT = TypeVar("SettingsT", bound=BaseSettings)
+
+Internal = Annotated[T, _INTERNAL]
+"""Marks a field that is not a setting: neither the file nor a variable can set it. It is derived from settings, or a
+constant for which tests pass another value."""
+
+
+@dataclass(frozen=True, slots=True)
+class Mistake:
+    """A wrong setting; `place` is `FILE:LINE` or the name of a variable, and `key` may be empty."""
+
+    place: str
+    key: str
+    problem: str
+
+    def __str__(self) -> str:
+        return ": ".join(filter(None, (self.place, self.key, self.problem)))
+
+
+class InvalidSettings(ValueError):
+    """The settings have mistakes; the text has one line for each."""
+
+    def __init__(self, mistakes: Sequence[Mistake]) -> None:
+        super().__init__("\n".join(map(str, mistakes)))
+        self.mistakes = mistakes
+
+
+@dataclass(frozen=True, slots=True)
+class ConfigFile:
+    """The content of the node's file; without a path, the node has none."""
+
+    path: Path | None = None
+    tables: Mapping[str, Any] = field(default_factory=dict, repr=False)
+    lines: Mapping[str, int] = field(default_factory=dict)
+    """Line of each key and table, such as `hooks.fence.0.name`."""
+
+    @classmethod
+    def read(cls, path: Path | None) -> ConfigFile:
+        """Read a file, or raise `InvalidSettings`."""
+        if path is None:
+            return cls()
+        try:
+            text = path.read_text(encoding="utf-8")
+            return cls(path.absolute(), tomllib.loads(text), dict(_key_lines(text)))
+        except OSError as error:
+            raise InvalidSettings([Mistake(str(path), "", f"cannot be read: {error.strerror}")]) from None
+        except ValueError as error:
+            line = re.search(r"at line (\d+)", str(error))
+            place = f"{path}:{line[1]}" if line else str(path)
+            advice = '; text needs quotes: key = "text"' if str(error).startswith(("Invalid val", "Expected n")) else ""
+            raise InvalidSettings([Mistake(place, "", f"not valid TOML: {error}{advice}")]) from None
+
+    def place(self, key: str) -> str:
+        """Return `FILE:LINE` of a key, or of the innermost table around it."""
+        while key:
+            if lines := [line for known, line in self.lines.items() if f"{known}.".startswith(f"{key}.")]:
+                return f"{self.path}:{min(lines)}"
+            key = key.rpartition(".")[0]
+        return str(self.path)
+
+
+def _key_lines(text: str) -> Iterator[tuple[str, int]]:
+    """Yield the keys of valid TOML with their lines, which `tomllib` does not report."""
+    table, repeated = "", list[str]()
+    for number, line in enumerate(text.splitlines(), start=1):
+        if header := _HEADER.fullmatch(line):
+            table = header[2].replace(" ", "")
+            if header[1] == "[[":
+                repeated.append(table)
+                table = f"{table}.{repeated.count(table) - 1}"
+            yield table, number
+        elif assignment := _ASSIGNMENT.match(line):
+            yield f"{table}.{assignment[1]}".removeprefix("."), number
+
+
+def _prefix(kind: type[BaseSettings]) -> str:
+    return str(kind.model_config.get("env_prefix", ""))
+
+
+def service_of(kind: type[BaseSettings]) -> str:
+    """Return the name of the service that has these settings, which is also the name of its table."""
+    return _prefix(kind).removeprefix("PRIMACY_").removesuffix("_").lower()
+
+
+def internal_names(kind: type[BaseSettings]) -> list[str]:
+    """Return the names of the `Internal` fields."""
+    return [name for name, info in kind.model_fields.items() if _INTERNAL in info.metadata]
+
+
+def setting_keys(kind: type[BaseSettings]) -> dict[str, str]:
+    """Return the key of each setting of a service, by the name of its field."""
+    shared = {name for base in kind.__mro__[1:] for name in getattr(base, "model_fields", ())}
+
+    def key_of(name: str) -> str:
+        table, _, rest = name.partition("_")
+        if table in _SHARED_TABLES:
+            return f"{table}.{rest}"
+        return name if name in shared or name in _TABLES else f"{service_of(kind)}.{name}"
+
+    return {name: key_of(name) for name in kind.model_fields if name not in internal_names(kind)}
+
+
+@dataclass(frozen=True, slots=True)
+class Given:
+    """The value of a setting before its validation; `key` is its key in the file, or else empty."""
+
+    value: Any = field(repr=False)
+    place: str
+    key: str = ""
+
+
+class _Variables(EnvSettingsSource):
+    def decode_complex_value(self, field_name: str, field: FieldInfo, value: Any) -> Any:
+        """Also accept endpoints with commas, `db1:3306,db2:3306`; leave invalid values to the validation."""
+        try:
+            return super().decode_complex_value(field_name, field, value)
+        except ValueError:
+            parts = [part.strip() for part in value.split(",")]
+            return parts if all(re.fullmatch(r"[\w.:\[\]-]+:\d+", part) for part in parts) else value
+
+
+class Sources:
+    """The file and the variables, as one service reads them."""
+
+    def __init__(self, kind: type[BaseSettings], environ: Mapping[str, str], others: Collection[str] = ()) -> None:
+        """Read them; raise `InvalidSettings` if the file cannot be parsed.
+
+        Args:
+            others: Keys of other services, which may be suggested for an unknown key.
+        """
+        self._kind = kind
+        self._keys = setting_keys(kind)
+        self._suggested = {*self._keys.values(), *others}
+        self._ignored = _TABLES - {service_of(kind), *(key.partition(".")[0] for key in self._keys.values())}
+        self._own = {name for name, key in self._keys.items() if key.partition(".")[0] in (service_of(kind), "hooks")}
+        self._file = ConfigFile.read(config_path(environ))
+        self.given: dict[str, Given] = {}
+        """The settings that have a value, by the name of their field."""
+        self.mistakes: list[Mistake] = []
+        self._take_file()
+        self._take_variables(environ, ALL_SERVICES, self._keys.keys() - self._own)
+        self._take_variables(environ, _prefix(kind), self._keys)
+
+    def _take_file(self) -> None:
+        file, service = self._file, service_of(self._kind)
+        if file.path is None:
+            return
+        self.given["data_dir"] = Given(DATA_DIR, "default")
+        names = {key: name for name, key in self._keys.items()}
+        names |= {f"{service}.{key}": name for key, name in names.items() if name not in self._own}
+        values = dict(_flattened({key: file.tables[key] for key in file.tables if key not in self._ignored}, names))
+        for key in sorted(values, key=lambda key: key.startswith(f"{service}.")):
+            name, value = names.get(key), values[key]
+            if name is None:
+                self.mistakes.append(Mistake(file.place(key), key, _unknown(key, self._suggested)))
+                continue
+            if name.endswith(("_file", "_dir")) and isinstance(value, str):
+                value = file.path.parent / value
+            self.given[name] = Given(value, file.place(key), key)
+
+    def _take_variables(self, environ: Mapping[str, str], prefix: str, names: Collection[str]) -> None:
+        known = {f"{prefix}{name}".upper() for name in names}
+        ignored = tuple(f"{ALL_SERVICES}{table}_".upper() for table in self._ignored.intersection(_SHARED_TABLES))
+        for variable in sorted(environ):
+            if variable.startswith(prefix) and variable not in known and not variable.startswith(ignored):
+                self.mistakes.append(Mistake(variable, "", _unknown(variable, known)))
+        source = _Variables(self._kind, env_prefix=prefix)
+        source.env_vars = {variable.lower(): environ[variable] for variable in known & environ.keys()}
+        self.given |= {name: Given(value, f"{prefix}{name}".upper()) for name, value in source().items()}
+
+    def mistake_of(self, error: ErrorDetails) -> Mistake:
+        """Return an error of pydantic with its place; that of a rule about several settings is at the first of them."""
+        problem = _PROBLEMS.get(error["type"], error["msg"].removeprefix("Value error, "))
+        words = (word.replace(".", "_") for word in re.findall(r"\w+(?:\.\w+)?", problem))
+        name, *inner = error["loc"] or [next((word for word in words if word in self.given), "")]
+        if name == "hooks" and (path := _INNER_PATH.match(problem)):
+            inner, problem = [*inner, *re.findall(r"\w+", path[1])], problem[path.end() :]
+        given = self.given.get(str(name))
+        if given is None:
+            return Mistake(str(self._file.path or ""), self._keys.get(str(name), ""), problem)
+        if not given.key:
+            return Mistake(given.place, ".".join(map(str, inner)), problem)
+        key = ".".join(map(str, (given.key, *inner)))
+        return Mistake(self._file.place(key), key if error["loc"] else "", problem)
+
+
+def _flattened(table: Mapping[str, Any], keys: Collection[str], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    for name, value in table.items():
+        if isinstance(value, dict) and prefix + name not in keys:
+            yield from _flattened(value, keys, f"{prefix}{name}.")
+        else:
+            yield prefix + name, value
+
+
+def _unknown(name: str, known: Iterable[str]) -> str:
+    candidates = sorted(known)
+    elsewhere = [key for key in candidates if key.rpartition(".")[2] == name.rpartition(".")[2]]
+    # Without the common prefix of variables, which would make any two of them similar.
+    start = len(re.match(r"(PRIMACY_[A-Z]+_)?", name)[0])  # type: ignore[index]
+    similar = difflib.get_close_matches(name[start:], [key[start:] for key in candidates], n=1, cutoff=0.75)
+    nearest = elsewhere or [name[:start] + match for match in similar]
+    return (
+        f"unknown setting; did you mean {nearest[0]}?"
+        if nearest
+        else "unknown setting; see `primacy node config show --defaults`"
+    )
+
+
+def read_settings(
+    kind: type[SettingsT],
+    environ: Mapping[str, str],
+    internal: Mapping[str, Any] | None = None,
+    others: Collection[str] = (),
+) -> SettingsT:
+    """Return the settings of a service, or raise `InvalidSettings` with all mistakes.
+
+    Args:
+        internal: Values of `Internal` fields; only tests have any.
+        others: See `Sources`.
+    """
+    sources = Sources(kind, environ, others)
+    try:
+        settings = kind(**{name: given.value for name, given in sources.given.items()}, **(internal or {}))
+    except ValidationError as invalid:
+        errors = (error for error in invalid.errors() if error["type"] != "default_factory_not_called")
+        raise InvalidSettings([*sources.mistakes, *map(sources.mistake_of, errors)]) from None
+    if sources.mistakes:
+        raise InvalidSettings(sources.mistakes)
+    return settings

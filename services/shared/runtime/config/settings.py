@@ -1,0 +1,308 @@
+"""Settings: one immutable class per service, read in `__main__`; `configuration` lists the sources."""
+
+from __future__ import annotations
+
+import logging
+import os
+import ssl
+import sys
+from collections.abc import Callable, Mapping
+from datetime import timedelta
+from importlib.metadata import entry_points
+from pathlib import Path
+from typing import Annotated, Any, ClassVar, Final, Self, TypeVar
+
+from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, model_validator
+from pydantic_settings import BaseSettings, NoDecode, PydanticBaseSettingsSource, SettingsConfigDict
+
+from services.shared.runtime.config.configuration import Internal, InvalidSettings, read_settings
+from services.shared.runtime.config.nodes import NodeAddress, Service
+from services.shared.runtime.config.values import (
+    EXIT_CONFIG,
+    is_loopback,
+    parse_duration,
+    parse_host_port,
+    parse_size,
+)
+from services.shared.runtime.logs import start_logging
+from services.shared.runtime.process import raise_file_limit
+from services.shared.runtime.tls_socket import TlsSocket
+
+EXPORTERS: Final = "opentelemetry_traces_exporter"
+"""Entry point group of OpenTelemetry's span exporters."""
+METRICS_EXPORTERS: Final = "opentelemetry_metrics_exporter"
+"""Entry point group of OpenTelemetry's metrics exporters."""
+
+
+def load_exporter(group: str, name: str) -> Any:
+    """Create the exporter with a name from one of these groups; raise `ValueError` if it is not installed."""
+    (entry_point,) = entry_points(group=group, name=name)
+    return entry_point.load()()
+
+
+PRIVATE: Final = 0o077
+"""File mode mask of the services: stores and their copies are accessible only to their owner."""
+
+Duration = Annotated[timedelta, BeforeValidator(parse_duration)]
+
+
+def _check_positive(span: timedelta) -> timedelta:
+    if span <= timedelta():
+        raise ValueError("must be longer than 0")
+    return span
+
+
+PositiveDuration = Annotated[Duration, AfterValidator(_check_positive)]
+Size = Annotated[int, BeforeValidator(parse_size)]
+HostPort = Annotated[str, BeforeValidator(parse_host_port)]
+
+
+def parse_optional_host_port(value: object) -> str:
+    """Validate `host:port` like `parse_host_port`, or raise `ValueError`; empty = none."""
+    return parse_host_port(value) if value else ""
+
+
+OptionalHostPort = Annotated[str, BeforeValidator(parse_optional_host_port)]
+
+
+def parse_audit_target(value: object) -> str:
+    """Return where records of calls go: a file, `syslog`, `syslog:HOST:PORT` or nothing; may raise `ValueError`."""
+    target = str(value)
+    if target.startswith("syslog:"):
+        parse_host_port(target.removeprefix("syslog:"))
+    elif target not in ("", "syslog") and not os.access(Path(target).parent, os.W_OK | os.X_OK):
+        raise ValueError(f"cannot create a file in {Path(target).parent}")
+    return target
+
+
+AuditTarget = Annotated[str, BeforeValidator(parse_audit_target)]
+
+
+def parse_exporter(value: object) -> str:
+    """Return the name of a span exporter, empty = none; raise `ValueError` if it is not installed."""
+    return _installed("spans", entry_points(group=EXPORTERS).names, value) if value else ""
+
+
+def parse_graphite_url(text: str) -> tuple[str, str] | None:
+    """Return `host:port` and the prefix of `graphite://HOST:PORT[/PREFIX]`; None for a text without that scheme.
+
+    Raises:
+        ValueError: The address or the prefix is malformed.
+    """
+    if not text.startswith("graphite://"):
+        return None
+    address, _, prefix = text.removeprefix("graphite://").partition("/")
+    if not all(part.isascii() and part.replace("-", "_").isidentifier() for part in prefix.split(".") if prefix):
+        raise ValueError(f"the prefix {prefix!r} must consist of names, separated by dots")
+    return parse_host_port(address), prefix or "primacy"
+
+
+def parse_metrics_exporter(value: object) -> str:
+    """Check that a metrics exporter is installed, like `parse_exporter`, or is a valid URL of Graphite."""
+    if parse_graphite_url(str(value)):
+        return str(value)
+    # Prometheus reads metrics itself (`metrics`): the exporter with its name sends nothing.
+    return _installed("metrics", entry_points(group=METRICS_EXPORTERS).names - {"prometheus"}, value) if value else ""
+
+
+def _installed(what: str, installed: set[str], value: object) -> str:
+    if value not in installed:
+        raise ValueError(f"unknown exporter {value!r} for {what}; installed: {', '.join(sorted(installed))}")
+    return str(value)
+
+
+Exporter = Annotated[str, BeforeValidator(parse_exporter)]
+MetricsExporter = Annotated[str, BeforeValidator(parse_metrics_exporter)]
+
+
+def parse_log_level(value: object) -> str:
+    """Return the name of a log level in capitals, or raise `ValueError`."""
+    level = str(value).upper()
+    if level not in logging.getLevelNamesMapping():
+        raise ValueError(f"{value!r} is not a log level")
+    return level
+
+
+LogLevel = Annotated[str, BeforeValidator(parse_log_level)]
+
+
+Address = Annotated[NodeAddress, NoDecode, PlainValidator(lambda value: NodeAddress.parse(str(value)))]
+_METRICS_OFFSET: Final = 100
+_WILDCARDS: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104  With the loopback address of each.
+
+
+def bound(address: NodeAddress, bind: str) -> NodeAddress:
+    """Return where the services of a node listen, from the settings with these names."""
+    everywhere = "::" if ":" in address.host else "0.0.0.0"  # noqa: S104  `listener_problem` demands TLS for it.
+    return NodeAddress(bind or (address.host if is_loopback(str(address)) else everywhere), address.base_port)
+
+
+def _local(address: NodeAddress, bind: str) -> NodeAddress:
+    host = bound(address, bind).host
+    return NodeAddress(_WILDCARDS.get(host, host), address.base_port)
+
+
+def derived(compute: Callable[[dict[str, Any]], Any]) -> Any:
+    """Declare a field whose default is computed from the values of the fields before it, by name."""
+    return Field(default_factory=compute)
+
+
+def listener(service: Service) -> Any:
+    """Declare a field with the address at which a service listens."""
+    return derived(lambda values: bound(values["address"], values["bind"]).endpoint(service))
+
+
+def metrics_endpoint(address: NodeAddress, service: Service) -> str:
+    """Return where a service of a node serves its metrics: without TLS, and so only on loopback."""
+    return NodeAddress("127.0.0.1", address.base_port + _METRICS_OFFSET).endpoint(service)
+
+
+def metrics_listener(service: Service) -> Any:
+    """Declare a field with `metrics_endpoint`, or empty if `metrics` is off."""
+    return derived(lambda values: metrics_endpoint(values["address"], service) if values["metrics"] else "")
+
+
+def local_endpoint(service: Service) -> Any:
+    """Declare a field with the address at which the other services of this node call a service."""
+    return derived(lambda values: _local(values["address"], values["bind"]).endpoint(service))
+
+
+class ServiceSettings(BaseSettings):
+    """Settings that all services have. Subclasses set `env_prefix` and add their own."""
+
+    model_config = SettingsConfigDict(frozen=True, extra="forbid")
+
+    node: str = "node1"
+    """Name of this node: in the group, in its certificate, and in logs."""
+    site: str = ""
+    """Data centre of this node. Used when it creates a group; later, change it with `primacy node update`."""
+    address: Address = NodeAddress("127.0.0.1")
+    """`HOST` or `HOST:PORT` at which other nodes and operators reach this node. The services use this port and the five
+    after it."""
+    bind: str = ""
+    """Address of the interface on which the services listen. Empty: all interfaces, unless `address` is loopback."""
+    data_dir: Path = Path()
+    """Directory of the stores and of exported transactions. Default: `/var/lib/primacy`, or without a file the working
+    directory."""
+    store_url: str = Field(default="", repr=False)
+    """Database of one service, so set it in the table of `consensus`, `discovery` or `analysis`: `sqlite:///FILE` or
+    `mysql+pymysql://USER:PASSWORD@HOST:PORT/SCHEMA`. Empty: SQLite in `data_dir`."""
+    log_level: LogLevel = "INFO"
+    """Log level: DEBUG, INFO, WARNING or ERROR."""
+    allow_plaintext: bool = False
+    """Allow listeners and connections beyond loopback without TLS: for test environments only."""
+    tls_cert_file: Path | None = None
+    """Certificate chain of this node, PEM. Required beyond loopback, unless `allow_plaintext` is set."""
+    tls_key_file: Path | None = None
+    """Private key of the certificate, PEM."""
+    tls_ca_file: Path | None = None
+    """CA certificates that must have signed the certificates of peers and clients, PEM."""
+    tls_node_names: tuple[str, ...] = ()
+    """For a PKI that cannot put a role into certificates: the names, or patterns, of those that belong to nodes."""
+    audit_log: AuditTarget = ""
+    """File that gets a line for each call that changes something; `syslog` or `syslog:HOST:PORT` = syslog. Empty: none.
+    Every call is in the log of the service and in the group's audit log as well."""
+
+    metrics: bool = False
+    """Serve the metrics of all services to Prometheus, at `/metrics` of the gateway. The gateway collects them on
+    loopback, at the ports of the services plus 100."""
+    metrics_exporter: MetricsExporter = ""
+    """Name of an OpenTelemetry exporter for metrics (`otlp_proto_grpc`, `console`), which reads its own settings,
+    such as `OTEL_EXPORTER_OTLP_ENDPOINT`; or `graphite://HOST:PORT[/PREFIX]`. Empty = none."""
+    spans_exporter: Exporter = ""
+    """Name of an installed OpenTelemetry exporter for the spans of traced calls (`otlp_proto_grpc`, `console`),
+    which reads its own settings; empty = none."""
+    trace_url: str = ""
+    """URL of a trace, with `{trace_id}`, in the viewer: the command line, the console and messages link to it. Empty:
+    they only name it."""
+
+    metrics_listen: Internal[OptionalHostPort] = ""
+    """Address at which this service serves its metrics; empty = none."""
+    metrics_interval: Internal[Duration] = timedelta(seconds=10)
+    """Interval between exports."""
+    spans_of_reads: ClassVar[float] = 0.01
+    """Share of the calls that only read and begin a trace. Changes and recoveries always do."""
+
+    @classmethod
+    def settings_customise_sources(
+        cls,
+        settings_cls: type[BaseSettings],
+        init_settings: PydanticBaseSettingsSource,
+        env_settings: PydanticBaseSettingsSource,
+        dotenv_settings: PydanticBaseSettingsSource,
+        file_secret_settings: PydanticBaseSettingsSource,
+    ) -> tuple[PydanticBaseSettingsSource, ...]:
+        """Take only arguments: `read_settings` passes those of the file and the variables, whose places it keeps."""
+        return (init_settings,)
+
+    @model_validator(mode="after")
+    def _check_tls(self) -> Self:
+        parts = (self.tls_cert_file, self.tls_key_file, self.tls_ca_file)
+        if any(parts) and not all(parts):
+            raise ValueError("set all of tls.cert_file, tls.key_file and tls.ca_file, or none")
+        for path in filter(None, parts):
+            if not os.access(path, os.R_OK):
+                raise ValueError(f"cannot read {path}")
+        return self
+
+    @property
+    def local_address(self) -> NodeAddress:
+        """Where programs on this host reach the services; it needs neither DNS nor the network."""
+        return _local(self.address, self.bind)
+
+    def store_of(self, service: Service) -> str:
+        """Return the URL of the database of the service that has these settings."""
+        return self.store_url or f"sqlite:///{self.data_dir / service.label}.db"
+
+    @property
+    def has_metrics(self) -> bool:
+        """Whether this service serves or sends metrics."""
+        return bool(self.metrics_listen or self.metrics_exporter)
+
+    @property
+    def tls_enabled(self) -> bool:
+        """Whether listeners and channels use TLS with client certificates."""
+        return self.tls_cert_file is not None
+
+    @property
+    def tls_files(self) -> tuple[Path, Path, Path]:
+        """The files of the authorities, of the key and of the certificate; ask `tls_enabled` first."""
+        assert self.tls_ca_file is not None
+        assert self.tls_key_file is not None
+        assert self.tls_cert_file is not None
+        return self.tls_ca_file, self.tls_key_file, self.tls_cert_file
+
+    def listener_problem(self, host_port: str) -> str:
+        """Return why nothing may be served at an address with these settings; empty = it may."""
+        if not self.tls_enabled and not is_loopback(host_port) and not self.allow_plaintext:
+            return (
+                f"{host_port} is reachable from other machines: set tls.cert_file, tls.key_file and tls.ca_file, "
+                "or set allow_plaintext when this is a staging network"
+            )
+        return ""
+
+
+SettingsT = TypeVar("SettingsT", bound=ServiceSettings)
+
+
+def load_settings(
+    kind: type[SettingsT], environ: Mapping[str, str], internal: Mapping[str, Any] | None = None
+) -> SettingsT:
+    """Return `read_settings`; if there are mistakes, print them and exit with code 78."""
+    try:
+        return read_settings(kind, environ, internal)
+    except InvalidSettings as invalid:
+        sys.stderr.write(f"{invalid}\n")
+        sys.exit(EXIT_CONFIG)
+
+
+def start_service(kind: type[SettingsT], service: str, internal: Mapping[str, Any] | None = None) -> SettingsT:
+    """Prepare this process for a service, and return its settings; exit with code 78 if one is invalid."""
+    os.umask(PRIVATE)
+    raise_file_limit()
+    ssl.SSLContext.sslsocket_class = TlsSocket  # Also for the contexts that libraries create.
+    settings = load_settings(kind, os.environ, internal)
+    start_logging(service, settings.node, settings.log_level)
+    for library in ("alembic", "uvicorn"):  # They log each of their steps.
+        logging.getLogger(library).setLevel(logging.WARNING)
+    return settings

@@ -1,0 +1,259 @@
+"""Limits on the size of requests and on the number of calls, by the role of the caller.
+
+A service answers all calls in one event loop, and a leader that is late by 0.3 s loses its lease. A request of 2 MiB
+that consists of empty messages takes up to a second to decode. So requests are decoded after the role was checked, and
+only nodes may send long ones.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+import grpc
+from google.protobuf.message import DecodeError
+
+from services.shared.runtime.clock import monotonic_s, utc_now
+from services.shared.runtime.errors import DomainError, InvalidField
+from services.shared.runtime.logs import log_with
+from services.shared.runtime.rpc.connections import Connections
+from services.shared.runtime.rpc.interceptors import HandlerInterceptor, behaviour_name
+from services.shared.runtime.rpc.trust_source import TrustSource
+from services.shared.runtime.security.callers import Caller, CallerCredentials, current_caller
+from services.shared.runtime.security.identification import Identification, address_of, set_identity
+from services.shared.runtime.security.roles import REQUIRED, Role
+
+log = logging.getLogger(__name__)
+
+LONGEST_REQUEST: Final = {Role.AGENT: 32 << 10, Role.VIEWER: 32 << 10, Role.OPERATOR: 512 << 10, Role.ADMIN: 512 << 10}
+"""Maximum size in bytes; for nodes that of the server. The longest request of an operator lists 10,000 servers."""
+MOST_RUNNING: Final = 4
+"""Maximum number of calls of one viewer that run at the same time; further calls wait."""
+MOST_OPEN: Final = 128
+"""Maximum number of calls of one viewer that run or wait, including open streams."""
+_REQUEST_STREAM: Final = 8
+"""A stream of requests counts as that many calls, because each may keep a long message that is not yet complete."""
+MOST_PER_S: Final = 500
+"""Maximum number of calls of one caller in a second, except nodes."""
+_OF_NODES: Final = 50
+"""A call that only nodes may make counts as that many for others: these calls must not wait."""
+REFUSED_S: Final = 10.0
+"""How long a caller with more calls is disconnected. Each call takes some time even if it is refused, and those of the
+nodes wait behind it: a flood could stop a failover."""
+ARRIVAL_S: Final = 10.0
+"""How long a request may take to arrive, once it is its turn."""
+
+_LONGEST_ID: Final = 36
+"""Length of a UUID."""
+
+
+@dataclass
+class TooManyCalls(DomainError):
+    """The caller has too many open calls."""
+
+    caller: str
+
+    def __str__(self) -> str:
+        return f"{self.caller} has {MOST_OPEN} open calls, or made {MOST_PER_S} in a second; end some, or wait"
+
+
+class Arrivals:
+    """Receives the requests of calls, one caller's after another.
+
+    gRPC itself receives the request of each call before it runs any code for the call, so that anyone with a
+    certificate could fill the memory with requests that never end. Handlers of streams receive requests themselves.
+    """
+
+    def __init__(self, identification: Identification, trust: TrustSource) -> None:
+        self._identification = identification
+        self._trust = trust
+        self.connections = Connections()
+        self._arrived: Counter[str] = Counter()
+        self._second_ends = 0.0
+        self._refused_until: dict[str, float] = {}
+        self._waiting: Counter[str] = Counter()
+        self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(MOST_RUNNING))
+
+    def handler(self, method: str, handler: Any, refuse: Callable[[Exception, Any], Awaitable[None]]) -> Any:
+        """Return a handler for gRPC that identifies the caller before it receives the request.
+
+        Args:
+            method: Full name of a method.
+            handler: Its wrapped handler.
+            refuse: Ends a call with an error; takes the error and the context.
+        """
+        behaviour = getattr(handler, behaviour_name(handler))
+        weight = _OF_NODES if REQUIRED.get(method) is Role.NODE else 1
+
+        async def receive(context: Any, stream: Any = None) -> Any:
+            try:
+                return await self._request(context, weight, stream)
+            except DomainError as error:
+                await refuse(error, context)
+
+        async def single(_: Any, context: Any) -> Any:
+            return await behaviour(await receive(context), context)
+
+        async def streaming(requests: Any, context: Any) -> AsyncIterator[Any]:
+            requests = await receive(context, requests if handler.request_streaming else None)
+            async for response in behaviour(requests, context):
+                yield response
+
+        if handler.response_streaming:
+            return grpc.stream_stream_rpc_method_handler(
+                streaming, handler.request_deserializer, handler.response_serializer
+            )
+        return grpc.stream_unary_rpc_method_handler(single, handler.request_deserializer, handler.response_serializer)
+
+    async def _request(self, context: Any, weight: int, stream: Any) -> Any:
+        """Return the request of a call; a stream of requests is returned as it is.
+
+        Raises:
+            TooManyCalls: The caller makes too many calls, or too many of its requests have not arrived yet.
+            InvalidField: It did not arrive in time, or there is none.
+        """
+        identity = await self._identification.identify(context)
+        set_identity(identity)
+        trust = self._trust.trust()
+        sender = None
+        if not trust.is_own(identity):
+            # gRPC forgets the peer of a call that has expired in the queue of a busy service. It may be that of a node,
+            # and an audit record of its refusal would only add to the load.
+            if not (address := address_of(context.peer())):
+                raise InvalidField("request", "was cancelled")
+            sender = trust.sender_of(CallerCredentials(identity, address), utc_now())
+        if sender is None or sender.role is Role.NODE:
+            return _complete(await context.read()) if stream is None else stream
+        name = sender.name
+        if self._floods(name, weight):
+            self.connections.end(sender.address)
+            raise TooManyCalls(name)
+        if stream is not None:
+            return stream
+        if self._waiting[name] >= MOST_OPEN:
+            raise TooManyCalls(name)
+        self._waiting[name] += 1
+        try:
+            async with self._turns[name], asyncio.timeout(ARRIVAL_S):
+                return _complete(await context.read())
+        except TimeoutError:
+            raise InvalidField("request", f"did not arrive within {ARRIVAL_S:g} s") from None
+        finally:
+            self._waiting[name] -= 1
+            if not self._waiting[name]:
+                del self._waiting[name]
+                self._turns.pop(name, None)
+
+    def _floods(self, name: str, weight: int) -> bool:
+        """Count a call, and return whether its caller has made too many in the last seconds."""
+        now = monotonic_s()
+        if now >= self._second_ends:
+            self._second_ends = now + 1
+            self._arrived.clear()
+            self._refused_until = {client: until for client, until in self._refused_until.items() if until > now}
+        self._arrived[name] += weight
+        if self._arrived[name] > MOST_PER_S:
+            if name not in self._refused_until:
+                log.warning("caller.disconnected", extra={"caller": name, "calls_per_second": MOST_PER_S})
+            self._refused_until[name] = now + REFUSED_S
+        return name in self._refused_until
+
+
+def _complete(request: Any) -> Any:
+    if request is grpc.aio.EOF:
+        raise InvalidField("request", "is missing")
+    return request
+
+
+class CallLimits(HandlerInterceptor):
+    """Decodes requests, and limits the calls of viewers. Must follow the interceptor that identifies the caller."""
+
+    def __init__(self) -> None:
+        self._open: Counter[str] = Counter()
+        self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(MOST_RUNNING))
+
+    def wrap(self, handler: Any, method: str) -> Any:
+        name, decode = behaviour_name(handler), handler.request_deserializer
+        behaviour = getattr(handler, name)
+
+        async def single(request: Any, context: Any) -> Any:
+            caller = current_caller()
+            await self.admit(caller, streaming=False)
+            return await behaviour(_decoded(request, decode, caller), context)
+
+        async def streaming(request: Any, context: Any) -> AsyncIterator[Any]:
+            caller = current_caller()
+            asked = (
+                _decoded_stream(request, decode, caller)
+                if handler.request_streaming
+                else _decoded(request, decode, caller)
+            )
+            await self.admit(caller, streaming=True, weight=_REQUEST_STREAM if handler.request_streaming else 1)
+            async for response in behaviour(asked, context):
+                yield response
+
+        wrapped = streaming if handler.response_streaming else single
+        return handler._replace(request_deserializer=bytes, **{name: wrapped})
+
+    async def admit(self, caller: Caller, *, streaming: bool, weight: int = 1) -> None:
+        """Count a call of a viewer as `weight` calls, and wait until it may run. Streams and other roles do not wait.
+
+        Its turn ends with its task: when the caller has received the response, which is in memory until then.
+
+        Raises:
+            TooManyCalls: The viewer has too many.
+        """
+        if caller.role > Role.VIEWER:
+            return
+        self._count(caller, weight)
+        if not streaming:
+            turns = self._turns[caller.name]
+            await turns.acquire()
+            at_end(turns.release)
+
+    def _count(self, caller: Caller, calls: int) -> None:
+        """Count a call until its task ends; raise `TooManyCalls` if the viewer has too many."""
+        if self._open[caller.name] + calls > MOST_OPEN:
+            raise TooManyCalls(caller.name)
+        self._open[caller.name] += calls
+        at_end(lambda: self._end(caller.name, calls))
+
+    def _end(self, name: str, calls: int) -> None:
+        self._open[name] -= calls
+        if not self._open[name]:
+            del self._open[name]
+            self._turns.pop(name, None)
+
+
+def at_end(act: Callable[[], None]) -> None:
+    """Call a function when the running task ends."""
+    task = asyncio.current_task()
+    assert task is not None, "gRPC runs each call in a task"
+    task.add_done_callback(lambda _: act())
+
+
+def _decoded(data: bytes, decode: Callable[[bytes], Any] | None, caller: Caller) -> Any:
+    """Return a request; the log lines of its call name the recovery that it is about."""
+    longest = LONGEST_REQUEST.get(caller.role)
+    if longest is not None and len(data) > longest:
+        problem = f"has {len(data)} bytes; the role {caller.role.name.lower()} may send {longest}"
+        raise InvalidField("request", problem)
+    try:
+        request = data if decode is None else decode(data)
+    except DecodeError:
+        raise InvalidField("request", "is not a message of this method") from None
+    recovery_id = getattr(request, "recovery_id", "")
+    if recovery_id and len(recovery_id) <= _LONGEST_ID:
+        log_with(recovery_id=recovery_id)
+    return request
+
+
+async def _decoded_stream(
+    requests: AsyncIterator[bytes], decode: Callable[[bytes], Any], caller: Caller
+) -> AsyncIterator[Any]:
+    async for data in requests:
+        yield _decoded(data, decode, caller)

@@ -1,0 +1,320 @@
+"""Creates all gRPC channels, and reads streams of other services.
+
+A gRPC server counts pings that arrive too soon, and after the third one closes the connection with `too_many_pings`,
+whatever streams are open on it. Without an open call, "too soon" means two hours, unless the server permits such pings:
+then only the minimum interval matters. So both sides take their keepalive settings from here.
+
+gRPC reads the certificate files of a client only once: a channel with TLS is replaced when they change.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import itertools
+import logging
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import aclosing
+from datetime import timedelta
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Final, NoReturn, Protocol, Self, TypeVar
+
+import grpc
+
+from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.errors import DependencyUnavailable
+from services.shared.runtime.rpc.status import transport_message
+
+PING_MS: Final = 10_000
+"""Idle time after which each side sends a ping, even without an open call."""
+LEAST_INTERVAL_MS: Final = 5_000
+"""Minimum interval that servers accept: half of the usual one, so that a delayed ping and the next one are accepted."""
+
+_PINGS: Final = (
+    ("grpc.keepalive_time_ms", PING_MS),
+    ("grpc.keepalive_permit_without_calls", 1),
+)
+
+
+def client_pings(timeout_ms: int) -> tuple[tuple[str, int], ...]:
+    """Return the channel arguments for our clients: a ping may stay unanswered for `timeout_ms`."""
+    return (*_PINGS, ("grpc.keepalive_timeout_ms", timeout_ms))
+
+
+SERVER_PINGS: Final = (
+    *_PINGS,
+    ("grpc.keepalive_timeout_ms", 5_000),
+    ("grpc.http2.min_ping_interval_without_data_ms", LEAST_INTERVAL_MS),
+)
+"""Channel arguments for servers."""
+
+
+log = logging.getLogger(__name__)
+
+_LOOK_S: Final = 1.0
+"""Minimum interval between two checks of the files."""
+_CONNECTIONS: Final = 16
+"""Number of connections of a `WideChannel`."""
+_FIRST_PAUSE_S: Final = 0.05
+_LONGEST_PAUSE_S: Final = 1.0
+"""Pauses before a broken stream is reopened."""
+
+T = TypeVar("T")
+
+
+class TlsSettings(Protocol):
+    """The part of the settings of a service or an agent that channels need."""
+
+    @property
+    def tls_enabled(self) -> bool: ...
+
+    @property
+    def tls_files(self) -> tuple[Path, Path, Path]:
+        """The files of the authorities, of the key and of the certificate."""
+
+
+def read_tls_files(settings: TlsSettings) -> list[bytes]:
+    """Return the contents of `tls_files`.
+
+    Raises:
+        OSError: A file cannot be read, or is empty while it is overwritten. gRPC aborts the process on an empty key.
+    """
+    contents = [file.read_bytes() for file in settings.tls_files]
+    if b"" in contents:
+        raise OSError(errno.ENODATA, "the file is empty", str(settings.tls_files[contents.index(b"")]))
+    return contents
+
+
+class _Channels(grpc.aio.Channel):
+    """Several channels to one server. Each call uses the channel that `_next` returns when it begins."""
+
+    _channels: list[grpc.aio.Channel]
+
+    def _next(self) -> grpc.aio.Channel:
+        raise NotImplementedError
+
+    def _method(self, kind: str, *of_method: Any, **named: Any) -> Any:
+        def call(*arguments: Any, **more: Any) -> Any:
+            return getattr(self._next(), kind)(*of_method, **named)(*arguments, **more)
+
+        return call
+
+    def unary_unary(self, *of_method: Any, **named: Any) -> Any:
+        """Return a callable for a method, like the other three functions."""
+        return self._method("unary_unary", *of_method, **named)
+
+    def unary_stream(self, *of_method: Any, **named: Any) -> Any:
+        return self._method("unary_stream", *of_method, **named)
+
+    def stream_unary(self, *of_method: Any, **named: Any) -> Any:
+        return self._method("stream_unary", *of_method, **named)
+
+    def stream_stream(self, *of_method: Any, **named: Any) -> Any:
+        return self._method("stream_stream", *of_method, **named)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    async def close(self, grace: float | None = None) -> None:
+        """End all calls."""
+        for channel in self._channels:
+            await channel.close(grace)
+
+    def get_state(self, try_to_connect: bool = False) -> grpc.ChannelConnectivity:
+        """Return the state of the next connection."""
+        return self._next().get_state(try_to_connect)
+
+    async def wait_for_state_change(self, last_observed_state: grpc.ChannelConnectivity) -> None:
+        """Wait until the next connection has another state."""
+        await self._next().wait_for_state_change(last_observed_state)
+
+    async def channel_ready(self) -> None:
+        """Wait until the next connection is established."""
+        await self._next().channel_ready()
+
+
+class RenewingChannel(_Channels):
+    """Opens a new channel when the files have changed; running calls continue on the old one."""
+
+    def __init__(self, files: Sequence[Path], open_one: Callable[[], grpc.aio.Channel]) -> None:
+        """Open the first channel; `open_one` reads the files of the certificate, or raises `OSError`."""
+        self._files = files
+        self._open_one = open_one
+        self._changed = self._changes()
+        self._channels = [open_one()]
+        self._look_at = monotonic_s() + _LOOK_S
+
+    def _changes(self) -> list[int]:
+        return [file.stat().st_mtime_ns for file in self._files]
+
+    def _next(self) -> grpc.aio.Channel:
+        if monotonic_s() >= self._look_at:
+            self._look_at = monotonic_s() + _LOOK_S
+            try:
+                changed = self._changes()
+                if changed != self._changed:
+                    # The previous channel finishes its calls, and closes its connection once it is idle.
+                    self._channels.append(self._open_one())
+                    self._changed = changed
+            except OSError as error:
+                log.error("tls.unusable", extra={"file": str(error.filename), "problem": error.strerror})
+        return self._channels[-1]
+
+
+class WideChannel(_Channels):
+    """Spreads calls over several connections, for a client that has more open calls than a server permits on one."""
+
+    def __init__(self, open_one: Callable[[], grpc.aio.Channel]) -> None:
+        """Create the channels; each one connects when it is first used."""
+        self._channels = [open_one() for _ in range(_CONNECTIONS)]
+        self._turns = itertools.cycle(self._channels)
+
+    def _next(self) -> grpc.aio.Channel:
+        return next(self._turns)
+
+
+ChannelOptions = Sequence[tuple[str, int | str]]
+
+_OPTIONS: Final = (
+    *client_pings(timeout_ms=5_000),
+    ("grpc.initial_reconnect_backoff_ms", 50),
+    # In spite of its name, this is also the connection timeout: three round trips with TLS, and a busy server.
+    ("grpc.min_reconnect_backoff_ms", 2_000),
+    ("grpc.max_reconnect_backoff_ms", 1_000),
+    # The default is 30 s, for which a pod that returns at another address would stay unreachable.
+    ("grpc.dns_min_time_between_resolutions_ms", 1_000),
+    ("grpc.max_receive_message_length", 64 * 1024 * 1024),
+)
+
+
+def open_channel(
+    endpoint: str, settings: TlsSettings | None = None, options: ChannelOptions = _OPTIONS, *, token: str = ""
+) -> grpc.aio.Channel:
+    """Open a channel to a service; it connects when needed, and reconnects automatically within a second.
+
+    Args:
+        endpoint: `host:port`, resolved again at most once a second while connections fail.
+        settings: TLS files of this process, read again when they change; without them, the channel is not encrypted.
+        options: gRPC channel arguments that replace the default ones.
+        token: Bearer token for each call; empty = none.
+    """
+    shown = (_UnaryToken(token), _StreamToken(token)) if token else ()
+    if settings is None or not settings.tls_enabled:
+        return grpc.aio.insecure_channel(endpoint, options=options, interceptors=shown)
+
+    def open_one() -> grpc.aio.Channel:
+        credentials = grpc.ssl_channel_credentials(*read_tls_files(settings))
+        return grpc.aio.secure_channel(endpoint, credentials, options=options, interceptors=shown)
+
+    return RenewingChannel(settings.tls_files, open_one)
+
+
+def open_wide_channel(endpoint: str, settings: TlsSettings) -> grpc.aio.Channel:
+    """Open a channel for hundreds of concurrent calls; see `open_channel`."""
+    return WideChannel(lambda: open_channel(endpoint, settings, (*_OPTIONS, ("grpc.use_local_subchannel_pool", 1))))
+
+
+def open_blocking_channel(endpoint: str, settings: TlsSettings) -> grpc.Channel:
+    """Open a channel whose calls block, for a thread without an event loop; may raise `OSError` for a TLS file."""
+    if not settings.tls_enabled:
+        return grpc.insecure_channel(endpoint, options=_OPTIONS)
+    credentials = grpc.ssl_channel_credentials(*read_tls_files(settings))
+    return grpc.secure_channel(endpoint, credentials, options=_OPTIONS)
+
+
+class _Token:
+    """Adds a bearer token to each call."""
+
+    def __init__(self, token: str) -> None:
+        self._metadata = ("authorization", f"Bearer {token}")
+
+    def _showing(self, call: Any) -> Any:
+        return call._replace(metadata=(*(call.metadata or ()), self._metadata))
+
+
+class _UnaryToken(_Token, grpc.aio.UnaryUnaryClientInterceptor):
+    async def intercept_unary_unary(self, continuation: Any, client_call_details: Any, request: Any) -> Any:
+        return await continuation(self._showing(client_call_details), request)
+
+
+class _StreamToken(_Token, grpc.aio.UnaryStreamClientInterceptor):
+    async def intercept_unary_stream(self, continuation: Any, client_call_details: Any, request: Any) -> Any:
+        return await continuation(self._showing(client_call_details), request)
+
+
+def end_if_cancelled() -> None:
+    """End the running task if it was cancelled; call this before continuing after a failed call.
+
+    If a call ends while its reader is being cancelled, it raises its own status instead: `read` of grpc.aio queries the
+    status of the completed call, and drops the cancellation. A loop that treated this as another failed call would
+    never end.
+
+    Raises:
+        asyncio.CancelledError: The task was cancelled.
+    """
+    task = asyncio.current_task()
+    if task is not None and task.cancelling():
+        raise asyncio.CancelledError
+
+
+async def follow(call: Any, name: str, longest_silence: timedelta) -> AsyncGenerator[Any, None]:
+    """Yield the messages of a streaming call; the call is cancelled when the consumer stops.
+
+    Args:
+        call: A streaming call of `grpc.aio`.
+        name: The service, for error messages: `discovery at db1:14051`.
+        longest_silence: Time without a message after which the stream counts as broken.
+
+    Raises:
+        DependencyUnavailable: The stream broke, ended, or was silent for too long.
+    """
+    silence_s = longest_silence.total_seconds()
+    messages = aiter(call)
+    try:
+        while True:
+            async with asyncio.timeout(silence_s):
+                message = await anext(messages)
+            yield message
+    except StopAsyncIteration:
+        raise DependencyUnavailable(name, "the service ended the stream") from None
+    except TimeoutError:
+        raise DependencyUnavailable(name, f"no message for {silence_s:g} s") from None
+    except grpc.aio.AioRpcError as error:
+        end_if_cancelled()
+        raise DependencyUnavailable(name, transport_message(error)) from None
+    finally:
+        call.cancel()
+
+
+async def resubscribe(
+    watch: Callable[[], AsyncGenerator[T, None]],
+    take: Callable[[T, bool], Awaitable[None]],
+    lose: Callable[[str], Awaitable[None]],
+) -> NoReturn:
+    """Follow a stream until cancelled; reopen it when it breaks, with increasing pauses.
+
+    Args:
+        take: Receives each message, and whether it is the first of its stream.
+        lose: Receives the reason whenever the stream breaks or cannot be opened.
+    """
+    pause_s = _FIRST_PAUSE_S
+    while True:
+        first = True
+        problem = "the stream ended"
+        try:
+            async with aclosing(watch()) as messages:
+                async for message in messages:
+                    await take(message, first)
+                    first = False
+                    pause_s = _FIRST_PAUSE_S
+        except DependencyUnavailable as error:
+            problem = str(error)
+        await lose(problem)
+        await asyncio.sleep(pause_s)
+        pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)

@@ -1,0 +1,1 @@
+"""The identities of callers, their certificates and their roles."""

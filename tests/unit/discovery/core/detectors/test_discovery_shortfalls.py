@@ -1,0 +1,95 @@
+"""Comparisons raise no alarm for what is on its way, and keep one after a promotion."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import pytest
+
+from services.discovery.core.detectors.shortfalls import ClusterComparison
+from services.discovery.core.detectors.standstill import Standstills
+from services.discovery.core.probes.profile import Account, Profile
+from services.shared.replication.readiness import EFFECTS, Flaw
+from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import Reading
+from services.shared.topology.server import CommitWait, Flavor
+from services.shared.topology.shortfall import Lack, Shortfall
+
+NOW, MINUTE = datetime(2026, 1, 1, tzinfo=UTC), timedelta(minutes=1)
+OLD, NEW = BinlogPosition("b.1", 4), BinlogPosition("b.1", 900)
+P = Instance(
+    InstanceKey("p", 3306),
+    flavor=Flavor.MARIADB,
+    executed_gtid_set="0-1-9",
+    binlog_position=NEW,
+    reading=Reading(last_check_valid=True, last_seen_time=NOW),
+)
+CHANNEL = ReplicationChannel(
+    P.key, io_state=ThreadState.ON, sql_state=ThreadState.ON, lag=timedelta(), read_position=OLD, executed_position=OLD
+)
+R = Instance(InstanceKey("r", 3306), flavor=Flavor.MARIADB, executed_gtid_set="0-1-5", channels=(CHANNEL,))
+SERVING = Profile((10, 11), "0-1-9", {"web@%": Account()}, frozenset({"web"}), True, {"sql_mode": "ANSI"})
+
+
+def compared(comparison: ClusterComparison, own: Profile) -> tuple[Shortfall, ...]:
+    return comparison.compare(P, [P, R], {P.key: SERVING, R.key: own}, NOW)[R.key]
+
+
+def test_every_reason_has_an_effect() -> None:
+    assert set(EFFECTS) == {*Flaw, *Lack}
+
+
+def test_account_is_missing_only_once_its_creation_would_have_been_applied() -> None:
+    comparison, lacking = ClusterComparison(()), replace(SERVING, accounts={})
+    assert not any(compared(comparison, replace(lacking, gtid_set="0-1-5")) for _ in range(3))
+    assert not comparison.needs_confirmation
+    assert [shortfall.subject for shortfall in compared(comparison, lacking)] == ["web@%"]
+
+
+def test_defaults_of_another_series_are_no_shortfall() -> None:
+    comparison, upgraded = ClusterComparison(()), replace(SERVING, series=(11, 8), settings={"sql_mode": ""})
+    assert not any(compared(comparison, upgraded) for _ in range(2))
+
+
+def test_promoted_replica_keeps_its_shortfalls_until_they_are_corrected() -> None:
+    comparison, lacking = ClusterComparison(()), replace(SERVING, accounts={}, settings={"sql_mode": ""})
+    assert not compared(comparison, lacking)
+    account, setting = compared(comparison, lacking)
+    promoted = replace(R, channels=(), shortfalls=(account, setting))
+    assert comparison.compare(promoted, [P, promoted], {R.key: lacking}, NOW) == {R.key: (account, setting)}
+    assert comparison.compare(promoted, [promoted], {R.key: lacking}, NOW) == {R.key: (account,)}
+    assert comparison.compare(promoted, [promoted], {R.key: SERVING}, NOW) == {R.key: ()}
+
+
+@pytest.mark.parametrize(
+    ("of_channel", "of_source", "stands_still"),
+    [
+        pytest.param({}, {}, True, id="receives-nothing"),
+        pytest.param({"lag": MINUTE}, {}, True, id="has-half-a-transaction"),
+        pytest.param({"read_position": NEW}, {}, True, id="applies-nothing"),
+        pytest.param({"read_position": NEW, "lag": MINUTE}, {}, False, id="long-transaction"),
+        pytest.param({"sql_delay": MINUTE}, {}, False, id="delayed"),
+        pytest.param({"sql_state": ThreadState.OFF}, {}, False, id="stopped"),
+        pytest.param({}, {"executed_gtid_set": "0-1-5"}, False, id="idle-source"),
+        pytest.param({}, {"commit_wait": CommitWait(NOW)}, False, id="stalled-source"),
+    ],
+)
+def test_standstill(of_channel: dict[str, Any], of_source: dict[str, Any], stands_still: bool) -> None:
+    standstills, source = Standstills(), replace(P, **of_source)
+    replica = replace(R, channels=(replace(CHANNEL, **of_channel),))
+    assert not standstills.note(replica, replica, source, NOW)
+    assert standstills.note(replica, replica, source, NOW + MINUTE) is stands_still
+    standstills.note(replica, replica, replace(source, reading=Reading()), NOW + MINUTE)
+    assert bool(standstills.of(R.key)) is stands_still, "it outlasts the source"
+    standstills.note(replica, replace(replica, executed_gtid_set="0-1-6"), source, NOW + MINUTE)
+    assert not standstills.of(R.key)
+
+
+def test_standstill_counts_from_the_first_reading_of_its_position() -> None:
+    standstills, later = Standstills(), NOW + MINUTE
+    assert not standstills.note(replace(R, executed_gtid_set="0-1-4"), R, P, NOW)
+    assert standstills.note(R, R, replace(P, reading=replace(P.reading, last_seen_time=later)), later)

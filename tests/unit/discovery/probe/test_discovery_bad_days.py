@@ -1,0 +1,265 @@
+"""The real prober against servers that misbehave: each probe ends in time, with a reason, and nothing breaks."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import socket
+import threading
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import contextmanager, suppress
+from datetime import timedelta
+
+import pytest
+
+from lab.eventually import eventually
+from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
+from services.discovery.core.scheduling.schedule import Pool, Rank, Slot
+from services.discovery.probe.operator_queries import OperatorQueries
+from services.discovery.probe.prober import PymysqlProber
+from services.shared.mysql.connect import ConnectionSettings
+from services.shared.mysql.gtid import MysqlGtidSet
+from services.shared.runtime.clock import SteadyClock
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+from services.shared.topology.reading import FailureKind, SuspicionCause
+from tests.support.mysql_stand_in import mysql_stand_in
+from tests.unit.discovery.probe.test_discovery_probe import UUID, Server
+
+DEADLINE = timedelta(seconds=2)
+ROUTINE, SUSPECT = Slot(Pool.ROUTINE, Rank.LEAF), Slot(Pool.SUSPECT, Rank.LEAF)
+CONNECTION = ConnectionSettings("user", "", connect_timeout=timedelta(seconds=30), read_timeout=timedelta(seconds=30))
+SIZES = {Pool.BURST: 1, Pool.PRIMARY: 1, Pool.ROUTINE: 2, Pool.SUSPECT: 2}
+
+
+class Signals(list[tuple[InstanceKey, SuspicionCause]]):
+    """What the prober signalled."""
+
+    def __call__(self, key: InstanceKey, cause: SuspicionCause) -> None:
+        self.append((key, cause))
+
+
+@pytest.fixture
+def signals() -> Signals:
+    return Signals()
+
+
+@pytest.fixture
+async def prober(signals: Signals, caplog: pytest.LogCaptureFixture) -> AsyncIterator[PymysqlProber]:
+    made = PymysqlProber(CONNECTION, SIZES, SteadyClock(), signals)
+    yield made
+    await made.close()
+    assert [record for record in caplog.records if record.levelno >= logging.ERROR] == []
+
+
+async def probe(
+    prober: PymysqlProber, key: InstanceKey, slot: Slot = ROUTINE, deadline: timedelta = DEADLINE
+) -> ProbeResult:
+    return await prober.probe(key, ProbeDepth.FULL, deadline, slot, lambda: None)
+
+
+@contextmanager
+def listener(behave: Callable[[socket.socket], None]) -> Iterator[InstanceKey]:
+    """Something that listens, and does the same to every client until the block ends."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        clients: list[socket.socket] = []
+
+        def serve(client: socket.socket) -> None:
+            with suppress(OSError):
+                behave(client)
+
+        def accept() -> None:
+            with suppress(OSError):
+                while True:
+                    client, _ = server.accept()
+                    clients.append(client)
+                    threading.Thread(target=serve, args=(client,), daemon=True).start()
+
+        accepting = threading.Thread(target=accept)
+        accepting.start()
+        try:
+            yield InstanceKey("127.0.0.1", server.getsockname()[1])
+        finally:
+            server.shutdown(socket.SHUT_RDWR)
+            accepting.join(10)
+            for client in clients:
+                client.close()
+
+
+def packet(payload: bytes, number: int = 0) -> bytes:
+    return len(payload).to_bytes(3, "little") + bytes([number]) + payload
+
+
+def refusal(number: int, text: str) -> bytes:
+    return packet(b"\xff" + number.to_bytes(2, "little") + b"#HY000" + text.encode())
+
+
+def silent(client: socket.socket) -> None:
+    client.recv(1)
+
+
+def trickling(client: socket.socket) -> None:
+    for byte in packet(b"\x0a8.4.2" + b"x" * 10_000):
+        client.sendall(bytes([byte]))
+        if not threading.Event().wait(0.05) and client.fileno() < 0:
+            return
+
+
+def saying(data: bytes) -> Callable[[socket.socket], None]:
+    def say(client: socket.socket) -> None:
+        client.sendall(data)
+        client.shutdown(socket.SHUT_WR)
+
+    return say
+
+
+@pytest.mark.parametrize(
+    ("behave", "kind", "number"),
+    [
+        pytest.param(silent, FailureKind.TIMEOUT, 0, id="accepts_and_never_answers"),
+        pytest.param(trickling, FailureKind.TIMEOUT, 0, id="trickles_bytes"),
+        pytest.param(saying(b"SSH-2.0-OpenSSH_9.2\r\n" + b"x" * 2_000_000), FailureKind.NOT_MYSQL, 0, id="ssh"),
+        pytest.param(saying(packet(b"\x09old")), FailureKind.NOT_MYSQL, 0, id="garbage_in_a_packet"),
+        pytest.param(saying(refusal(1040, "Too many connections")), FailureKind.SATURATED, 1040, id="full"),
+        pytest.param(saying(refusal(1130, "Host not allowed")), FailureKind.ACCESS_DENIED, 1130, id="host_refused"),
+        pytest.param(saying(refusal(1129, "Host blocked")), FailureKind.ACCESS_DENIED, 1129, id="host_blocked"),
+        pytest.param(saying(refusal(3955, "Blocked")), FailureKind.ACCESS_DENIED, 3955, id="too_many_failed_logins"),
+        pytest.param(saying(refusal(4151, "Locked")), FailureKind.ACCESS_DENIED, 4151, id="locked_on_mariadb"),
+        pytest.param(saying(b""), FailureKind.LOST, None, id="hangs_up"),
+    ],
+)
+async def test_listener_that_is_no_healthy_server_is_a_failure_with_a_reason(
+    prober: PymysqlProber, behave: Callable[[socket.socket], None], kind: FailureKind, number: int | None
+) -> None:
+    with listener(behave) as key:
+        result = await probe(prober, key)
+        assert isinstance(result.outcome, ProbeFailure)
+        assert result.outcome.kind is kind
+        assert result.outcome.problem
+        assert number in (None, result.outcome.number)
+        assert result.latency < DEADLINE * 2
+
+
+async def test_name_without_address_is_told_from_a_host_that_is_down(prober: PymysqlProber) -> None:
+    unknown = await probe(prober, InstanceKey("no-such-host.invalid", 3306), deadline=timedelta(seconds=20))
+    assert isinstance(unknown.outcome, ProbeFailure)
+    assert (unknown.outcome.kind, unknown.outcome.number) == (FailureKind.NAME_NOT_RESOLVED, 2005)
+    with socket.create_server(("127.0.0.1", 0)) as gone:
+        key = InstanceKey("127.0.0.1", gone.getsockname()[1])
+    closed = await probe(prober, key)
+    assert isinstance(closed.outcome, ProbeFailure)
+    assert (closed.outcome.kind, closed.outcome.number) == (FailureKind.UNREACHABLE, 111)
+
+
+@pytest.mark.parametrize("number", [1820, 1862])
+async def test_expired_password_is_an_account_refused(prober: PymysqlProber, number: int) -> None:
+    answers = Server()
+    answers.replaced["SET SESSION"] = (number, "Your password has expired")
+    with mysql_stand_in(answers) as server:
+        outcome = (await probe(prober, server.key)).outcome
+    assert isinstance(outcome, ProbeFailure)
+    assert (outcome.kind, outcome.number) == (FailureKind.ACCESS_DENIED, number)
+
+
+@pytest.mark.parametrize("intervals", [0, 100_000])
+async def test_set_of_any_size_is_read(prober: PymysqlProber, intervals: int) -> None:
+    spans = ":".join(str(number * 2) for number in range(1, intervals + 1))
+    executed = f"{UUID}:{spans}" if intervals else ""
+    answers = Server()
+    answers.replaced["SELECT @@GLOBAL.read_only"] = [
+        {"read_only": "0", "super_read_only": "0", "executed": executed}
+    ]  # fmt: skip
+    with mysql_stand_in(answers) as server:
+        outcome = (await probe(prober, server.key, deadline=timedelta(seconds=20))).outcome
+    assert isinstance(outcome, Instance)
+    assert outcome.executed_gtid_set == executed
+    assert outcome.gtid_read_time is not None  # An empty set is empty, not unknown.
+    assert MysqlGtidSet.parse(outcome.executed_gtid_set).count() == intervals
+
+
+async def test_text_of_four_megabytes_is_cut(prober: PymysqlProber) -> None:
+    answers = Server()
+    text = "x" * 4_000_000
+    answers.replaced["SHOW REPLICA STATUS"] = [
+        {"Source_Host": "p", "Source_Port": "3306", "Last_IO_Errno": "2003", "Last_IO_Error": text}
+    ]
+    answers.replaced["SHOW REPLICAS"] = (1227, text)
+    with mysql_stand_in(answers) as server:
+        result = await probe(prober, server.key, deadline=timedelta(seconds=20))
+    assert isinstance(result.outcome, Instance)
+    assert [len(channel.io_error) for channel in result.outcome.channels] == [1024]
+    assert [len(gap.problem) for gap in result.gaps] == [1024]
+
+
+async def test_hung_servers_fill_their_pool_and_no_other(prober: PymysqlProber) -> None:
+    reached = threading.Event()
+
+    def told(client: socket.socket) -> None:
+        reached.set()
+        client.recv(1)
+
+    with listener(silent) as first, listener(silent) as second, listener(told) as third:
+        long = timedelta(seconds=60)
+        hung = [asyncio.create_task(probe(prober, key, SUSPECT, long)) for key in (first, second, third)]
+        await eventually(lambda: _pool_usage(prober, Pool.SUSPECT) == (2, 1), within=10)
+        with mysql_stand_in(Server()) as server:
+            assert isinstance((await probe(prober, server.key, ROUTINE)).outcome, Instance)
+        prober.prioritize(third, Slot(Pool.BURST, Rank.PRIMARY))  # Somebody waits for it now: it begins at once.
+        await eventually(reached.is_set, within=10)
+        assert _pool_usage(prober, Pool.BURST) == (1, 0)
+        assert _pool_usage(prober, Pool.SUSPECT) == (2, 0)
+        for key in (first, second, third):
+            prober.forget(key)
+        outcomes = [(await asyncio.wait_for(task, 20)).outcome for task in hung]
+        assert all(isinstance(outcome, ProbeFailure) for outcome in outcomes)
+    await eventually(lambda: _pool_usage(prober, Pool.SUSPECT) == (0, 0), within=10)
+
+
+async def test_servers_that_begin_to_hang_do_not_hold_up_the_others_of_their_pool(prober: PymysqlProber) -> None:
+    with listener(silent) as first, listener(silent) as second, mysql_stand_in(Server()) as server:
+        hung = [asyncio.create_task(probe(prober, key, ROUTINE, timedelta(seconds=60))) for key in (first, second)]
+        await eventually(lambda: prober.pools()[Pool.ROUTINE].running == 0, within=10)
+        assert isinstance((await probe(prober, server.key, ROUTINE)).outcome, Instance)
+        assert not any(task.done() for task in hung)
+        for key in (first, second):
+            prober.forget(key)
+        await asyncio.wait(hung, timeout=20)
+
+
+def _pool_usage(prober: PymysqlProber, pool: Pool) -> tuple[int, int]:
+    state = prober.pools()[pool]
+    return state.running, state.waiting
+
+
+async def test_deadline_ends_a_probe_and_gives_its_place_back(prober: PymysqlProber) -> None:
+    with listener(silent) as key:
+        result = await probe(prober, key, deadline=timedelta(milliseconds=200))
+        assert isinstance(result.outcome, ProbeFailure)
+        assert result.outcome.kind is FailureKind.TIMEOUT
+        await eventually(lambda: _pool_usage(prober, Pool.ROUTINE) == (0, 0), within=10)
+
+
+async def test_idle_connection_that_ends_is_a_signal_with_its_cause(prober: PymysqlProber, signals: Signals) -> None:
+    with mysql_stand_in(Server()) as server:
+        assert isinstance((await probe(prober, server.key)).outcome, Instance)
+        assert signals == []
+    await eventually(lambda: signals, within=10)
+    assert signals == [(server.key, SuspicionCause.CONNECTION_CLOSED)]
+
+
+async def test_server_that_is_forgotten_while_an_operators_query_connects_ends_the_query() -> None:
+    answers = Server()
+    answers.replaced["SELECT 'east'"] = [{"x": "east"}]
+    queries = OperatorQueries(ConnectionSettings("user", "", read_timeout=timedelta(seconds=30)), threads=1)
+    with mysql_stand_in(lambda sql: answers("hang" if sql.startswith("SET SESSION") else sql)) as server:
+        answers.hang = {"hang"}
+        asked = asyncio.create_task(queries.ask(server.key, {"data_center": "SELECT 'east'"}))
+        await eventually(lambda: server.statements and server.statements[-1].startswith("SET SESSION"), within=10)
+        queries.forget(server.key)
+        (gap,) = (await asyncio.wait_for(asked, 10)).gaps
+        assert gap.what == "data_center"
+        answers.hang = set()
+        answers.released.set()
+        found = await queries.ask(server.key, {"data_center": "SELECT 'east'"})
+        assert [dict(row) for row in found.rows["data_center"]] == [{"x": "east"}]
+        await queries.close()

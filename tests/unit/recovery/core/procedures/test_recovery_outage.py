@@ -1,0 +1,75 @@
+"""When the stated outage begins and ends: with commits that wait for a replica, and after the loss of a leader."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+
+import pytest
+
+from services.recovery.core.model.operations import SetSemiSync
+from services.recovery.core.model.recovery import Recovery
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
+from services.recovery.core.procedures.outage import record_outage
+from services.recovery.core.procedures.run import Run
+from services.recovery.core.servers.record import ClusterRecord
+from services.recovery.core.steps.repoint import BacklogResult
+from services.shared.topology.server import SemiSync
+from tests.support.recovery.topologies import CLUSTER, NOW, P, cluster_of, primary, replica
+
+SECOND = timedelta(seconds=1)
+
+
+@pytest.mark.parametrize(("receiving", "outage"), [("", 2 * SECOND), ("b", 3 * SECOND), ("bc", None)])
+def test_replica_that_is_still_receiving_ends_no_outage(receiving: str, outage: timedelta | None) -> None:
+    a, b, c = (replica(name, semi_sync=SemiSync(replica_enabled=True)) for name in "abc")
+    promote = Step(1, StepKind.PROMOTE, a.key, operations=(SetSemiSync(source=True),), state=StepState.DONE)
+    publish = Step(2, StepKind.PUBLISH, a.key, state=StepState.DONE, start_time=NOW, elapsed=SECOND)
+    repoints = [
+        replace(publish, number=3, kind=StepKind.REPOINT, instance=b.key, elapsed=2 * SECOND),
+        replace(publish, number=4, kind=StepKind.REPOINT, instance=c.key, elapsed=3 * SECOND),
+    ]
+    steps, cluster = (promote, publish, *repoints), cluster_of(primary(), a, b, c)
+    recovery = Recovery("r", RecoveryKind.DEAD_PRIMARY, CLUSTER, P, successor=a.key, failure_time=NOW, steps=steps)
+    run = Run(recovery, cluster, SECOND)
+    run.snapshot = cluster.snapshot
+    for step, name in zip(repoints, "bc", strict=True):
+        if name in receiving:
+            run.learn(step, BacklogResult(step.number, StepState.DONE))
+
+    record_outage(run, held_up=timedelta())
+
+    assert (run.recovery.outage, run.recovery.outage_open) == (outage, outage is None)
+
+
+@pytest.mark.parametrize(
+    ("interrupted", "resumed_s", "serving", "outage_s"),
+    [
+        pytest.param(StepKind.BLOCK, 20, "", 22, id="blocked"),
+        pytest.param(StepKind.BLOCK, 20, "p", None, id="still-writable"),
+        pytest.param(StepKind.BLOCK, 1, "p", 3, id="still-writable-after-a-quick-election"),
+        pytest.param(StepKind.REPOINT, 20, "a", 1, id="re-pointed"),
+        pytest.param(StepKind.REPOINT, 20, "", 22, id="not-re-pointed"),
+    ],
+)
+def test_time_without_a_leader_counts_only_if_no_server_could_commit(
+    interrupted: StepKind, resumed_s: int, serving: str, outage_s: int | None
+) -> None:
+    a, b = (replica(name, semi_sync=SemiSync(replica_enabled=True)) for name in "ab")
+    resumed, cluster = NOW + resumed_s * SECOND, cluster_of(primary(), a, b)
+    block = Step(1, StepKind.BLOCK, P, state=StepState.DONE, start_time=NOW)
+    promote = Step(3, StepKind.PROMOTE, a.key, operations=(SetSemiSync(source=True),), state=StepState.DONE)
+    publish = Step(4, StepKind.PUBLISH, a.key, state=StepState.DONE, start_time=resumed, elapsed=SECOND)
+    repoint = replace(publish, number=5, kind=StepKind.REPOINT, instance=b.key, elapsed=2 * SECOND)
+    lost = Step(2, interrupted, P if interrupted is StepKind.BLOCK else b.key, state=StepState.UNKNOWN, start_time=NOW)
+    if interrupted is StepKind.REPOINT:
+        record = ClusterRecord(CLUSTER, "", a.key, a.server_uuid, 2, publish_time=NOW + SECOND, recovery_id="r")
+        cluster = replace(cluster, record=record)
+    steps = (block, lost, promote, publish, repoint)
+    run = Run(Recovery("r", RecoveryKind.SWITCHOVER, CLUSTER, P, successor=a.key, steps=steps), cluster, SECOND)
+    run.snapshot = cluster.snapshot
+    run.served_times = {key: resumed for name, key in (("p", P), ("a", a.key)) if name == serving}
+
+    record_outage(run, held_up=timedelta())
+
+    assert run.recovery.outage == (outage_s and outage_s * SECOND)

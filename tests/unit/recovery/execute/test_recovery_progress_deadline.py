@@ -1,0 +1,64 @@
+"""How long an applier is waited for."""
+
+from __future__ import annotations
+
+import pytest
+
+from services.recovery.core.engine.machine import RecoveryMachine
+from services.recovery.core.model.step import StepKind
+from services.recovery.core.steps.applier import ApplierCommand
+from services.recovery.core.steps.command import Command
+from services.recovery.execute.waiting import ProgressDeadline
+from tests.support.recovery.driven import Journal, drive
+from tests.support.recovery.topologies import NOW
+from tests.unit.recovery.core.engine.test_recovery_machine import fleet_of_three, recovery
+from tests.unit.recovery.core.procedures.test_recovery_switchover import fleet_of_three as healthy_fleet
+from tests.unit.recovery.core.procedures.test_recovery_switchover import recovery as switchover
+
+SEEN = ((1.0, "1-5"), (9.0, "1-6"), (18.0, "1-6"), (19.0, "1-6"))
+"""When the applier was looked at, and what it had applied."""
+
+
+@pytest.mark.parametrize(("lasting", "left"), [(True, [10, 10, 1, 0]), (False, [9, 1, 0, 0])])
+def test_time_begins_anew_with_progress_only_where_it_may(lasting: bool, left: list[float]) -> None:
+    progress_deadline = ProgressDeadline(10, 0, lasting=lasting)
+    found = []
+    for now, reached in SEEN:
+        progress_deadline.note(reached, now)
+        found.append(progress_deadline.left_s(now))
+    assert found == left
+    assert progress_deadline.over == ("nothing was applied for 10 s" if lasting else "not within 10 s")
+
+
+def test_progress_does_not_last_for_ever_where_another_replica_can_be_promoted() -> None:
+    progress_deadline = ProgressDeadline(10, 0, lasting=True, longest_s=15)
+    left = []
+    for now in (4, 8, 12, 16):
+        progress_deadline.note(now, now)
+        left.append(progress_deadline.left_s(now))
+    assert left == [10, 7, 3, 0]
+    assert progress_deadline.over == "not within 15 s, and another replica can be promoted"
+
+
+def test_applier_that_gets_on_no_more_is_told_once() -> None:
+    progress_deadline = ProgressDeadline(10, 0, lasting=True)
+    told = []
+    for now, reached in ((0.5, "1-5"), (1.4, "1-6"), (2.3, "1-6"), (2.5, "1-6"), (9.0, "1-6")):
+        progress_deadline.note(reached, now)
+        told.append(progress_deadline.stalls(now))
+    assert told == [False, False, False, True, False]
+
+
+def test_successor_of_a_dead_primary_is_waited_for_as_long_as_it_gets_on() -> None:
+    found: dict[StepKind, bool] = {}
+
+    def note(command: Command) -> None:
+        if isinstance(command, ApplierCommand):
+            found.setdefault(command.step.kind, command.lasting)
+
+    machine, fleet = RecoveryMachine(recovery()), fleet_of_three()
+    drive(machine, machine.start(fleet.snapshot(), NOW), Journal(machine.recovery), fleet, before=note)
+    assert found[StepKind.APPLY]
+    machine, fleet = RecoveryMachine(switchover()), healthy_fleet()
+    drive(machine, machine.start(fleet.snapshot(), NOW), Journal(machine.recovery), fleet, before=note)
+    assert not found[StepKind.CATCH_UP]

@@ -1,0 +1,359 @@
+"""The verdict is healthy only with evidence, and names what would prevent a failover."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition, LostDataCenter
+from primacy.consensus.v1.consensus_pb2 import GetStatusResponse
+from primacy.consensus.v1.registry_pb2 import Setting
+from primacy.recovery.v1 import health_pb2 as pb
+from primacy.recovery.v1 import node_report_pb2
+
+from lab.nodes.registry_items import policy_item
+from services.recovery.api.recovery_server import HealthServicer
+from services.recovery.clients.nodes import hook_problems
+from services.recovery.controller.loop import RecoveryApp
+from services.recovery.core.advice.problem import Problem
+from services.recovery.core.model.hooks import Hook, HookPoint, Hooks, RunProgram
+from services.recovery.core.servers.record import ClusterRecord
+from services.recovery.health.accounts import ReplicationUser, account_problems
+from services.recovery.health.budget import Budget
+from services.recovery.health.group import GroupView, why_blind
+from services.recovery.health.monitor import HealthMonitor
+from services.recovery.health.readiness import login_failed
+from services.recovery.health.sentences import Sentence
+from services.recovery.health.verdict import OF_ANALYSIS, cluster_health, fleet_health
+from services.shared.advice.advice import Advice, WaitUntil, by_hand
+from services.shared.advice.convert import advice_to_proto
+from services.shared.registry.items import FLEET
+from services.shared.registry.policy import LossRule, Mode, WithoutObservers
+from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
+from services.shared.topology.findings import FindingKind
+from services.shared.topology.instance import PromotionRule
+from services.shared.topology.server import SemiSync
+from services.shared.topology.snapshot import TopologySnapshot
+from tests.support.recovery.fleet import FakeFleet
+from tests.support.recovery.node import FINDING, Node
+from tests.support.recovery.topologies import (
+    ACKER,
+    CLUSTER,
+    NOW,
+    READ,
+    SEMI_SYNC,
+    UNREADABLE,
+    P,
+    key,
+    mariadb_primary,
+    mariadb_replica,
+    primary,
+    record_of,
+    replica,
+    snapshot,
+    uuid,
+)
+
+
+def report(node: str, **changes: Any) -> node_report_pb2.NodeReport:
+    fields: dict[str, Any] = {"has_readings": True, "state_digest": "aa", "checked_cluster_ids": [CLUSTER], **changes}
+    return node_report_pb2.NodeReport(node=node, **fields)
+
+
+class Scene:
+    """A healthy cluster and a group of two nodes, as node1 knows them."""
+
+    def __init__(self, semi_sync: SemiSync = SEMI_SYNC) -> None:
+        replicas = [replica(name, io_state=ThreadState.ON, semi_sync=ACKER) for name in "ab"]
+        servers = (primary(reading=READ, semi_sync=semi_sync), *replicas)
+        self.node, self.now = Node(FakeFleet(*servers)), NOW
+        self.state = self.node.node_state
+        self.state.replace_topology(snapshot(*servers))
+        self.state.change_primaries([ClusterRecord(CLUSTER, "shop", P, uuid(1), 1)], first=True)
+        proven = [Condition(type=kind, status=Condition.STATUS_TRUE) for kind in OF_ANALYSIS]
+        self.state.change_conditions([ClusterConditions(cluster_id=CLUSTER, conditions=proven)], first=True)
+        status = GetStatusResponse(quorum_have=2, quorum_need=2)
+        self.view = GroupView(report("node1", holds_lease=True), status, {"node2": report("node2")})
+        self.monitor = HealthMonitor(self.node.app, lambda: self.view, lambda: self.now)
+
+    async def verdict(self, after_s: float = 0) -> int:
+        self.now += timedelta(seconds=after_s)
+        await self.monitor.refresh()
+        return self.monitor.fleet.verdict
+
+    @property
+    def ready(self) -> Condition:
+        return self.monitor.clusters[CLUSTER].conditions[-1]
+
+
+@pytest.mark.parametrize(
+    ("semi_sync", "policy", "reason"),
+    [
+        (SemiSync(source_enabled=False), {"loss_rule": LossRule.LOSSLESS}, "failover-refused"),
+        (SEMI_SYNC, {"loss_rule": LossRule.LOSSLESS}, "silent-primary-refused"),
+        (SEMI_SYNC, {"loss_rule": LossRule.BOUNDED, "max_lost_transactions": 5}, "silent-primary-refused"),
+        (replace(SEMI_SYNC, timeout=timedelta(days=1)), {"loss_rule": LossRule.LOSSLESS}, ""),
+        (SEMI_SYNC, {"fence_required": True}, "no-fencing-hook"),
+        (SEMI_SYNC, {"promotion_ignore_hosts": (".",)}, "failover-refused"),
+        (SEMI_SYNC, {"min_observers": 3, "without_observers": WithoutObservers.WAIT}, "observers"),
+    ],
+)
+async def test_policy_that_would_refuse_shows_at_once(semi_sync: SemiSync, policy: dict[str, Any], reason: str) -> None:
+    scene = Scene(semi_sync)
+    assert await scene.verdict() == pb.VERDICT_HEALTHY
+    scene.node.apply_registry(policy_item(FLEET, **policy))
+    assert await scene.verdict() == (pb.VERDICT_PENDING if reason else pb.VERDICT_HEALTHY)
+    assert scene.ready.reason == reason
+
+
+async def test_advice_starts_no_replica_while_all_of_them_run() -> None:
+    scene = Scene(replace(SEMI_SYNC, clients=5))
+    scene.node.apply_registry(policy_item(FLEET, loss_rule=LossRule.LOSSLESS))
+    await scene.verdict()
+    assert scene.ready.reason == "failover-refused"
+    assert "check that each one is monitored" in str(scene.ready.advice)
+
+
+@pytest.mark.parametrize("has_account", [True, False])
+async def test_primary_that_could_not_rejoin_is_noted_without_an_alarm(has_account: bool) -> None:
+    scene = Scene()
+    replicas = (mariadb_replica(name, io_state=ThreadState.ON) for name in "ab")
+    scene.state.replace_topology(snapshot(server := mariadb_primary(reading=READ), *replicas))
+    scene.state.change_primaries([record_of(server)], first=True)
+    app = RecoveryApp(replace(scene.node.app.node, has_replication_account=has_account))
+    scene.monitor = HealthMonitor(app, lambda: scene.view, lambda: scene.now)
+    assert await scene.verdict() == pb.VERDICT_HEALTHY
+    assert (Sentence.COULD_NOT_REJOIN(server="p") in scene.monitor.clusters[CLUSTER].story.why) is not has_account
+
+
+MISSING_HOOK = Hooks((Hook(HookPoint.PRE_FAILOVER, "vip", RunProgram(("/missing/vip",))),))
+
+
+@pytest.mark.parametrize(
+    ("peer", "verdict", "summary"),
+    [
+        (None, pb.VERDICT_WARNING, "node2 does not respond"),
+        (report("node2", version="2"), pb.VERDICT_WARNING, "node2 runs 2"),
+        (report("node2", mode="observe"), pb.VERDICT_WARNING, "node2 in mode observe"),
+        (report("node2", state_digest="bb"), pb.VERDICT_CRITICAL, "states differ"),
+        (report("node2", state_digest="bb", applied_index=9), pb.VERDICT_HEALTHY, "healthy"),
+        (report("node2", checked_cluster_ids=[]), pb.VERDICT_UNKNOWN, "node2 has not checked"),
+        (report("node2", checked_cluster_ids=[CLUSTER, "c2"]), pb.VERDICT_UNKNOWN, "node1 does not know"),
+        (
+            report("node2", login_problems={CLUSTER: login_failed("node2", P, "denied", None)}),
+            pb.VERDICT_WARNING,
+            "denied",
+        ),
+        (report("node2", problems=hook_problems("node2", MISSING_HOOK)), pb.VERDICT_WARNING, "/missing/vip"),
+    ],
+)
+async def test_evidence_of_another_node_counts(
+    peer: node_report_pb2.NodeReport | None, verdict: int, summary: str
+) -> None:
+    scene = Scene()
+    scene.view = replace(scene.view, peers={"node2": peer})
+    await scene.verdict()
+    assert await scene.verdict(after_s=5) == verdict
+    assert summary in scene.monitor.fleet.summary
+
+
+def test_budget_is_spent_by_the_cost_of_work() -> None:
+    budget = Budget(iter([0.0, 0.3, 0.3, 100.0]).__next__)
+    with budget.charged():
+        assert budget.exceeds()
+    assert budget.exceeds()
+    with budget.charged():
+        assert budget.exceeds()
+    assert not budget.exceeds()
+
+
+async def test_problem_of_a_cluster_that_was_not_assessed_yet_has_advice() -> None:
+    advice = await Scene().monitor.advise([(CLUSTER, Problem(FindingKind.TRANSACTIONS_LOST, P))])
+    assert advice == [Advice.of(WaitUntil("primacy has read its cluster"))]
+
+
+async def test_lost_data_centre_is_critical() -> None:
+    scene = Scene()
+    scene.view = replace(scene.view, lost_data_centers=[LostDataCenter(name="east")])
+    await scene.verdict()
+    assert await scene.verdict(after_s=5) == pb.VERDICT_CRITICAL
+
+
+async def test_old_readings_prove_nothing() -> None:
+    scene = Scene()
+    await scene.verdict()
+    scene.view = replace(scene.view, blindness=why_blind("node1", (), timedelta(seconds=16)))
+    await scene.verdict()
+    assert {condition.status for condition in scene.monitor.clusters[CLUSTER].conditions} == {Condition.STATUS_UNKNOWN}
+
+
+async def test_mode_advise_is_accepted_and_the_off_switch_is_not() -> None:
+    scene = Scene()
+    scene.node.apply_registry(policy_item(FLEET, mode=Mode.ADVISE))
+    assert await scene.verdict() == pb.VERDICT_HEALTHY
+    assert (scene.ready.status, scene.ready.accepted) == (Condition.STATUS_FALSE, "the mode is advise")
+    scene.node.apply_registry(policy_item(FLEET, mode=Mode.ACT), Setting(name="recoveries", value="off"))
+    assert await scene.verdict() == pb.VERDICT_PENDING
+    assert scene.ready.reason == "recoveries-off"
+
+
+async def test_changed_cluster_is_not_ready_while_its_rehearsal_waits_for_a_failover_elsewhere() -> None:
+    scene = Scene()
+    await scene.verdict()
+    scene.node.find(replace(FINDING, cluster_id="other", instance=key("other"), detect_time=scene.now))
+    scene.state.change_topology(2, [replica("c")], (), (), ())
+    assert await scene.verdict() == pb.VERDICT_PENDING
+    assert not scene.monitor.clusters[CLUSTER].HasField("rehearsal")
+    assert await scene.verdict(after_s=3) == pb.VERDICT_HEALTHY
+
+
+@pytest.mark.parametrize(("name", "reason"), [("a", "failover-refused"), ("c", "not-rehearsed")])
+async def test_refusal_stands_until_the_next_rehearsal_only_for_the_same_servers(name: str, reason: str) -> None:
+    scene = Scene()
+    scene.state.change_topology(2, [replica(host, promotion_rule=PromotionRule.MUST_NOT) for host in "ab"], (), (), ())
+    await scene.verdict()
+    scene.node.find(replace(FINDING, cluster_id="other", instance=key("other"), detect_time=scene.now))
+    scene.state.change_topology(3, [replica(name, promotion_rule=PromotionRule.MUST_NOT)], (), (), ())
+    await scene.verdict()
+    assert scene.ready.reason == reason
+
+
+async def test_rehearsal_stands_through_the_failed_probes_of_a_replica() -> None:
+    scene, down = Scene(), replica("b", reading=UNREADABLE)
+    scene.state.change_topology(2, [down], (), (), ())
+    await scene.verdict()
+    scene.node.find(replace(FINDING, cluster_id="other", instance=key("other"), detect_time=scene.now))
+    scene.state.change_topology(3, [down], (), (), ())
+    await scene.verdict()
+    assert scene.monitor.clusters[CLUSTER].rehearsal.successor == "a:3306"
+
+
+async def test_watch_removes_a_forgotten_cluster_and_no_cluster_is_not_healthy() -> None:
+    scene = Scene()
+    watch = scene.monitor.watch()
+    assert [cluster.name for cluster in (await anext(watch)).changed] == ["shop"]
+    await scene.verdict(after_s=1)
+    scene.state.replace_topology(TopologySnapshot())
+    await scene.verdict()
+    assert list((await anext(watch)).removed_cluster_ids) == [CLUSTER]
+    assert await scene.verdict(after_s=5) == pb.VERDICT_UNKNOWN
+    await watch.aclose()
+
+
+async def test_watch_has_the_story_by_default_and_the_conditions_on_request() -> None:
+    servicer = HealthServicer(
+        Scene().monitor, str, lambda _: asyncio.sleep(0), lambda _: asyncio.Future(), lambda _: asyncio.sleep(0)
+    )
+
+    basic = await anext(servicer.WatchHealth(pb.WatchHealthRequest(), None))
+    full = await anext(servicer.WatchHealth(pb.WatchHealthRequest(view=pb.HEALTH_VIEW_FULL), None))
+
+    assert (basic.changed[0].name, basic.changed[0].story) == ("shop", full.changed[0].story)
+    assert not [*basic.fleet.conditions, *basic.changed[0].conditions]
+    assert len(full.changed[0].conditions) == 6
+
+
+@pytest.mark.parametrize(
+    ("changes", "reason"),
+    [
+        ({"sql_delay": timedelta(hours=1), "executed": 50}, ""),
+        ({"log_bin": False}, "replica-would-be-lost"),
+        ({"log_bin": False, "promotion_rule": PromotionRule.MUST_NOT}, ""),
+        ({"gtid_positioning": False}, "replica-would-be-lost"),
+        ({"server_id": replica("a").server_id}, "replica-would-be-lost"),
+    ],
+)
+@pytest.mark.parametrize("received", [90, 100, 110])
+async def test_lost_replica_counts_in_any_order_of_readings(
+    changes: dict[str, Any], reason: str, received: int
+) -> None:
+    scene = Scene()
+    replicas = [
+        replica(name, count, io_state=ThreadState.ON, read_position=BinlogPosition("binlog.000001", count), **more)
+        for name, count, more in (("a", 100, {}), ("b", received, changes))
+    ]
+    scene.state.change_topology(2, replicas, (), (), ())
+    await scene.verdict()
+    assert scene.ready.reason == reason, scene.ready
+
+
+async def test_second_obstacle_becomes_an_alarm_of_its_own() -> None:
+    scene = Scene()
+    scene.node.apply_registry(Setting(name="recoveries", value="off"))
+    await scene.verdict()
+    scene.node.apply_registry(policy_item(FLEET, fence_required=True))
+    for is_pending in (True, False):
+        await scene.verdict(after_s=60)
+        assert (scene.ready.further_causes[-1].reason, scene.ready.further_causes[-1].pending) == (
+            "no-fencing-hook",
+            is_pending,
+        )
+
+
+REPL = ReplicationUser("repl", "aaaa", password_age_s=900, connection_age_s=500)
+ROTATED = REPL._replace(password_age_s=5)
+
+
+@pytest.mark.parametrize(
+    ("on_primary", "on_candidate", "reasons"),
+    [
+        pytest.param([REPL], [REPL._replace(digest=None)], [], id="salted"),
+        pytest.param([REPL, ROTATED], [REPL], [], id="account-for-a-new-host"),
+        pytest.param([ROTATED], [REPL], ["replication-password-changed"], id="rotated"),
+        pytest.param([], [REPL], ["replication-account-unusable"], id="dropped"),
+        pytest.param([REPL], [ReplicationUser("root")], ["replication-account-unusable"], id="only-on-the-primary"),
+        pytest.param([REPL], [REPL._replace(digest="bbbb")], ["replication-password-differs"], id="not-replicated"),
+    ],
+)
+def test_replicas_need_their_account_on_each_candidate(
+    on_primary: list[ReplicationUser], on_candidate: list[ReplicationUser], reasons: list[str]
+) -> None:
+    settings = ChannelSettings(user="repl")
+    servers = [primary(), replica("a", settings=settings), replica("b", settings=settings, log_bin=False)]
+    problems = account_problems(servers, {P: on_primary, key("a"): on_candidate, key("b"): []})
+    assert [problem.reason for problem in problems] == reasons
+
+
+@pytest.mark.parametrize(
+    ("digest", "tls", "settings", "needs_key"),
+    [
+        pytest.param(None, False, ChannelSettings("repl", get_public_key=False), True, id="caching-sha2"),
+        pytest.param("aaaa", False, ChannelSettings("repl", get_public_key=False), False, id="native"),
+        pytest.param(None, True, ChannelSettings("repl", get_public_key=False), False, id="tls"),
+        pytest.param(None, False, ChannelSettings("repl", get_public_key=True), False, id="requests-key"),
+        pytest.param(None, False, ChannelSettings("repl", get_public_key=False, public_key_path="k"), False, id="file"),
+        pytest.param(None, False, ChannelSettings("repl"), False, id="mariadb"),
+    ],
+)
+def test_advice_after_a_new_password_includes_the_key_that_the_next_login_needs(
+    digest: str | None, tls: bool, settings: ChannelSettings, needs_key: bool
+) -> None:
+    servers = [primary(), replica("a", settings=settings, tls=tls)]
+    (problem,) = account_problems(servers, {P: [ROTATED._replace(digest=digest)]})
+    assert ("GET_SOURCE_PUBLIC_KEY" in str(problem.advice)) is needs_key
+
+
+async def test_story_names_the_refused_login_that_hides_whether_writes_work() -> None:
+    scene, evidence = Scene(), f"{P} refuses the account of primacy"
+    conditions = {kind: Condition(type=kind, status=Condition.STATUS_TRUE) for kind in OF_ANALYSIS}
+    unknown = Condition(status=Condition.STATUS_UNKNOWN, reason="no-evidence", instance=str(P))
+    refused = Condition(status=Condition.STATUS_FALSE, reason="prober-refused", instance=str(P), evidence=evidence)
+    refused.advice.CopyFrom(advice_to_proto(by_hand("correct the account")))
+    conditions[Condition.TYPE_WRITABLE].MergeFrom(unknown)
+    conditions[Condition.TYPE_MONITORED].MergeFrom(refused)
+    scene.state.change_conditions([ClusterConditions(cluster_id=CLUSTER, conditions=conditions.values())], first=True)
+    await scene.verdict()
+    story = scene.monitor.clusters[CLUSTER].story
+    assert (story.now, story.action) == (Sentence.WRITES_MAY_FAIL(), "correct the account")
+    assert story.why[0] == Sentence.EVIDENCE(evidence=evidence)
+
+
+def test_summary_of_a_healthy_fleet_counts_the_clusters_without_a_failover() -> None:
+    gate = Condition(
+        type=Condition.TYPE_FAILOVER_READY, status=Condition.STATUS_FALSE, reason="downtime", accepted="ann"
+    )
+    fleet = fleet_health([Condition(status=Condition.STATUS_TRUE)], [cluster_health("id", "shop", [gate])])
+    assert fleet.summary.endswith("are healthy, but 1 has no automatic failover")
