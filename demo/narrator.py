@@ -13,17 +13,17 @@ from rich.console import Console
 from rich.text import Text
 
 from services.ctl.render import Renderer
-from services.ctl.text import Cell, Line, Mood, Span, bad, dim, good, indent, line, printable, strong
+from services.ctl.text import Cell, Line, Span, Style, bad, dim, good, indent, line, printable, strong
 
 COLUMNS: Final = 100
 _HANG: Final = 12
-_STYLES: Final[Mapping[Mood, str]] = {
-    Mood.PLAIN: "",
-    Mood.STRONG: "bold",
-    Mood.DIM: "dim",
-    Mood.GOOD: "green",
-    Mood.WARN: "yellow",
-    Mood.BAD: "bold red",
+_STYLES: Final[Mapping[Style, str]] = {
+    Style.PLAIN: "",
+    Style.STRONG: "bold",
+    Style.DIM: "dim",
+    Style.GOOD: "green",
+    Style.WARN: "yellow",
+    Style.BAD: "bold red",
 }
 
 
@@ -58,7 +58,7 @@ class Narrator:
         with Path(os.devnull).open("w", encoding="utf-8") as nowhere:
             console = Console(file=nowhere, highlight=False, markup=False, emoji=False, width=COLUMNS, record=True)
             for content in self._printed:
-                console.print(Text.assemble(*((printable(span.text), _STYLES[span.mood]) for span in content)))
+                console.print(Text.assemble(*((printable(span.text), _STYLES[span.style]) for span in content)))
             path.parent.mkdir(parents=True, exist_ok=True)
             console.save_svg(str(path), title="primacy")
 
@@ -74,9 +74,9 @@ def fold(text: Line, limit: int, hang: int) -> list[Line]:
     for word in _words(text):
         if used + len(word.text.rstrip()) > limit and used > hang:
             last = lines[-1].pop()
-            lines[-1].append(Span(last.text.rstrip(), last.mood))
+            lines[-1].append(Span(last.text.rstrip(), last.style))
             lines.append([Span(" " * hang)])
-            used, word = hang, Span(word.text.lstrip(), word.mood)
+            used, word = hang, Span(word.text.lstrip(), word.style)
         lines[-1].append(word)
         used += len(word.text)
     return [tuple(content) for content in lines]
@@ -84,4 +84,4 @@ def fold(text: Line, limit: int, hang: int) -> list[Line]:
 
 def _words(text: Line) -> list[Span]:
     """Split a line into words, each with the spaces after it."""
-    return [Span(word, span.mood) for span in text for word in re.findall(r"\s*\S+\s*|\s+", span.text)]
+    return [Span(word, span.style) for span in text for word in re.findall(r"\s*\S+\s*|\s+", span.text)]

@@ -35,7 +35,7 @@ _CRASHES_AT_MOST: Final = 3
 _START_TIMEOUT_S: Final = 120.0
 _STOP_TIMEOUT_S: Final = 20.0
 _SETTINGS_PREFIX: Final = "PRIMACY_"
-_LONGEST_EVENT_BYTES: Final = 1 << 24
+_MAX_EVENT_BYTES: Final = 1 << 24
 
 Report = Callable[[dict[str, Any]], None]
 
@@ -121,7 +121,7 @@ async def _start(fleet: Fleet, directory: Path) -> asyncio.subprocess.Process:
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.PIPE,
         start_new_session=True,
-        limit=_LONGEST_EVENT_BYTES,
+        limit=_MAX_EVENT_BYTES,
     )
 
 

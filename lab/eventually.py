@@ -11,7 +11,7 @@ from typing import Final, TypeVar, overload
 T = TypeVar("T")
 
 _FIRST_PAUSE_S: Final = 0.002
-_LONGEST_PAUSE_S: Final = 0.05
+_MAX_PAUSE_S: Final = 0.05
 
 
 @overload
@@ -68,7 +68,7 @@ async def eventually(
         if time.monotonic() + pause > deadline:
             break
         await asyncio.sleep(pause)
-        pause = min(pause * 1.5, _LONGEST_PAUSE_S)
+        pause = min(pause * 1.5, _MAX_PAUSE_S)
     text = str(message() if callable(message) else message) or "the condition"
     raise AssertionError(f"{text}: not within {within} s; last seen: {seen}") from cause
 

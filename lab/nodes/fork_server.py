@@ -29,7 +29,7 @@ _MODULES: Final = (
 )
 _LATE: Final = ("encodings.idna", "sqlalchemy.dialects.sqlite")
 """What services import when they open their stores."""
-_LARGEST_REQUEST: Final = 1 << 18
+_MAX_REQUEST: Final = 1 << 18
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_KEEPCAPS: Final = 8
 _PR_SET_NAME: Final = 15
@@ -63,7 +63,7 @@ def main() -> None:
                 _tell(report, os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
                 os.close(report)
                 continue
-            text, files, _, _ = socket.recv_fds(requests, _LARGEST_REQUEST, 4)
+            text, files, _, _ = socket.recv_fds(requests, _MAX_REQUEST, 4)
             if not text:
                 return  # Processes that still run end with this one.
             pid = os.fork()

@@ -20,7 +20,7 @@ from typing import Final
 DEVICE: Final = "delay"
 _TUNSETIFF: Final = 0x400454CA
 _IFF_TUN_NO_PI: Final = 0x1001
-_LARGEST_PACKET: Final = 1 << 16
+_MAX_PACKET: Final = 1 << 16
 
 
 def main(delay_s: float) -> None:
@@ -39,7 +39,7 @@ def main(delay_s: float) -> None:
         if 0 in readable:
             return
         if readable:
-            packets.append((time.monotonic() + delay_s, os.read(device, _LARGEST_PACKET)))
+            packets.append((time.monotonic() + delay_s, os.read(device, _MAX_PACKET)))
         while packets and packets[0][0] <= time.monotonic():
             os.write(device, packets.popleft()[1])
 

@@ -26,8 +26,8 @@ _STANDALONE: Final = 0x01
 """Flag in a GTID of MariaDB: the transaction is one statement, without a commit."""
 _COMMITS: Final = frozenset({Kind.XID, Kind.XA_PREPARE, Kind.TRANSACTION_PAYLOAD})
 _AFTER_COMMITS: Final = GTIDS | {Kind.ROTATE, Kind.STOP, Kind.CHECKPOINT}
-_LONGEST_SEARCH: Final = 16 << 20
-_MOST_RUNS: Final = 200
+_MAX_SEARCH: Final = 16 << 20
+_MAX_RUNS: Final = 200
 """Maximum number of intervals in a result. The transactions of a primary are consecutive."""
 
 
@@ -114,7 +114,7 @@ def _events(file: IO[bytes], path: Path, *, checksums: bool) -> Iterator[Event]:
 
 def _has_later_commit(file: IO[bytes]) -> bool:
     """Return whether the rest of a file has a GTID or a commit that names its own offset: then it is not torn here."""
-    offset, rest = file.tell(), file.read(_LONGEST_SEARCH)
+    offset, rest = file.tell(), file.read(_MAX_SEARCH)
     starts = (match.start() for match in re.finditer(rb"(?s)(?=.{4}[\x10\xa2].{14})", rest))
     headers = ((start, HEADER.unpack_from(rest, start)) for start in starts)
     return any(end == (offset + start + size) & 0xFFFFFFFF for start, (_, _, _, size, end, _) in headers)
@@ -149,7 +149,7 @@ class Tail:
 
     def add(self, gtid: Gtid, file: LogFile, begin: int, end: int) -> None:
         first = self._open_runs.pop(gtid, gtid)
-        if first == gtid and len(self.runs) >= _MOST_RUNS:
+        if first == gtid and len(self.runs) >= _MAX_RUNS:
             raise Refused(f"the GTIDs in {file.path} are not consecutive")
         self._open_runs[Gtid(gtid.origin, gtid.number + 1)], self.runs[first] = first, gtid.number
         if self.spans and self.spans[-1][0] is file and self.spans[-1][2] == begin:

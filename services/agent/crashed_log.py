@@ -26,7 +26,7 @@ from services.agent.users import acting_as
 from services.shared.mysql.binlog import ENCRYPTED_MAGIC, GTIDS, HEADER, MAGIC, Gtid, Kind, open_payload
 from services.shared.runtime.private_files import replace_file
 
-LONGEST_TAIL: Final = 16 << 20
+MAX_TAIL: Final = 16 << 20
 """Bytes. A node keeps the tail in memory for an export, and the start of the server waits while it is saved."""
 
 _IN_USE: Final = 0x01
@@ -127,8 +127,8 @@ class CrashedLog:
             raise Refused(f"the transactions that the primary lacks begin in an earlier file, {file.path}")
         if len(tail.spans) > 1 or not self._is_last(file, end):
             raise Refused(f"{file.path} has other events after offset {end}")
-        if end - begin > LONGEST_TAIL:
-            raise Refused(f"the transactions that the primary lacks exceed {LONGEST_TAIL >> 20} MiB")
+        if end - begin > MAX_TAIL:
+            raise Refused(f"the transactions that the primary lacks exceed {MAX_TAIL >> 20} MiB")
         checked = bytearray()
         for events in _grouped(file, begin, end):
             checked += b"".join(event.raw for event in events)
@@ -242,14 +242,14 @@ def _last_kind(payload: bytes) -> int | None:
     """Return the type of the last event in a compressed transaction; None: it is damaged, or too long."""
     try:
         with open_payload(payload) as file:
-            events = file.read(LONGEST_TAIL)
+            events = file.read(MAX_TAIL)
     except ValueError:
         return None
     kind, offset = None, 0
     while offset + HEADER.size <= len(events):
         _, kind, _, size, _, _ = HEADER.unpack_from(events, offset)
         offset += max(size, HEADER.size)
-    return kind if offset == len(events) < LONGEST_TAIL else None
+    return kind if offset == len(events) < MAX_TAIL else None
 
 
 def _is_atomic_ddl(statement: bytes) -> bool:

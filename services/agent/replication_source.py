@@ -28,12 +28,12 @@ from services.shared.mysql.binlog import HEADER, MAGIC, Kind
 
 log = logging.getLogger(__name__)
 
-_LONGEST_PACKET: Final = 0xFFFFFF
-_LONGEST_REQUEST: Final = 8 << 20
+_MAX_PACKET: Final = 0xFFFFFF
+_MAX_REQUEST: Final = 8 << 20
 """The request for the log contains the GTID set of the replica."""
-_LONGEST_LOGIN: Final = 4096
+_MAX_LOGIN: Final = 4096
 _LOGIN_S, _POLL_S = 3.0, 0.1
-_MOST_CLIENTS: Final = 16
+_MAX_CLIENTS: Final = 16
 _CAPABILITIES: Final = 0x1 | 0x200 | 0x800 | 0x2000 | 0x8000 | 0x80000
 """Long password, protocol 4.1, TLS, transactions, secure connection, plugins."""
 _QUIT, _QUERY, _DUMP, _DUMP_GTID = 0x01, 0x03, 0x12, 0x1E
@@ -63,8 +63,8 @@ class _Client:
     def send(self, *payloads: bytes) -> None:
         packets = []
         for payload in payloads:
-            for offset in range(0, len(payload) + 1, _LONGEST_PACKET):
-                part = payload[offset : offset + _LONGEST_PACKET]
+            for offset in range(0, len(payload) + 1, _MAX_PACKET):
+                part = payload[offset : offset + _MAX_PACKET]
                 packets += [len(part).to_bytes(3, "little"), bytes([self._sequence % 256]), part]
                 self._sequence += 1
         self.connection.sendall(b"".join(packets))
@@ -97,7 +97,7 @@ class ReplicationSource:
         self._tls = tls
         self._deadline_s = deadline_s
         self._unserved = threading.Lock()
-        self._clients = threading.Semaphore(_MOST_CLIENTS)
+        self._clients = threading.Semaphore(_MAX_CLIENTS)
         self._listener = listen_at(port)
         self.port: int = self._listener.getsockname()[1]
         self.password = secrets.token_hex(16)  # MySQL accepts 32 characters for a channel.
@@ -126,7 +126,7 @@ class ReplicationSource:
             client.connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._authenticate(client)
             client.connection.settimeout(max(self._deadline_s - time.monotonic(), 0) + _LOGIN_S)
-            while (request := client.receive(_LONGEST_REQUEST))[0] != _QUIT:
+            while (request := client.receive(_MAX_REQUEST))[0] != _QUIT:
                 self._respond(client, request)
         except (EOFError, ConnectionError):
             pass
@@ -142,11 +142,11 @@ class ReplicationSource:
         low, high = _CAPABILITIES & 0xFFFF, _CAPABILITIES >> 16
         details = struct.pack("<I8sxHBHHB10x12sx", 1, salt[:8], low, 33, 2, high, len(salt) + 1, salt[8:])
         client.send(b"\x0a" + version + b"\0" + details + plugin + b"\0")
-        if len(client.receive(_LONGEST_LOGIN)) != 32:
+        if len(client.receive(_MAX_LOGIN)) != 32:
             client.send_error(_ACCESS_DENIED, "TLS is required")
             raise Refused("it does not use TLS")
         client.connection = self._tls.wrap_socket(client.connection, server_side=True)
-        proof = client.receive(_LONGEST_LOGIN)[32:].partition(b"\0")[2]
+        proof = client.receive(_MAX_LOGIN)[32:].partition(b"\0")[2]
         if not hmac.compare_digest(proof[1 : 1 + proof[0]], _scramble(plugin, self.password.encode(), salt)):
             client.send_error(_ACCESS_DENIED, "access denied")
             raise Refused("its password is wrong")

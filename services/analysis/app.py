@@ -19,9 +19,9 @@ from services.analysis.core.analyst import Analyst, TopologyEvent
 from services.analysis.core.changelog import FindingChange, NotWritten, Past, Unwritten
 from services.analysis.core.checks.preflight import report
 from services.analysis.core.description import Explanation, is_listed, place_of, severity_of
-from services.analysis.core.evidence import PeerVerdicts, ProbeRequests
+from services.analysis.core.evidence import PeerVotes, ProbeRequests
 from services.analysis.core.kinds import Notice, Severity
-from services.analysis.core.model import AnalysisLimits, FindingChanges, PeerMessage, Reported, VerdictChanges
+from services.analysis.core.model import AnalysisLimits, FindingChanges, PeerMessage, Reported, VoteChanges
 from services.analysis.core.registry import EndedRecovery
 from services.analysis.ports import Health, TopologySource
 from services.shared.registry.client import RegistryClient
@@ -45,9 +45,9 @@ READ_AGAIN_PERIOD_S: Final = 0.5
 READS_AT_ONCE: Final = 32
 """Limit of pending probe requests, so that an outage of the whole fleet does not overload discovery."""
 REVIEW_PERIOD_S: Final = 1.0
-_MOST_REVIEWED: Final = 200
+_MAX_REVIEWED: Final = 200
 """About as many instances are reviewed each second, so that the start of a large fleet leaves CPU for its probes."""
-_LONGEST_REVIEW: Final = timedelta(milliseconds=200)
+_MAX_REVIEW: Final = timedelta(milliseconds=200)
 """A starved node reviews fewer instances, so that the evidence of a failure does not wait behind them."""
 REVIEW_SLICE: Final = 30
 """Instances that are reviewed before other tasks may run; each takes up to 0.25 ms."""
@@ -91,14 +91,14 @@ class AnalysisApp:
         self._registry = registry
         self._recoveries = recoveries
         self._peers = peers
-        self._analyst = Analyst(limits, PeerVerdicts(node))
+        self._analyst = Analyst(limits, PeerVotes(node))
         self._peer_tasks: dict[str, asyncio.Task[NoReturn]] = {}
         self._write = write
         if past is not None:
             self._analyst.changelog.restore(past)
         self._emergencies = ProbeRequests(self._analyst.fed_by)
         self._watchers: Watchers[FindingChanges] = Watchers(watcher_limit)
-        self._verdict_watchers: Watchers[VerdictChanges] = Watchers(watcher_limit)
+        self._vote_watchers: Watchers[VoteChanges] = Watchers(watcher_limit)
         self._lost: set[str] = set()
         self._synced = asyncio.Event()
         self._changed = asyncio.Event()
@@ -256,12 +256,12 @@ class AnalysisApp:
             self._analyst.note_time(pass_time, connected=bool(self._alive))
             if self._source.is_partial:  # Recovery shows no conditions yet, and unread clusters are unprotected.
                 continue
-            for _ in range(_MOST_REVIEWED // REVIEW_SLICE):  # Further clusters wait for the next pass.
+            for _ in range(_MAX_REVIEWED // REVIEW_SLICE):  # Further clusters wait for the next pass.
                 if not self._analyst.clusters_due:
                     break
                 self._publish(self._analyst.review(self._clock(), REVIEW_SLICE))
                 await asyncio.sleep(0)
-                if self._clock() - pass_time > _LONGEST_REVIEW:
+                if self._clock() - pass_time > _MAX_REVIEW:
                     break
 
     def wrong_findings(self) -> tuple[InstanceKey, ...]:
@@ -273,7 +273,7 @@ class AnalysisApp:
         self._changed.set()  # The next tick may be due earlier than before.
         verdicts = self._analyst.verdicts.take_changes(self._clock())
         if verdicts is not None:
-            self._verdict_watchers.publish(verdicts)
+            self._vote_watchers.publish(verdicts)
         if changes is None:
             return
         self._watchers.publish(changes)
@@ -360,9 +360,9 @@ class AnalysisApp:
         """
         return self._watch(self._watchers, self._analyst.everything)
 
-    def watch_verdicts(self) -> AsyncGenerator[VerdictChanges | None, None]:
+    def watch_votes(self) -> AsyncGenerator[VoteChanges | None, None]:
         """Yield the verdicts of this node on all instances, then every change; otherwise as `watch_findings`."""
-        return self._watch(self._verdict_watchers, lambda: self._analyst.verdicts.everything(self._clock()))
+        return self._watch(self._vote_watchers, lambda: self._analyst.verdicts.everything(self._clock()))
 
     async def _watch(self, watchers: Watchers[T], everything: Callable[[], T]) -> AsyncGenerator[T | None, None]:
         await self._synced.wait()
@@ -376,7 +376,7 @@ class AnalysisApp:
     def end_watches(self) -> None:
         """End all streams, because an open stream would block a graceful shutdown indefinitely."""
         self._watchers.end()
-        self._verdict_watchers.end()
+        self._vote_watchers.end()
         self._synced.set()
 
     @property

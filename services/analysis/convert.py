@@ -19,11 +19,11 @@ from services.analysis.core.model import (
     Finding,
     FindingChanges,
     PeerMessage,
-    PeerVerdict,
+    PeerVote,
     Reported,
     TopologyDelta,
     TopologyProgress,
-    VerdictChanges,
+    VoteChanges,
     kind_to_proto,
 )
 from services.analysis.core.replica import InstanceType, ReplicaCounts
@@ -192,11 +192,11 @@ def _observer_to_proto(observer: Observer) -> pb.ObserverVerdict:
     )
 
 
-def verdicts_to_proto(
-    node: str, changes: VerdictChanges | None, staleness: timedelta | None
+def votes_to_proto(
+    node: str, changes: VoteChanges | None, staleness: timedelta | None
 ) -> verdict_pb2.WatchVerdictsResponse:
     """Return verdicts as a message; None becomes a keep-alive message."""
-    delta = changes or VerdictChanges()
+    delta = changes or VoteChanges()
     return verdict_pb2.WatchVerdictsResponse(
         node=node,
         changed=[_verdict_to_proto(verdict) for verdict in delta.changed],
@@ -205,7 +205,7 @@ def verdicts_to_proto(
     )
 
 
-def _verdict_to_proto(verdict: PeerVerdict) -> pb.Verdict:
+def _verdict_to_proto(verdict: PeerVote) -> pb.Verdict:
     kind, held = kind_to_proto(verdict.kind), duration_to_proto(verdict.held)
     return pb.Verdict(instance=str(verdict.instance), kind=kind, held=held)
 
@@ -214,14 +214,14 @@ def peer_message_from_proto(message: verdict_pb2.WatchVerdictsResponse) -> PeerM
     """Return the verdicts in a message from another node; unknown kinds are left out."""
     known = [(verdict, _verdict_from_proto(verdict.kind)) for verdict in message.changed]
     verdicts = (
-        PeerVerdict(key_from_proto(verdict.instance), kind, duration_from_proto(verdict.held))
+        PeerVote(key_from_proto(verdict.instance), kind, duration_from_proto(verdict.held))
         for verdict, kind in known
         if kind
     )
     unknown = (key_from_proto(verdict.instance) for verdict, kind in known if kind is None)
     ended = (*(key_from_proto(endpoint) for endpoint in message.ended), *unknown)
     staleness = duration_from_proto(message.staleness) if message.HasField("staleness") else None
-    return PeerMessage(message.node, VerdictChanges(tuple(verdicts), ended), staleness)
+    return PeerMessage(message.node, VoteChanges(tuple(verdicts), ended), staleness)
 
 
 def list_to_proto(

@@ -75,6 +75,6 @@ class VerdictServicer(verdict_pb2_grpc.VerdictServiceServicer):
     async def WatchVerdicts(
         self, request: verdict_pb2.WatchVerdictsRequest, context: Any
     ) -> AsyncIterator[verdict_pb2.WatchVerdictsResponse]:
-        async with aclosing(self._app.watch_verdicts()) as stream:
+        async with aclosing(self._app.watch_votes()) as stream:
             async for changes in stream:
-                yield convert.verdicts_to_proto(self._node, changes, self._app.staleness())
+                yield convert.votes_to_proto(self._node, changes, self._app.staleness())

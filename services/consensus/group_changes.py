@@ -26,7 +26,7 @@ from services.shared.runtime.errors import NoLeader
 
 log = logging.getLogger(__name__)
 
-_PASSING: Final = (ChangeBlocker.NOT_READY, ChangeBlocker.CHANGE_OPEN)
+_TRANSIENT: Final = (ChangeBlocker.NOT_READY, ChangeBlocker.CHANGE_OPEN)
 _LOOK_AGAIN_S: Final = 0.05
 _RESULT_S: Final = 5.0
 """Time allowed for a transfer after the drain: the target's catch-up and its election."""
@@ -187,7 +187,7 @@ class GroupChanges:
             except NotLeading:
                 raise self._app.not_leader() from None
             except MemberChangeRefused as refusal:
-                if refusal.blocker not in _PASSING or loop.read_clock() > deadline:
+                if refusal.blocker not in _TRANSIENT or loop.read_clock() > deadline:
                     raise ChangeBlocked(refusal.blocker) from None
             await loop.applied.wait_beyond(loop.applied.count, _LOOK_AGAIN_S)
 

@@ -1,7 +1,7 @@
 """Typed calls to the services of one or more nodes, each with a deadline; finds the members and their leader.
 
 A read uses the first node that is in contact with the majority (`Suite.current`). A call for the leader follows the
-redirection in `NOT_LEADER`, and is repeated unchanged through an election, a late lease or a slow answer (`_Patience`).
+redirection in `NOT_LEADER`, and is repeated unchanged through an election, a late lease or a slow answer (`_Backoff`).
 A stream continues on the next node when its node stops responding or is cut off. TLS files and tokens come from the
 environment, or on a node from its file.
 """
@@ -243,7 +243,7 @@ def _current_nodes(statuses: Mapping[NodeAddress, consensus_pb2.GetStatusRespons
     return tuple(sorted(nodes, key=lambda node: -following[node].applied_index))
 
 
-class _Patience:
+class _Backoff:
     """The pauses between the attempts of one call. They are reported on stderr, once for each reason."""
 
     def __init__(self, timeout_s: float) -> None:
@@ -391,7 +391,7 @@ class Suite:
         The same request is sent again while the obstacle may pass. So it must be idempotent, have a request id, or be
         refused once it has taken effect. Without `is_repeatable`, an attempt with an unknown outcome is the last.
         """
-        patience, may_have_acted = _Patience(self.timeout_s), False
+        patience, may_have_acted = _Backoff(self.timeout_s), False
         while True:
             try:
                 return await self._follow_leader(call, await self.current() or self.nodes, is_repeatable=is_repeatable)
@@ -455,7 +455,7 @@ class Suite:
             CtlError: A node refused the call, or the last node has stopped responding.
         """
         failures: dict[NodeAddress, CallFailed] = {}
-        patience = _Patience(self.timeout_s)
+        patience = _Backoff(self.timeout_s)
         while True:
             current = await self.current()
             node = next((node for node in current or self.nodes if node not in failures), None)
@@ -470,7 +470,7 @@ class Suite:
             try:
                 async with aclosing(self.stream_at(node.endpoint(stream.service), stream)) as messages:
                     async for message in messages:
-                        failures, patience = {}, _Patience(self.timeout_s)
+                        failures, patience = {}, _Backoff(self.timeout_s)
                         if needs_warning:
                             _warn_outdated(node)
                             needs_warning = False

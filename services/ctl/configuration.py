@@ -19,9 +19,9 @@ from services.discovery.settings import DiscoverySettings
 from services.gateway.settings import GatewaySettings
 from services.recovery.settings import RecoverySettings
 from services.shared.runtime.config.configuration import (
+    ConfigError,
     Given,
     InvalidSettings,
-    Mistake,
     Sources,
     read_settings,
     service_of,
@@ -46,9 +46,9 @@ HIDDEN: Final = "(hidden)"
 _WRITTEN_FILES: Final = ("acknowledged_file",)
 
 
-def mistakes(environ: Mapping[str, str]) -> list[Mistake]:
+def mistakes(environ: Mapping[str, str]) -> list[ConfigError]:
     """Return what would stop a service from starting, each mistake once."""
-    found: dict[tuple[str, str], Mistake] = {}
+    found: dict[tuple[str, str], ConfigError] = {}
     for kind in KINDS:
         try:
             for mistake in _mistakes_of(kind, environ):
@@ -58,11 +58,11 @@ def mistakes(environ: Mapping[str, str]) -> list[Mistake]:
     return sorted(found.values(), key=lambda mistake: (len(mistake.place), mistake.place))
 
 
-def _mistakes_of(kind: type[ServiceSettings], environ: Mapping[str, str]) -> Iterator[Mistake]:
+def _mistakes_of(kind: type[ServiceSettings], environ: Mapping[str, str]) -> Iterator[ConfigError]:
     given = Sources(kind, environ).given
     for name, file in given.items():
         if name.endswith("_file") and name not in _WRITTEN_FILES and not os.access(str(file.value), os.R_OK):
-            yield Mistake(file.place, file.key, f"cannot read {file.value}")
+            yield ConfigError(file.place, file.key, f"cannot read {file.value}")
     try:
         settings = read_settings(kind, environ, others=SETTINGS)
     except InvalidSettings as invalid:
@@ -71,7 +71,7 @@ def _mistakes_of(kind: type[ServiceSettings], environ: Mapping[str, str]) -> Ite
         return
     if kind is not CtlSettings and (problem := settings.listener_problem(str(bound(settings.address, settings.bind)))):
         cause = given.get("tls_cert_file") or given.get("bind") or given["address"]
-        yield Mistake(cause.place, cause.key, problem)
+        yield ConfigError(cause.place, cause.key, problem)
 
 
 @dataclass(frozen=True, slots=True)

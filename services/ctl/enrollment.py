@@ -28,7 +28,7 @@ from services.shared.runtime.security.enrollment import (
 )
 
 _TIMEOUT_S: Final = 30.0
-_LONGEST_RESPONSE: Final = 4 << 20
+_MAX_RESPONSE: Final = 4 << 20
 
 
 class KeyRefused(CtlError):
@@ -101,7 +101,7 @@ def _request(node: NodeAddress, context: ssl.SSLContext, body: bytes | None) -> 
         with closing(HTTPSConnection(node.host, port, timeout=_TIMEOUT_S, context=context)) as connection:
             connection.request("GET" if body is None else "POST", PATH, body)
             response = connection.getresponse()
-            return response.status, response.read(_LONGEST_RESPONSE)
+            return response.status, response.read(_MAX_RESPONSE)
     except ssl.SSLCertVerificationError as error:
         raise CtlError(
             f"the certificate of {where} is not valid ({error.verify_message}), and the token was not sent; "

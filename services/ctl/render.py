@@ -7,17 +7,17 @@ import sys
 from collections.abc import Iterable, Mapping
 from typing import Final, TextIO
 
-from services.ctl.text import Line, Mood, Span, printable
+from services.ctl.text import Line, Span, Style, printable
 
-_STYLES: Final[Mapping[Mood, str]] = {
-    Mood.PLAIN: "",
-    Mood.STRONG: "1",
-    Mood.DIM: "2",
-    Mood.GOOD: "32",
-    Mood.WARN: "33",
-    Mood.BAD: "1;31",
+_STYLES: Final[Mapping[Style, str]] = {
+    Style.PLAIN: "",
+    Style.STRONG: "1",
+    Style.DIM: "2",
+    Style.GOOD: "32",
+    Style.WARN: "33",
+    Style.BAD: "1;31",
 }
-"""How a terminal shows each mood."""
+"""How a terminal shows each style."""
 
 
 class Renderer:
@@ -38,5 +38,5 @@ class Renderer:
         self._file.flush()
 
     def _styled(self, span: Span) -> str:
-        text, code = printable(span.text), _STYLES[span.mood]
+        text, code = printable(span.text), _STYLES[span.style]
         return f"\x1b[{code}m{text}\x1b[0m" if code and text and self._has_colours else text

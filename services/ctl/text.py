@@ -16,7 +16,7 @@ from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
 
-class Mood(enum.Enum):
+class Style(enum.Enum):
     """Meaning of a piece of text; the renderer selects the colour."""
 
     PLAIN = "plain"
@@ -29,10 +29,10 @@ class Mood(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """A piece of text with one mood. A line with a command is never broken, so that it can be copied."""
+    """A piece of text with one style. A line with a command is never broken, so that it can be copied."""
 
     text: str
-    mood: Mood = Mood.PLAIN
+    style: Style = Style.PLAIN
     is_command: bool = False
 
 
@@ -51,12 +51,12 @@ def _spans(part: Cell) -> Line:
     return (part,) if isinstance(part, Span) else part
 
 
-strong: Final = partial(Span, mood=Mood.STRONG)
-dim: Final = partial(Span, mood=Mood.DIM)
+strong: Final = partial(Span, style=Style.STRONG)
+dim: Final = partial(Span, style=Style.DIM)
 """Text in the background."""
-good: Final = partial(Span, mood=Mood.GOOD)
-warn: Final = partial(Span, mood=Mood.WARN)
-bad: Final = partial(Span, mood=Mood.BAD)
+good: Final = partial(Span, style=Style.GOOD)
+warn: Final = partial(Span, style=Style.WARN)
+bad: Final = partial(Span, style=Style.BAD)
 
 
 def plain(text: Line) -> str:
@@ -91,12 +91,12 @@ def _wrapped(content: Line, hang: int) -> Iterator[Line]:
         yield content
         return
     text = "".join(span.text for span in content)
-    moods = [span.mood for span in content for _ in span.text]
+    moods = [span.style for span in content for _ in span.text]
     margin = " " * (len(text) - len(text.lstrip(" ")) + hang)
 
     def part(start: int, end: int) -> Line:
         runs = groupby(range(start, end), key=moods.__getitem__)
-        return line(margin if start else "", *(Span("".join(text[at] for at in run), mood) for mood, run in runs))
+        return line(margin if start else "", *(Span("".join(text[at] for at in run), style) for style, run in runs))
 
     start = end = 0
     for word in _WORD.finditer(text):

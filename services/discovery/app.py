@@ -48,7 +48,7 @@ from services.discovery.ports import Clock, History, Prober, ProfileReader, Quer
 from services.discovery.publisher import Publisher
 from services.discovery.settings import DiscoverySettings
 from services.shared.registry.items import Registry
-from services.shared.replication.readiness import verdict_on
+from services.shared.replication.readiness import readiness_of
 from services.shared.runtime.errors import ClusterUnknown, InstanceUnknown
 from services.shared.runtime.system import in_thread
 from services.shared.runtime.watching import Watcher
@@ -249,7 +249,7 @@ class DiscoveryApp:
         await self._poller.wait_started()
         self.instance(key)
         await self._poller.probe_again(self.known_under(key))
-        if verdict_on(instance := self.instance(key)).harms:  # An operator may have corrected them just now.
+        if readiness_of(instance := self.instance(key)).harms:  # An operator may have corrected them just now.
             with_schemas = any(shortfall.lack in OF_SCHEMA for shortfall in instance.shortfalls)
             await self.comparer.compare(instance.cluster_id, with_schemas=with_schemas)
         self._publisher.flush()

@@ -20,7 +20,7 @@ from services.shared.topology.role import Role
 from services.shared.topology.shortfall import SchemaComparison, check_stretch
 
 _TICK_S: Final = 0.5
-_MOST_READS_PER_S, _OVERLOADED_READS_PER_S = 10, 2
+_MAX_READS_PER_S, _OVERLOADED_READS_PER_S = 10, 2
 _CLUSTERS_PER_TICK: Final = 50
 _CONFIRM_AFTER_S: Final = 1.0
 
@@ -62,7 +62,7 @@ class Comparer:
                 if servers and is_due:
                     with_schemas = turns is None or self._are_schemas_due(turns, servers)
                     await guarded(self.compare(cluster_id, with_schemas=with_schemas), cluster_id)
-                    reads_per_s = _OVERLOADED_READS_PER_S if is_overloaded() else _MOST_READS_PER_S
+                    reads_per_s = _OVERLOADED_READS_PER_S if is_overloaded() else _MAX_READS_PER_S
                     await asyncio.sleep(len(servers) * (1 + with_schemas) / reads_per_s)
                 if number % _CLUSTERS_PER_TICK == 0:
                     await asyncio.sleep(_TICK_S)

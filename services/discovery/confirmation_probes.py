@@ -28,11 +28,11 @@ log = logging.getLogger(__name__)
 
 BURST_GAP_NS: Final = 200_000_000
 """Minimum time between the starts of two bursts on one instance, in case a server repeatedly closes its connections."""
-MOST_AT_PACE: Final = 32
+MAX_AT_PACE: Final = 32
 """Maximum number of servers that all bursts together probe at the usual pauses; with more, the pauses grow. The loss of
 a data centre affects hundreds of servers, and any account with `REPLICATION SLAVE` can register as many: probed 50
 times a second each, they would delay the failovers of all clusters."""
-_MOST_SLOWED: Final = 4.0
+_MAX_SLOWED: Final = 4.0
 """Maximum factor by which the other bursts slow down a burst."""
 _NS: Final = 1_000_000_000
 
@@ -189,7 +189,7 @@ class ConfirmationProbes:
         cluster_id = instance.cluster_id if instance is not None else ""
         members = self._topology.members(cluster_id)
         # Repeatedly failing servers must not cause constant probes of hundreds of others.
-        pause_ns = _NS * max(len(members) // MOST_AT_PACE, 1)
+        pause_ns = _NS * max(len(members) // MAX_AT_PACE, 1)
         if cluster_id and now_ns - self._looked_ns.get(cluster_id, -pause_ns) >= pause_ns:
             self._looked_ns[cluster_id] = now_ns
             for key in sorted(members - targets):
@@ -233,8 +233,8 @@ class ConfirmationProbes:
 
     def _slowdown(self, running: _Running) -> float:
         """Return the factor by which the pauses of a burst grow because of other bursts; it is limited."""
-        together = min(len(self._by_target) / MOST_AT_PACE, _MOST_SLOWED)
-        return max(len(running.targets) / MOST_AT_PACE, together, 1.0)
+        together = min(len(self._by_target) / MAX_AT_PACE, _MAX_SLOWED)
+        return max(len(running.targets) / MAX_AT_PACE, together, 1.0)
 
     def note(self, result: ProbeResult) -> None:
         """Record the result of any probe, even one that no burst has requested."""

@@ -36,7 +36,7 @@ messages delay the snapshot of a busy node, because each waits for the event loo
 snapshot of 10,000 took more than 20 s."""
 PART_BYTES: Final = 1 << 20
 """A message ends with the instance that exceeds this size; the default limit of gRPC clients is four times as large."""
-LONGEST_SNAPSHOT: Final = 60 << 20
+MAX_SNAPSHOT: Final = 60 << 20
 """Maximum size of a snapshot in a single message, for clients that do not accept parts; the gRPC limit here is 64
 MiB."""
 _LENGTH_DELIMITED: Final = 2
@@ -147,7 +147,7 @@ async def whole_snapshot(snapshot: TopologySnapshot, encoded: EncodedInstances) 
     for forms, _ in _batches(snapshot.instances.values(), encoded.exactly):
         fields += (embedded(_INSTANCES, form) for form in forms)
         size += sum(map(len, forms))
-        if size > LONGEST_SNAPSHOT:
+        if size > MAX_SNAPSHOT:
             raise TopologyTooLarge(len(snapshot.instances))
         await asyncio.sleep(0)
     return b"".join(fields)

@@ -16,7 +16,7 @@ from services.shared.topology.key import InstanceKey
 
 _PROGRAM: Final = re.compile(r"(^|/)(mysqld|mariadbd)[^/]*$")
 """Matches an argument, as a program can be started by a loader."""
-_MOST_SYSTEM_UID: Final = 999
+_MAX_SYSTEM_UID: Final = 999
 """Larger user ids belong to people, on Debian and Red Hat."""
 _KEPT_S: Final = 5.0
 """How long a list of the listening servers is used: making one takes up to 50 ms. Then another program may listen."""
@@ -49,6 +49,6 @@ def _servers() -> Iterator[tuple[str, int]]:
             with suppress(psutil.Error):  # The process has ended.
                 process = psutil.Process(connection.pid)
                 user = process.uids().real
-                trusted = user <= _MOST_SYSTEM_UID or user == os.getuid()
+                trusted = user <= _MAX_SYSTEM_UID or user == os.getuid()
                 if trusted and any(map(_PROGRAM.search, process.cmdline())) and connection.laddr:
                     yield connection.laddr.ip, connection.laddr.port

@@ -37,7 +37,7 @@ from services.discovery.core.scheduling.first_round import FirstRound
 from services.discovery.core.scheduling.frontier import Frontier, IgnoreFilters
 from services.discovery.core.scheduling.schedule import (
     DEAD_POLL_FIRST_NS,
-    LONGEST_STRETCH,
+    MAX_STRETCH,
     NoSlot,
     Pace,
     Pool,
@@ -73,13 +73,13 @@ TOGETHER_NS: Final = 20_000_000
 """Instances that are due within this interval are probed together, because a wake-up costs as much as a probe."""
 _NS: Final = 1_000_000_000
 LEAST_ROUTINE: Final = 8
-MOST_ROUTINE: Final = 128
+MAX_ROUTINE: Final = 128
 """Limits of the number of simultaneous routine probes that are parsed. It is halved whenever the loop runs late."""
 _LATE_NS: Final = 20_000_000
 _PAUSES, _PAUSE_S = 10, 0.001
 """An overloaded node pauses this often before it starts further probes. A gRPC call needs about 20 iterations of the
 event loop; if each had probes to handle, analysis and recovery would time out and subscribe again for ever."""
-MOST_DUE: Final = 48
+MAX_DUE: Final = 48
 """Maximum number of due primaries, and of due replicas, that one iteration of the event loop handles; fewer if late."""
 _FAILOVER_NS, _FAILOVER_EVERY_NS = _NS, 5 * _NS
 """For how long work that can be put off leaves the processor to the failover of a suspect primary, and how often."""
@@ -128,8 +128,8 @@ class Poller:
         )
         self._probe_calls = ProbeCalls(settings, clock, self._note_long, self._note_slow, self._note_hanging)
         self._running: dict[InstanceKey, asyncio.Task[ProbeResult | None]] = {}
-        self._routine: set[InstanceKey] = set()  # Those that count towards `_most_routine`.
-        self._most_routine = 4 * LEAST_ROUTINE
+        self._routine: set[InstanceKey] = set()  # Those that count towards `_max_routine`.
+        self._max_routine = 4 * LEAST_ROUTINE
         self._waiting: dict[InstanceKey, None] = {}  # Due replicas beyond that number, the longest waiting first.
         self._failover_ns = -_FAILOVER_EVERY_NS  # When work was last put off for a suspect primary.
         self.watch = publishing.calm = Watch(
@@ -170,13 +170,13 @@ class Poller:
             self._wake.clear()
             now_ns = self._clock.boottime_ns()
             is_late = self._wake_ns is not None and now_ns - self._wake_ns > _LATE_NS
-            most = self._most_routine // 2 if is_late else self._most_routine + 1
-            self._most_routine = min(max(most, LEAST_ROUTINE), MOST_ROUTINE)
+            most = self._max_routine // 2 if is_late else self._max_routine + 1
+            self._max_routine = min(max(most, LEAST_ROUTINE), MAX_ROUTINE)
             if is_late and self.is_overloaded:
                 for _ in range(_PAUSES):
                     await asyncio.sleep(_PAUSE_S)
                 now_ns = self._clock.boottime_ns()
-            for key in self._schedule.take_due(now_ns, min(self._most_routine, MOST_DUE)):
+            for key in self._schedule.take_due(now_ns, min(self._max_routine, MAX_DUE)):
                 self._start_due(key, now_ns)
             self._start_waiting(now_ns)
             next_ns, now_ns = self._schedule.next_due_ns(), self._clock.boottime_ns()
@@ -222,7 +222,7 @@ class Poller:
     @property
     def is_overloaded(self) -> bool:
         """Whether the event loop of a node with a large fleet keeps running late."""
-        return self.watch.is_on and self._most_routine < 2 * LEAST_ROUTINE
+        return self.watch.is_on and self._max_routine < 2 * LEAST_ROUTINE
 
     @property
     def _is_failing_over(self) -> bool:
@@ -237,9 +237,9 @@ class Poller:
                 expired = self._topology.expire_readings(self._clock.utc_now(), self._pause, self._first_round.unread)
                 self._publisher.publish(expired, urgent=True)
             if self._ready.is_set() and not self._is_failing_over:
-                self.watch.take_turn(poll_s / ticks * min(self._most_routine / (4 * LEAST_ROUTINE), 1))
+                self.watch.take_turn(poll_s / ticks * min(self._max_routine / (4 * LEAST_ROUTINE), 1))
             self.watch.primary_period = self._settings.poll * (
-                self._schedule.stretch if self._ready.is_set() else LONGEST_STRETCH
+                self._schedule.stretch if self._ready.is_set() else MAX_STRETCH
             )
             if tick % ticks == 0:
                 self._update_all()
@@ -303,7 +303,7 @@ class Poller:
     @property
     def _room(self) -> int:
         """Number of routine probes that may start now."""
-        return self._most_routine - len(self._routine)
+        return self._max_routine - len(self._routine)
 
     def _wake_if_due(self) -> None:
         """Wake the loop if a waiting probe can start, or an instance is due before its next planned wake-up."""

@@ -10,9 +10,9 @@ from primacy.discovery.v1.discovery_pb2 import ResolveResponse
 
 from services.discovery.core.model import Answers, PoolState, ProbeDepth, ProbeResult
 from services.discovery.core.probes.profile import Profile
+from services.discovery.core.probes.schema import SchemaObjects, SchemaSummary
 from services.discovery.core.scheduling.baseline import Response
 from services.discovery.core.scheduling.schedule import Slot
-from services.discovery.core.schema import SchemaObjects, SchemaSummary
 from services.discovery.core.topology.history import HistoryEvent, HistoryQuery
 from services.discovery.core.topology.naming import LookupResult
 from services.shared.topology.instance import Instance
@@ -54,7 +54,7 @@ class Prober(Protocol):
                 count.
 
         Raises:
-            NoSlot: The probe did not start within the `LONGEST_WAIT_S` of its pool.
+            NoSlot: The probe did not start within the `MAX_WAIT_S` of its pool.
         """
 
     def watch(self, key: InstanceKey, origin: bytes, least: int, patience_s: float, listener: WatchListener) -> bool:

@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 HANGING_AFTER_S: Final = 1.0
 """A probe without a response for this long counts as hanging, as in orchestrator."""
-MOST_FULL_PER_S: Final = 50
+MAX_FULL_PER_S: Final = 50
 """Maximum number of full probes per second, each of which costs as much as four others: 10,000 servers are read fully
 every 200 s."""
 
@@ -71,7 +71,7 @@ class ProbeCalls:
 
     def _full_periods(self, key: InstanceKey, now_ns: int) -> float:
         """Return the age of the last full probe of a server, in their periods."""
-        period_s = max(self._settings.full_probe_period.total_seconds(), len(self._full_ns) / MOST_FULL_PER_S)
+        period_s = max(self._settings.full_probe_period.total_seconds(), len(self._full_ns) / MAX_FULL_PER_S)
         return (now_ns - self._full_ns[key]) / 1e9 / period_s if key in self._full_ns else math.inf
 
     def note(self, result: ProbeResult) -> None:

@@ -21,7 +21,7 @@ from services.shared.topology.server import Flavor
 
 GATHER_S: Final = 0.2
 """How long non-urgent changes are collected into a batch."""
-MOST_ALONG: Final = 32
+MAX_ALONG: Final = 32
 """An urgent change takes up to this many collected instances along, to save a message. It overtakes more."""
 PAUSE_S: Final = 0.005
 """Minimum time between two messages to watching clients. The first sign of a failure is sent immediately. A dozen more
@@ -213,7 +213,7 @@ class Publisher:
         return kept
 
     def _flush_due(self) -> None:
-        if self._urgent and len(self._pending) > MOST_ALONG:
+        if self._urgent and len(self._pending) > MAX_ALONG:
             self._send(self._pending.take(self._urgent))
             self._flush_after(soon=False)
         else:

@@ -6,9 +6,9 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import Final
 
+from services.discovery.core.detectors.schema_differences import coverage_of, expected_on, schema_differences
 from services.discovery.core.detectors.shortfalls import Confirmations, SchemaResult, published_schema
-from services.discovery.core.schema import SchemaObjects, SchemaSummary
-from services.discovery.core.schema_differences import coverage_of, expected_on, schema_differences
+from services.discovery.core.probes.schema import SchemaObjects, SchemaSummary
 from services.discovery.ports import ProfileReader
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey

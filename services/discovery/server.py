@@ -64,9 +64,9 @@ ERRORS: Final[ErrorTable] = {
     TopologyTooLarge: ErrorRule(grpc.StatusCode.RESOURCE_EXHAUSTED, "TOPOLOGY_TOO_LARGE"),
     HistoryExpired: ErrorRule(grpc.StatusCode.OUT_OF_RANGE, "HISTORY_EXPIRED"),
 }
-MOST_ENDPOINTS: Final = 10_000
+MAX_ENDPOINTS: Final = 10_000
 """Maximum number of endpoints in one call of `DiscoverMany`."""
-MOST_SHARED: Final = 1000
+MAX_SHARED: Final = 1000
 """Maximum number of instances in a change whose encoded messages are shared by all clients."""
 SNAPSHOT: Final = field_number(pb.GetTopologyResponse, "snapshot")
 WATCHED_SNAPSHOT: Final = field_number(pb.WatchTopologyResponse, "snapshot")
@@ -99,8 +99,8 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
 
     async def DiscoverMany(self, request: pb.DiscoverManyRequest, context: Context) -> pb.DiscoverManyResponse:
         """Schedule probes of many servers."""
-        if len(request.instances) > MOST_ENDPOINTS:
-            raise InvalidField("instances", f"are more than {MOST_ENDPOINTS}: use several requests")
+        if len(request.instances) > MAX_ENDPOINTS:
+            raise InvalidField("instances", f"are more than {MAX_ENDPOINTS}: use several requests")
         accepted, refused = self._app.discover_many(fields_from_request(request).get("instances", ()))
         return pb.DiscoverManyResponse(accepted_count=accepted, refused=refused_to_proto(refused))
 
@@ -268,7 +268,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
             messages = change_in_parts(
                 revised, self._app.staleness, self._encoded, with_readings=accepted[0], with_positions=accepted[1]
             )
-            if len(revised.delta.changed) + len(revised.delta.renewed) > MOST_SHARED:
+            if len(revised.delta.changed) + len(revised.delta.renewed) > MAX_SHARED:
                 return (
                     messages  # The missed changes of one client: not shared, and too large to encode without a pause.
                 )

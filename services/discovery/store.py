@@ -30,7 +30,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import altered
 
-_LARGEST_STATE: Final = 2**24 - 1
+_MAX_STATE: Final = 2**24 - 1
 METADATA: Final = sa.MetaData()
 HISTORY: Final = sa.Table(
     "discovery_history",
@@ -41,8 +41,8 @@ HISTORY: Final = sa.Table(
     sa.Column("port", sa.Integer, nullable=False),
     sa.Column("kind", sa.String(30), nullable=False),
     sa.Column("cluster_id", sa.String(36), nullable=False),
-    sa.Column("event", sa.LargeBinary(_LARGEST_STATE), nullable=False),
-    sa.Column("state", sa.LargeBinary(_LARGEST_STATE), nullable=True),
+    sa.Column("event", sa.LargeBinary(_MAX_STATE), nullable=False),
+    sa.Column("state", sa.LargeBinary(_MAX_STATE), nullable=True),
     sa.Index("discovery_history_instance", "host", "port", "event_us"),
     sa.Index("discovery_history_time", "event_us"),
 )
@@ -129,7 +129,7 @@ INSTANCES: Final = sa.Table(
     sa.Column("port", sa.Integer, primary_key=True, autoincrement=False),
     sa.Column("server_uuid", sa.String(36), nullable=False),
     sa.Column("cluster_id", sa.String(36), nullable=False),
-    sa.Column("state", sa.LargeBinary(_LARGEST_STATE), nullable=False),
+    sa.Column("state", sa.LargeBinary(_MAX_STATE), nullable=False),
 )
 CLUSTERS: Final = sa.Table(
     "discovery_cluster",
@@ -146,7 +146,7 @@ _DELETE: Final = sa.text("DELETE FROM discovery_instance WHERE host = :host AND 
 SCHEMA_VERSION: Final = "0002"
 """Newest revision in `migrations/versions`."""
 _Answer = TypeVar("_Answer")
-MOST_EVENTS: Final = 100_000
+MAX_EVENTS: Final = 100_000
 """Maximum number of events that are queued while the store is broken; beyond it, the oldest are lost."""
 PRUNE_EVERY_S: Final = 3600.0
 RETRY_S: Final = 1.0
@@ -257,7 +257,7 @@ class SqlStore:
 
 def _row(instance: Instance) -> dict[str, object]:
     state = instance_to_bytes(instance)
-    if len(state) > _LARGEST_STATE:  # One row that the database refuses would keep all others from being written.
+    if len(state) > _MAX_STATE:  # One row that the database refuses would keep all others from being written.
         channels = tuple(altered(channel, received_gtid_set="") for channel in instance.channels)
         state = instance_to_bytes(altered(instance, executed_gtid_set="", purged_gtid_set="", channels=channels))
     return {
@@ -280,7 +280,7 @@ class StoreWriter:
             history: How long events are stored.
         """
         self._history = history
-        self._events: deque[HistoryEvent] = deque(maxlen=MOST_EVENTS)
+        self._events: deque[HistoryEvent] = deque(maxlen=MAX_EVENTS)
         self._pruned_s = -PRUNE_EVERY_S
         self._store = store
         self._delay_s = delay.total_seconds()

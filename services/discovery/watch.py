@@ -31,8 +31,8 @@ from services.shared.topology.shortfall import Lack
 log = logging.getLogger(__name__)
 
 TURN_S: Final = 30.0
-"""Clients get new readings of a calm cluster this often, as far as `MOST_READINGS_PER_S` allows."""
-MOST_READINGS_PER_S: Final = 50
+"""Clients get new readings of a calm cluster this often, as far as `MAX_READINGS_PER_S` allows."""
+MAX_READINGS_PER_S: Final = 50
 """A reading costs more than a millisecond on its way through the services."""
 
 
@@ -165,7 +165,7 @@ class Watch:
 
     def take_turn(self, elapsed_s: float) -> None:
         """Send the readings of the clusters that have waited longest, as many as the budget for this time allows."""
-        per_s = min(len(self._topology.instances) / TURN_S, MOST_READINGS_PER_S)
+        per_s = min(len(self._topology.instances) / TURN_S, MAX_READINGS_PER_S)
         self._credit = min(self._credit, 0.0) + per_s * elapsed_s
         while self._unsent and self._credit > 0:
             self._credit -= self._send_readings(next(iter(self._unsent)))

@@ -18,8 +18,8 @@ from services.gateway.directory import plain
 from services.gateway.enrollment import Enrollments
 from services.gateway.http import (
     JSON,
-    LONGEST_BODY,
-    LONGEST_OF_VIEWER,
+    MAX_BODY,
+    MAX_OF_VIEWER,
     BodyTooLong,
     Receive,
     Request,
@@ -36,7 +36,7 @@ from services.gateway.orchestrator.api import PREFIX, OrchestratorApi, acts, err
 from services.gateway.routing import ROUTES, Routing
 from services.gateway.rpc import Calls, Method, Rpcs, presented
 from services.gateway.settings import GatewaySettings
-from services.shared.runtime.rpc.call_limits import MOST_RUNNING
+from services.shared.runtime.rpc.call_limits import MAX_RUNNING
 from services.shared.runtime.security import enrollment
 from services.shared.runtime.security.callers import Caller, CallerCredentials
 from services.shared.runtime.security.roles import Role
@@ -79,7 +79,7 @@ class Gateway:
         self._orchestrator = orchestrator
         self._openapi = b""
         # More calls of one viewer would wait in the service, and those of nodes behind them.
-        self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(MOST_RUNNING))
+        self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(MAX_RUNNING))
         self._console = console
         self._enrollments = enrollments
 
@@ -117,7 +117,7 @@ class Gateway:
         if request.path in self._methods:  # The service decides by the role.
             presented.set(shown)
             reads_only = caller.role is Role.VIEWER and not caller.clusters
-            body = await read_body(receive, LONGEST_OF_VIEWER if reads_only else LONGEST_BODY)
+            body = await read_body(receive, MAX_OF_VIEWER if reads_only else MAX_BODY)
             if reads_only and not self._methods[request.path].streams:
                 async with self._turns[caller.name]:
                     await self._rpcs(scope, received(body, receive), send)

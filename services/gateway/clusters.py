@@ -22,7 +22,7 @@ from primacy.topology.v1 import topology_pb2
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
 from services.gateway.evidence import commits_strictly, evidence_about, possible_successors
 from services.shared.replication.data_age import DownPrimary, down_primary
-from services.shared.replication.readiness import Verdict, verdict_on
+from services.shared.replication.readiness import Readiness, readiness_of
 from services.shared.runtime.clock import monotonic_s
 from services.shared.topology.convert import instance_from_proto
 
@@ -78,7 +78,7 @@ class ClusterFollower:
         self._directory = directory
         self._discovery = discovery_pb2_grpc.DiscoveryServiceStub(discovery)
         self.members: dict[str, topology_pb2.Instance] | None = None
-        self.verdicts: dict[str, Verdict] = {}
+        self.verdicts: dict[str, Readiness] = {}
         self.down: DownPrimary | None = None
         self._down_at = float("-inf")
         self.doubt = ""
@@ -170,7 +170,7 @@ class ClusterFollower:
         self.members = {plain(member.endpoint): member for member in response.snapshot.instances}
         snapshot_time, now = response.snapshot.snapshot_time.ToDatetime(UTC), monotonic_s()
         servers = {endpoint: instance_from_proto(member) for endpoint, member in self.members.items()}
-        self.verdicts = {endpoint: verdict_on(server) for endpoint, server in servers.items()}
+        self.verdicts = {endpoint: readiness_of(server) for endpoint, server in servers.items()}
         primary = servers.get(self._primary.endpoint)
         self.down = None if primary is None else down_primary(primary, servers.values())
         policy = self._directory.policy_of(self._primary)

@@ -20,7 +20,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from primacy.consensus.v1 import registry_pb2, state_pb2, state_pb2_grpc
 
 from services.gateway import wrong_tokens
-from services.gateway.http import JSON, LONGEST_OF_VIEWER, Receive, Request, Response, read_body
+from services.gateway.http import JSON, MAX_OF_VIEWER, Receive, Request, Response, read_body
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.rpc.status import parse_error
@@ -68,7 +68,7 @@ class Enrollments:
         if request.method != "POST":
             return Response(200, self._authority_file.read_bytes(), "application/x-pem-file")
         try:
-            asked = msgspec.json.decode(await read_body(receive, LONGEST_OF_VIEWER), type=EnrollmentRequest)
+            asked = msgspec.json.decode(await read_body(receive, MAX_OF_VIEWER), type=EnrollmentRequest)
             key = _proven_key(asked.signing_request)
         except (ValueError, msgspec.DecodeError, UnsupportedAlgorithm, x509.InvalidVersion):
             return Response(400, b"this is not a request of `primacy join` or `primacy access login`")

@@ -14,13 +14,13 @@ Receive = Callable[[], Awaitable[Any]]
 Send = Callable[[Any], Awaitable[None]]
 
 JSON: Final = "application/json"
-LONGEST_BODY: Final = 1 << 20
+MAX_BODY: Final = 1 << 20
 """Maximum size of a body in bytes; the longest request of an operator is half as long."""
 SLICE: Final = 32 << 10
 """Bytes handed to a connection at once, so that a slow one keeps no more in memory."""
 _SLICE_S: Final = 10.0
 """How long a client may take to read that many bytes of a long body."""
-LONGEST_OF_VIEWER: Final = 8 << 10
+MAX_OF_VIEWER: Final = 8 << 10
 """The same for viewers. Parsing JSON takes 9 s for a megabyte of empty messages, and all clients wait meanwhile."""
 
 
@@ -81,7 +81,7 @@ class Response:
         await send({"type": "http.response.body", "body": self.body})
 
 
-async def read_body(receive: Receive, longest: int = LONGEST_BODY) -> bytes:
+async def read_body(receive: Receive, longest: int = MAX_BODY) -> bytes:
     """Return the body of a request.
 
     Raises:

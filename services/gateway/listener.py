@@ -28,8 +28,8 @@ log = logging.getLogger(__name__)
 
 CONNECTION: Final = "connection"
 """Key of the `Connection` in the state of an ASGI scope."""
-_MOST_CONNECTIONS: Final = 4_096
-_MOST_OF_HOST: Final = 1_024
+_MAX_CONNECTIONS: Final = 4_096
+_MAX_OF_HOST: Final = 1_024
 """Maximum number of connections from one address, so that one client cannot take them all."""
 _REQUEST_S: Final = 10.0
 """How long a client may take to send a request, with its body."""
@@ -78,7 +78,7 @@ class _Protocol(H11Protocol):
         self._slow = self.loop.call_later(self._request_s, transport.abort)
         host = self.client and self.client[0]
         others: set[Any] = set(self.connections)
-        if sum(other.client is not None and other.client[0] == host for other in others) > _MOST_OF_HOST:
+        if sum(other.client is not None and other.client[0] == host for other in others) > _MAX_OF_HOST:
             transport.abort()
 
     def data_received(self, data: bytes) -> None:
@@ -158,7 +158,7 @@ class HttpListener:
             access_log=False,
             proxy_headers=False,
             server_header=False,
-            limit_concurrency=_MOST_CONNECTIONS,
+            limit_concurrency=_MAX_CONNECTIONS,
             timeout_graceful_shutdown=_STOP_GRACE_S,
             timeout_keep_alive=60,
             ssl_context_factory=(lambda _config, _default: tls_context(settings)) if settings.tls_enabled else None,

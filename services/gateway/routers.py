@@ -33,8 +33,8 @@ _FORGOTTEN_S: Final = 24 * 3600.0
 """A router that was retired looks like one that has failed. One that is refused keeps trying, so it stays."""
 _ASK_AGAIN_S: Final = 2.0
 _ANSWERABLE_S: Final = 30.0
-_MOST_ROUTERS: Final = 2_000
-_LONGEST_ERROR: Final = 200
+_MAX_ROUTERS: Final = 2_000
+_MAX_ERROR: Final = 200
 
 
 class Directory(Protocol):
@@ -316,10 +316,10 @@ class Routers:
             for header in (_HEADER, _ID_HEADER)
         )
         new = Router(router_id or f"{host_name}@{client.rpartition(':')[0]}", self._now_s())
-        if not host_name or len(self._routers) >= _MOST_ROUTERS:
+        if not host_name or len(self._routers) >= _MAX_ROUTERS:
             return self._routers.get(new.name, new)
         return self._routers.setdefault(new.name, new)
 
 
 def _printable(text: str) -> str:
-    return re.sub(r"[^ -~]", "?", text[:_LONGEST_ERROR])
+    return re.sub(r"[^ -~]", "?", text[:_MAX_ERROR])

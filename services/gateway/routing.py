@@ -25,7 +25,7 @@ ROUTES: Final = "/routes/"
 _MAX_LAG: Final = f"{DEFAULT_MAX_LAG.total_seconds():g}s"
 _HEARTBEAT_S: Final = 1.0
 _READABLE: Final = (Standing.CLOSED, Standing.DRAINING, Standing.CURRENT, Standing.FOLLOWED, Standing.UNVERIFIED)
-_MOST_CLUSTERS: Final = 200
+_MAX_CLUSTERS: Final = 200
 """The names in a request of HAProxy must fit into its buffer of 16 KB."""
 
 
@@ -107,8 +107,8 @@ class Routing:
             self.routers.note_answer(*(request.query.get(name, "") for name in ("answer", "primary", "error", "age")))
             return Response(200)
         names = _names_in(request)
-        if len(names) > _MOST_CLUSTERS:
-            return Response(400, f"a stream can have at most {_MOST_CLUSTERS} clusters\n".encode())
+        if len(names) > _MAX_CLUSTERS:
+            return Response(400, f"a stream can have at most {_MAX_CLUSTERS} clusters\n".encode())
         try:
             max_lag = parse_duration(request.query.get("max_lag", _MAX_LAG))
         except ValueError as error:
@@ -123,7 +123,7 @@ class Routing:
 
     def note_refusal(self, request: Request, client: str) -> None:
         """Record that the credential in a request for routes was refused; `client` is its `host:port`."""
-        self.routers.note_refusal(request, client, _names_in(request)[:_MOST_CLUSTERS])
+        self.routers.note_refusal(request, client, _names_in(request)[:_MAX_CLUSTERS])
 
     def stop(self) -> None:
         """End all streams."""

@@ -34,7 +34,7 @@ from protobuf import Message as WireMessage
 from protobuf.wkt import Any as WireAny
 from protobuf.wkt import Struct
 
-from services.gateway.http import JSON, LONGEST_BODY, Receive, Scope, Send, read_body, while_connected
+from services.gateway.http import JSON, MAX_BODY, Receive, Scope, Send, read_body, while_connected
 from services.shared.runtime.security.callers import PRESENTED_CALLER, CallerCredentials
 from services.shared.runtime.security.roles import REQUIRED, Role, is_public
 from services.shared.runtime.system import in_thread
@@ -232,7 +232,7 @@ class Rpcs(ConnectASGIApplication[Calls]):
         super().__init__(
             service=calls,
             endpoints=lambda _: {path: self._endpoint(method) for path, method in methods.items()},
-            read_max_bytes=LONGEST_BODY,
+            read_max_bytes=MAX_BODY,
             codecs=(_Json(), _Binary()),
             compressions=(),  # A short compressed request could expand to a long one.
         )

@@ -23,7 +23,7 @@ from tests.faults.checker import Checker
 from tests.faults.claims import Promotion
 from tests.faults.plan import Action, Fault
 
-_MOST_SERVERS: Final = 4
+_MAX_SERVERS: Final = 4
 _FEW_CONNECTIONS: Final = 10
 _LONG_STATEMENT_S: Final = 14
 _SHUTDOWN_S: Final = 20
@@ -268,7 +268,7 @@ class Nemesis:
     async def add_replica(self, primary: Server) -> None:
         """Add a fresh clone, which the configuration of HAProxy does not list."""
         sites = self._sites
-        if len(sites.servers) < _MOST_SERVERS:
+        if len(sites.servers) < _MAX_SERVERS:
             site = self._chance.choice(SITES)
             replica = await sites.add_server(dataclasses.replace(sites.servers[1].spec, name="new", data_center=site))
             await sites.clone(replica, primary)

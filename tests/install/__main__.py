@@ -36,8 +36,8 @@ _NODES: Final = {"db-a": "dc1", "db-b": "dc2", "db-c": "dc3"}
 _ROUTER: Final = "app1"
 _AGENT: Final = "mysql4"
 _ROUTER_STEP: Final = "5. Route the application"
-_MOST_COMMANDS: Final = 3
-_MOST_LINES: Final = 10
+_MAX_COMMANDS: Final = 3
+_MAX_LINES: Final = 10
 _WITHIN_S: Final = 300.0
 _TOKEN: Final = re.compile(r"primacy_(?:join|router)_[\w-]+")
 _SERVICE_PIDS: Final = "systemctl show --value --property MainPID 'primacy@*.service'"
@@ -75,7 +75,7 @@ TimeoutStopSec=10
 """
 _UNCLOSED_LOG: Final = MAGIC + HEADER.pack(0, Kind.FORMAT_DESCRIPTION, 1, HEADER.size, 0, 1)
 _START_TIMES: Final = "InactiveExitTimestampMonotonic,ExecMainStartTimestampMonotonic"
-_LONGEST_DELAY_US: Final = 6_000_000
+_MAX_DELAY_US: Final = 6_000_000
 """5 s, and the time that systemd needs to start two programs on a busy machine."""
 
 
@@ -173,8 +173,8 @@ async def _install(installation: Installation, package: Path) -> dict[str, objec
     of_nodes = [command for command in typed if command not in of_router]
     per_node = Counter("db-a" if command.host == "mysql" else command.host for command in of_nodes)
     lines = sum(len(text.splitlines()) for text in {command.text for command in typed})
-    assert max(per_node.values()) <= _MOST_COMMANDS, per_node
-    assert lines <= _MOST_LINES, lines
+    assert max(per_node.values()) <= _MAX_COMMANDS, per_node
+    assert lines <= _MAX_LINES, lines
     return {
         "commands per node": ", ".join(f"{node} {count}" for node, count in per_node.items()),
         "lines written by hand": f"{lines} (the different commands; no file is edited)",
@@ -231,7 +231,7 @@ async def _start_with_drop_in(installation: Installation) -> None:
         await machine.run("systemctl daemon-reload; systemctl restart mysql; journalctl --sync")
         times = await machine.run(f"systemctl show --value --property {_START_TIMES} mysql")
         first_us, second_us = map(int, times.split())
-        assert abs(second_us - first_us) < _LONGEST_DELAY_US, times
+        assert abs(second_us - first_us) < _MAX_DELAY_US, times
         assert (machine.root / "srv/binlog.000001").read_bytes() == _UNCLOSED_LOG
         return await machine.run("journalctl --unit mysql --output cat | grep 'rewind' | tail --lines 1")
 

@@ -25,7 +25,7 @@ SHORT_S: Final = 0.6
 _TIMEOUT_S: Final = 4.0
 _CONNECT_S: Final = 1.0
 _HOLD_S: Final = 0.02
-_LONGEST_HOLD_S: Final = 10.0
+_MAX_HOLD_S: Final = 10.0
 _STANDINGS: Final = list(Standing)
 """In the order in which they decide within an epoch: see "The stream of routes" in `docs/reference/http.md`."""
 _FAILING_OVER: Final = (Standing.REPLACED, Standing.ABANDONED)
@@ -153,7 +153,7 @@ class Application:
         chance = self._world.stream(f"{self._host} every {pause_s} s")
         while True:
             await asyncio.sleep(pause_s * chance.uniform(0.5, 1.5))
-            deadline_s = self._world.now_s + _LONGEST_HOLD_S
+            deadline_s = self._world.now_s + _MAX_HOLD_S
             while self._is_held and self._world.now_s < deadline_s:  # noqa: ASYNC110
                 await asyncio.sleep(_HOLD_S)
             if self._is_held:

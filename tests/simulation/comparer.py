@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from services.recovery.core.model.verification import MOST_KEYS, Chunk, TableCursor, TableResult
+from services.recovery.core.model.verification import MAX_KEYS, Chunk, TableCursor, TableResult
 from services.recovery.core.servers.inventory import Table
 from services.recovery.ports import ComparisonWaits
 from services.shared.topology.instance import Instance
@@ -18,7 +18,7 @@ from tests.simulation.model.world import World
 _REPORTS: Final = Table("reports", "writes")
 _TABLES: Final = (Table("app", "writes"), _REPORTS)
 _CHUNK_S: Final = 0.5
-_LONGEST_LAG_S: Final = 2.0
+_MAX_LAG_S: Final = 2.0
 
 
 class ModelComparer:
@@ -59,10 +59,10 @@ class ModelComparer:
             numbers = {domain: last.number for domain, last in data.replicated.items()}
             return all(last in data.history or numbers.get(last.domain, 0) >= last.number for last in position)
 
-        if not await self._world.until(has_applied, _LONGEST_LAG_S):
+        if not await self._world.until(has_applied, _MAX_LAG_S):
             raise ComparisonWaits(f"{replica.key} lags", replica.key)
         copy, after = _rows(self._server(replica), table), _rows(self._server(primary), table)
-        keys = tuple(f"id={row}" for row in sorted((before & after) - copy | copy - before - after))[:MOST_KEYS]
+        keys = tuple(f"id={row}" for row in sorted((before & after) - copy | copy - before - after))[:MAX_KEYS]
         return Chunk(len(before), None, TableResult(str(table), True, "rows differ", keys) if keys else None)
 
 

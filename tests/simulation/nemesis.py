@@ -34,7 +34,7 @@ from tests.simulation.rewind import STEPS
 from tests.simulation.scenario import Day, Event
 from tests.simulation.session import RECOVERY
 
-_MOST_SERVERS: Final = 4
+_MAX_SERVERS: Final = 4
 _SUDDEN: Final = (
     Action.KILL,
     Action.SHUT_DOWN,
@@ -782,7 +782,7 @@ class Nemesis:
 
     async def add_replica(self, primary: Server) -> None:
         """Add a fresh clone, which has no binary log from before."""
-        if primary.runs and len(self._cluster.members) < _MOST_SERVERS:
+        if primary.runs and len(self._cluster.members) < _MAX_SERVERS:
             name = f"n{len(self._world.servers)}"
             replica = self._fleet.add_server(InstanceSpec(name, self._chance.choice(SITES), source="p"))
             self._cluster.members.append(replica)

@@ -45,7 +45,7 @@ _QUIET_S: Final = 3.0
 _ADVISED_S: Final = 7.0
 """Longer than a poll interval, so that the advice is about the present state."""
 _REMEDY_S: Final = 6.0
-_MOST_REMEDIES: Final = 16
+_MAX_REMEDIES: Final = 16
 _PRECAUTIONS: Final = ("back up ", "make sure that ")
 """Work by hand that changes no server, so that no later request depends on it."""
 
@@ -76,10 +76,10 @@ async def settle(fleet: Fleet, within_s: float) -> None:
     ):
         await asyncio.sleep(0.5)
         is_busy = checker.open_recoveries or not any(node.leads for node in fleet.nodes)
-        is_owed = checker.liveness.is_waiting or checker.liveness.owes_replica(fleet.clusters[0])
+        is_rollback_pending = checker.liveness.is_waiting or checker.liveness.owes_replica(fleet.clusters[0])
         if is_busy or not is_whole(fleet):
             disturbed_s = world.now_s
-        if is_busy or is_owed or not changes_of(recommended(fleet)):
+        if is_busy or is_rollback_pending or not changes_of(recommended(fleet)):
             busy_s = world.now_s
         if world.now_s >= min(disturbed_s + _QUIET_S, busy_s + _ADVISED_S):
             return
@@ -123,7 +123,7 @@ class Operator:
             await self._primacy.insist("policy set fleet --mode act")
             await settle(fleet, _REMEDY_S)
             has_waited = False
-        for attempt in range(_MOST_REMEDIES):
+        for attempt in range(_MAX_REMEDIES):
             if (
                 is_whole(fleet)
                 and len(fleet.clusters) == 1 + fleet.scenario.has_other_cluster

@@ -19,7 +19,7 @@ from tests.simulation.scenario import Day, Event
 from tests.simulation.status import note_status
 
 _QUIET_S: Final = 4.0
-_LONGEST_REPAIR_S: Final = 150.0
+_MAX_REPAIR_S: Final = 150.0
 _LAST_FAULTS: Final = {Action.KILL: 7, Action.VANISH: 1, Action.HANG: 1}
 
 
@@ -75,7 +75,7 @@ async def inject_faults(
 
 async def await_repair(fleet: Fleet) -> None:
     """Change nothing while primacy owes writes. It cannot know whether a fault will ever end."""
-    await fleet.world.until(lambda: not fleet.checker.liveness.is_waiting, _LONGEST_REPAIR_S)
+    await fleet.world.until(lambda: not fleet.checker.liveness.is_waiting, _MAX_REPAIR_S)
 
 
 async def fail_again(fleet: Fleet) -> None:

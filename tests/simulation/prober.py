@@ -17,10 +17,10 @@ from services.discovery.core.detectors.semi_sync_waits import SemiSyncWaits
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.probes import profile
 from services.discovery.core.probes.observe import ProbeRows, observe, server_uuid
+from services.discovery.core.probes.schema import SchemaObjects, SchemaSummary
 from services.discovery.core.probes.statements import further_statements, statements_for
 from services.discovery.core.scheduling.baseline import Baseline, Response
 from services.discovery.core.scheduling.schedule import LONG_S, Slot
-from services.discovery.core.schema import SchemaObjects, SchemaSummary
 from services.discovery.ports import WatchListener
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, ServerUnreachable
 from services.shared.mysql.replication_status import ContactTimes

@@ -22,7 +22,7 @@ from tests.simulation.scenario import Scenario
 
 _ROUND_TRIP_S: Final = 0.02
 _SETTLE_S: Final = 4.0
-_LONGEST_S: Final = 20.0
+_MAX_S: Final = 20.0
 
 
 def layout_of(flavor: Flavor, durability: str) -> Layout:
@@ -38,7 +38,7 @@ async def outage_s(fleet: Fleet) -> float:
     router = Router(world, "application.dc2", fleet.nodes, cluster.cluster_id)
     router.on_change = world.changed
     fleet.checker.on_fault()
-    assert await world.until(lambda: router.primary() not in (None, failed), _LONGEST_S), "no failover"
+    assert await world.until(lambda: router.primary() not in (None, failed), _MAX_S), "no failover"
     successor, count = router.primary(), len(cluster.writes)
     assert successor is not None
     await application.write(successor)

@@ -11,7 +11,7 @@ from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.test_promises import THREE, run
 
-_LONGEST_HOLD_S = 6.1
+_MAX_HOLD_S = 6.1
 """The default drain, and the way of its announcement."""
 
 
@@ -47,7 +47,7 @@ def test_a_hold_ends_with_its_switchover_and_not_by_time(victim: str, delay_s: f
             node.kill((Service.CONSENSUS, Service.RECOVERY, Service.GATEWAY))
         if victim == "all nodes":
             was_holding = router.is_holding
-            await asyncio.sleep(_LONGEST_HOLD_S)
+            await asyncio.sleep(_MAX_HOLD_S)
             assert router.is_holding is was_holding
         else:
             assert await world.until(lambda: not fleet.checker.open_recoveries, 60)

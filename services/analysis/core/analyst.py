@@ -19,7 +19,7 @@ from services.analysis.core.changelog import Changelog
 from services.analysis.core.checks.catalogue import PROBLEMS
 from services.analysis.core.checks.outages import lost_among
 from services.analysis.core.description import Explanation, describe, is_pending, place_of
-from services.analysis.core.evidence import WAIT, PeerVerdicts, witnesses_of
+from services.analysis.core.evidence import WAIT, PeerVotes, witnesses_of
 from services.analysis.core.instance_facts import circumstances_of, is_analysed, newest_evidence
 from services.analysis.core.kinds import LOCKS, Notice, Severity, StructureWarning, consequence_of
 from services.analysis.core.memory import Memory
@@ -32,7 +32,7 @@ from services.analysis.core.model import (
     Reported,
     TopologyDelta,
     TopologyProgress,
-    Verdicts,
+    Votes,
 )
 from services.analysis.core.notices import Reviewer, reported_notices
 from services.analysis.core.registry import (
@@ -43,7 +43,7 @@ from services.analysis.core.registry import (
     limits_with_policy,
 )
 from services.analysis.core.rules import judge, trace, warn
-from services.analysis.core.suppressions import Verdict, why_not_actionable, why_omitted, why_skipped
+from services.analysis.core.suppressions import RuleResult, why_not_actionable, why_omitted, why_skipped
 from services.analysis.core.view import ClusterContext, TopologyView
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.observers import Observation, ObserverStanding
@@ -62,13 +62,13 @@ TopologyEvent = TopologySnapshot | TopologyDelta | TopologyProgress
 class Analyst:
     """Keeps the findings of one topology up to date."""
 
-    def __init__(self, limits: AnalysisLimits, peers: PeerVerdicts | None = None) -> None:
+    def __init__(self, limits: AnalysisLimits, peers: PeerVotes | None = None) -> None:
         self._own_limits = self._limits = limits
         self._cluster_limits: dict[str, AnalysisLimits] = {}
         self._instance_policies: dict[InstanceKey, registry_pb2.Policy] = {}
-        self._peers = peers or PeerVerdicts()
+        self._peers = peers or PeerVotes()
         self._registry_view = RegistryView()
-        self.verdicts = Verdicts()
+        self.verdicts = Votes()
         """The verdict of this node on each instance, for the other nodes."""
         self.setting_problems: tuple[str, ...] = ()
         """Problems of analysis settings in the registry."""
@@ -187,7 +187,7 @@ class Analyst:
     def take_peer_message(
         self, peer: str, message: PeerMessage, now: datetime, *, first: bool
     ) -> FindingChanges | None:
-        """Apply the verdicts of another node (see `PeerVerdicts.take`); return the changes of findings on this node."""
+        """Apply the verdicts of another node (see `PeerVotes.take`); return the changes of findings on this node."""
         return self._judge_observed(self._peers.take(peer, message, now, first=first), now)
 
     def lose_peer(self, peer: str, now: datetime) -> FindingChanges | None:
@@ -309,7 +309,7 @@ class Analyst:
         """Return what is known about a cluster besides its readings, without the findings of the decision table."""
         return replace(self._reviewer.view_of(cluster_id, self._findings, self._limits, now).context, judged={})
 
-    def verdict(self, key: InstanceKey, now: datetime) -> Verdict | None:
+    def verdict(self, key: InstanceKey, now: datetime) -> RuleResult | None:
         """Return the verdict on an instance, even an unreported one; None if it is unknown or not analysed."""
         instance = self._view.instances.get(key)
         if instance is None or not self._is_analysed(instance):
@@ -376,7 +376,7 @@ class Analyst:
     def _is_analysed(self, instance: Instance) -> bool:
         return is_analysed(instance, self._view.replica_count(instance.key), self._limits)
 
-    def _reach_verdict(self, instance: Instance, now: datetime) -> Verdict:
+    def _reach_verdict(self, instance: Instance, now: datetime) -> RuleResult:
         replicas = [self._registry_view.on(replica, now) for replica in self._view.direct_replicas(instance.key)]
         subject = self._registry_view.on(instance, now)
         replaced = self._view.is_replaced(instance)
@@ -392,7 +392,7 @@ class Analyst:
         warnings = warn(instance_facts)
         if replaced:  # It should be read-only.
             warnings = tuple(warning for warning in warnings if warning is not StructureWarning.READ_ONLY_PRIMARY)
-        return Verdict(instance_facts, judge(instance_facts), warnings)
+        return RuleResult(instance_facts, judge(instance_facts), warnings)
 
     def _judge(self, touched: Iterable[InstanceKey], now: datetime, *, review: bool = True) -> FindingChanges | None:
         """Evaluate instances again; `review`: also schedule a review of their clusters."""
@@ -465,7 +465,7 @@ class Analyst:
         self._downtime_ends.pop(key, None)
         self._timeout_ends.pop(key, None)
 
-    def _remember(self, instance: Instance, verdict: Verdict) -> None:
+    def _remember(self, instance: Instance, verdict: RuleResult) -> None:
         if next_time := verdict.instance_facts.timeout.next_time:
             self._timeout_ends[instance.key] = next_time
         if verdict.kind in LOCKS:
@@ -473,7 +473,7 @@ class Analyst:
         else:
             self._memory.clear_position(instance.key)
 
-    def _render(self, instance: Instance, verdict: Verdict, now: datetime) -> Finding:
+    def _render(self, instance: Instance, verdict: RuleResult, now: datetime) -> Finding:
         kind, seen = verdict.kind, verdict.instance_facts
         before = self._findings.get(instance.key)
         replicas = self._view.direct_replicas(instance.key)

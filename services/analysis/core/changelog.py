@@ -14,7 +14,7 @@ from typing import Final
 
 from services.analysis.core.checks.catalogue import PROBLEMS
 from services.analysis.core.kinds import NOTICES, Notice, Severity
-from services.analysis.core.suppressions import Verdict
+from services.analysis.core.suppressions import RuleResult
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 
@@ -85,7 +85,7 @@ class Changelog:
         for change in past.changes:
             self._keep(change)
 
-    def note(self, verdict: Verdict, cluster_id: str, now: datetime) -> None:
+    def note(self, verdict: RuleResult, cluster_id: str, now: datetime) -> None:
         seen = verdict.instance_facts
         if seen.counts.replicas == 0:
             return

@@ -24,7 +24,7 @@ from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_to_proto
 from services.shared.mysql.extra_transactions import Has, Unknown
 from services.shared.registry.policy import value_text
-from services.shared.replication.readiness import Harm, reasons_of, text_of
+from services.shared.replication.readiness import MismatchSeverity, reasons_of, text_of
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
@@ -37,8 +37,8 @@ SECOND_READING: Final = timedelta(minutes=3)
 
 _NEXT_COMPARISON: Final = timedelta(seconds=5)
 """A promotion is followed by a comparison, which may find that a shortfall has been corrected."""
-_MOST_FURTHER_CAUSES: Final = 10
-_MOST_AFFECTED: Final = 20
+_MAX_FURTHER_CAUSES: Final = 10
+_MAX_AFFECTED: Final = 20
 _NEVER_ACCEPTED: Final = frozenset(
     {
         FindingKind.TRANSACTIONS_LOST,
@@ -123,7 +123,9 @@ def _open(view: ClusterView) -> Iterator[Gap]:
     if view.writers and published is not None and published.group is None and published not in view.writers:
         yield Gap(published.key, "it is the published primary, and accepts no writes", is_critical=True)
     for writer in view.writers:
-        denied = [reason for reason in reasons_of(writer.shortfalls) if reason.effect.harm is Harm.ACCESS_DENIED]
+        denied = [
+            reason for reason in reasons_of(writer.shortfalls) if reason.effect.harm is MismatchSeverity.ACCESS_DENIED
+        ]
         if denied and writer is published:
             text, work = f"it was promoted although {text_of(denied)}", by_hand(denied[0].work_on(writer))
             yield Gap(writer.key, text, work, patience=_NEXT_COMPARISON, is_critical=True)
@@ -297,7 +299,7 @@ class Conditions:
                 status=pb.Condition.STATUS_TRUE, evidence=_proven(claim, view)
             )
             condition.further_causes.extend(_further(causes, condition))
-            condition.affected_instances.extend(sorted({cause.instance for cause in causes} - {""})[:_MOST_AFFECTED])
+            condition.affected_instances.extend(sorted({cause.instance for cause in causes} - {""})[:_MAX_AFFECTED])
             conditions.append(self._dated(claim, condition, now))
         self.current = tuple(conditions)
         return self.current != before
@@ -394,7 +396,7 @@ def _further(causes: Sequence[pb.Condition], shown: pb.Condition) -> list[pb.Con
     """Return the other findings that raise an alarm; of too many, the newest."""
     others = (cause for cause in causes if cause is not shown and cause.status == pb.Condition.STATUS_FALSE)
     alarms = (cause for cause in others if not cause.accepted and not cause.pending)
-    return sorted(alarms, key=lambda cause: cause.transition_time.seconds)[-_MOST_FURTHER_CAUSES:]
+    return sorted(alarms, key=lambda cause: cause.transition_time.seconds)[-_MAX_FURTHER_CAUSES:]
 
 
 def _about(key: InstanceKey | None, text: str) -> str:

@@ -113,7 +113,7 @@ _WARNINGS: Final[Mapping[StructureWarning, str]] = {
         "it has {clients}"
     ),
 }
-_LONGEST_SET: Final = 200
+_MAX_SET: Final = 200
 """Maximum length of a GTID set in a sentence; the topology contains the full set."""
 _REPLACED: Final = "; another server has been promoted in its place"
 _NOT_PRIMARY: Final = "; another server is the primary"
@@ -157,7 +157,7 @@ def _facts(instance_facts: InstanceFacts) -> dict[str, object]:
         "versions": counts.major_versions,
         "wanted": semi_sync.wait_for_replica_count,
         "clients": semi_sync.clients,
-        "errant": errant if len(errant) <= _LONGEST_SET else f"{errant[:_LONGEST_SET]}…",
+        "errant": errant if len(errant) <= _MAX_SET else f"{errant[:_MAX_SET]}…",
         "errant_at": instance_facts.gtids.errant_at,
     }
 

@@ -152,7 +152,7 @@ class _Peer:
     verdicts: dict[InstanceKey, tuple[FindingKind, datetime]] = field(default_factory=dict)
 
 
-class PeerVerdicts:
+class PeerVotes:
     """The verdicts of the other nodes, by the endpoint of their analysis."""
 
     def __init__(self, node: str = "", peers: Sequence[str] = ()) -> None:

@@ -1,6 +1,6 @@
 """The immutable values of analysis: findings, limits, explanations, and the verdicts that other nodes ask for.
 
-Verdicts for other nodes ignore downtimes and filters: these determine whether to act on a verdict, not what this node
+Votes for other nodes ignore downtimes and filters: these determine whether to act on a verdict, not what this node
 observes.
 """
 
@@ -26,7 +26,7 @@ from services.shared.topology.snapshot import Cluster
 
 
 @dataclass(frozen=True, slots=True)
-class PeerVerdict:
+class PeerVote:
     """A verdict for another node. `held` is its age, not a timestamp, because the clocks of nodes may differ."""
 
     instance: InstanceKey
@@ -35,14 +35,14 @@ class PeerVerdict:
 
 
 @dataclass(frozen=True, slots=True)
-class VerdictChanges:
+class VoteChanges:
     """New or changed verdicts, and instances that are no longer analysed."""
 
-    changed: tuple[PeerVerdict, ...] = ()
+    changed: tuple[PeerVote, ...] = ()
     ended: tuple[InstanceKey, ...] = ()
 
 
-class Verdicts:
+class Votes:
     """The current verdicts, and their changes since they were last sent."""
 
     def __init__(self) -> None:
@@ -63,20 +63,20 @@ class Verdicts:
         """Return the verdict on an instance, and its start time; None if the instance is not analysed."""
         return self._held.get(key)
 
-    def everything(self, now: datetime) -> VerdictChanges:
-        return VerdictChanges(tuple(self._peer_verdict(key, now) for key in sorted(self._held)))
+    def everything(self, now: datetime) -> VoteChanges:
+        return VoteChanges(tuple(self._peer_vote(key, now) for key in sorted(self._held)))
 
-    def take_changes(self, now: datetime) -> VerdictChanges | None:
+    def take_changes(self, now: datetime) -> VoteChanges | None:
         """Return the changes since the last call, or None."""
         if not self._untold:
             return None
         keys, self._untold = sorted(self._untold), set()
-        there = tuple(self._peer_verdict(key, now) for key in keys if key in self._held)
-        return VerdictChanges(there, tuple(key for key in keys if key not in self._held))
+        there = tuple(self._peer_vote(key, now) for key in keys if key in self._held)
+        return VoteChanges(there, tuple(key for key in keys if key not in self._held))
 
-    def _peer_verdict(self, key: InstanceKey, now: datetime) -> PeerVerdict:
+    def _peer_vote(self, key: InstanceKey, now: datetime) -> PeerVote:
         kind, since = self._held[key]
-        return PeerVerdict(key, kind, max(timedelta(), now - since))
+        return PeerVote(key, kind, max(timedelta(), now - since))
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,7 +224,7 @@ class PeerMessage:
     """
 
     node: str
-    changes: VerdictChanges
+    changes: VoteChanges
     staleness: timedelta | None
 
 

@@ -21,9 +21,9 @@ from primacy.analysis.v1.analysis_pb2 import ClusterConditions
 
 from services.analysis.core.checks.catalogue import PROBLEMS
 from services.analysis.core.conditions import Conditions
-from services.analysis.core.evidence import PeerVerdicts
+from services.analysis.core.evidence import PeerVotes
 from services.analysis.core.kinds import NOTICES, Notice, consequence_of
-from services.analysis.core.model import AnalysisLimits, Finding, Reported, Verdicts
+from services.analysis.core.model import AnalysisLimits, Finding, Reported, Votes
 from services.analysis.core.progress import Progress, advance
 from services.analysis.core.registry import EndedRecovery, RegistryView
 from services.analysis.core.replica import in_downtime
@@ -158,7 +158,7 @@ class Reviewer:
         check_count: How often all checks of a cluster have run.
     """
 
-    def __init__(self, view: TopologyView, registry: RegistryView, peers: PeerVerdicts, verdicts: Verdicts) -> None:
+    def __init__(self, view: TopologyView, registry: RegistryView, peers: PeerVotes, verdicts: Votes) -> None:
         """Create a reviewer without notices. It reads the parts of the analyst but does not change them."""
         self._view = view
         self._registry = registry

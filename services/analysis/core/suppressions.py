@@ -19,7 +19,7 @@ from services.shared.topology.findings import FindingKind
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class RuleResult:
     """The result of the rules for one instance."""
 
     instance_facts: InstanceFacts
@@ -31,7 +31,7 @@ class Verdict:
         return self.kind is FindingKind.NO_PROBLEM and not self.warnings
 
 
-def why_omitted(verdict: Verdict) -> Iterator[Suppression]:
+def why_omitted(verdict: RuleResult) -> Iterator[Suppression]:
     """Yield the reasons for which there is no finding."""
     facts = verdict.instance_facts
     if (pattern := facts.limits.ignoring(facts.instance.host)) is not None:
@@ -42,7 +42,7 @@ def why_omitted(verdict: Verdict) -> Iterator[Suppression]:
         yield _suppression("replaced", "another server is the published primary", NO_ADVICE)
 
 
-def why_skipped(verdict: Verdict) -> Iterator[Suppression]:
+def why_skipped(verdict: RuleResult) -> Iterator[Suppression]:
     """Yield the reasons for which lists show the finding only on request."""
     facts = verdict.instance_facts
     if facts.downtimed:
@@ -53,7 +53,7 @@ def why_skipped(verdict: Verdict) -> Iterator[Suppression]:
         yield _suppression("replicas_downtime", reason, by_hand("end the downtime of one replica"))
 
 
-def why_not_actionable(verdict: Verdict) -> Iterator[Suppression]:
+def why_not_actionable(verdict: RuleResult) -> Iterator[Suppression]:
     """Yield the reasons for which a problem is reported, but is not actionable."""
     facts, kind = verdict.instance_facts, verdict.kind
     if not consequence_of(kind).actionable and not verdict.clean:

@@ -52,14 +52,14 @@ MAX_INSTANCE: Final = 263
 MAX_STEPS: Final = 1_000
 MAX_STATEMENT: Final = 1_000
 MAX_POSITION: Final = 16_000
-_LONGEST_DRAIN_MS: Final = 10_000
+_MAX_DRAIN_MS: Final = 10_000
 _ROLES: Final = frozenset(role.value for role in Role)
 _EFFECTS: Final = frozenset(kind.value for kind in EffectKind)
 _PHASES: Final = frozenset(phase.value for phase in Phase)
 _MILLISECOND: Final = timedelta(milliseconds=1)
 _UUID: Final = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 """A UUID in its canonical form."""
-_LONGEST_S: Final = 3_660 * 86_400
+_MAX_S: Final = 3_660 * 86_400
 _MAX_SECONDS: Final = 32_503_680_000
 """The year 3000 in Unix time."""
 
@@ -116,7 +116,7 @@ def duration_from_request(duration: duration_pb2.Duration, field: str) -> timede
     """Return a duration, or raise `InvalidField` if it is negative or too long."""
     if duration.seconds < 0 or duration.nanos < 0:
         raise InvalidField(field, "is negative")
-    if duration.seconds > _LONGEST_S:
+    if duration.seconds > _MAX_S:
         raise InvalidField(field, "is longer than ten years")
     return duration_from_proto(duration)
 
@@ -241,7 +241,7 @@ def record_steps_from_proto(request: journal_pb2.RecordStepRequest) -> RecordSte
         else (_step_from_request(first, "step"),),
         recovery_data=_data_from_request(request.recovery_data, "recovery_data"),
         notes=_notes_from_request(request.notes),
-        drain_ms=min(_milliseconds(request.drain, "drain"), _LONGEST_DRAIN_MS) if request.HasField("drain") else None,
+        drain_ms=min(_milliseconds(request.drain, "drain"), _MAX_DRAIN_MS) if request.HasField("drain") else None,
     )
 
 

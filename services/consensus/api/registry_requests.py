@@ -7,7 +7,8 @@ A new kind of item needs:
 
 - in `protos/`, its message, a field in `RegistryItem`, and its methods in `RegistryService`;
 - an entry in `KINDS` below;
-- the roles that may call the methods, in `services/shared/runtime/security/roles.py`, and if their requests name one server or
+- the roles that may call the methods, in `services/shared/runtime/security/roles.py`, and if their requests name one
+server or
   cluster, an entry in `authorization.py` there;
 - a field in `services/shared/registry/items.py`, if the other services use it;
 - its commands in `services/ctl/commands/registry/`, and their output in `services/ctl/views/registry.py`.
@@ -72,7 +73,7 @@ class Kind:
         required: Further fields that every item has.
         reason_required: A write needs a reason.
         duration_ms: Duration if a request names none; None = without end.
-        longest_ms: Maximum duration.
+        max_ms: Maximum duration.
         longest_text: Maximum number of characters of a text.
         check: Raises `InvalidField` for an invalid value among the fields that a write sets.
     """
@@ -82,7 +83,7 @@ class Kind:
     required: tuple[str, ...] = ()
     reason_required: bool = False
     duration_ms: int | None = None
-    longest_ms: int = MAX_EXPIRY_MS
+    max_ms: int = MAX_EXPIRY_MS
     longest_text: int = MAX_TEXT
     check: Callable[[Any], None] = _accept
 
@@ -145,13 +146,13 @@ def _check_digest(digest: str, path: str) -> None:
 KINDS: Final[Mapping[str, Kind]] = {
     kind.name: kind
     for kind in (
-        Kind("downtime", ("scope",), reason_required=True, duration_ms=_SHORT_MS, longest_ms=MAX_DOWNTIME_MS),
+        Kind("downtime", ("scope",), reason_required=True, duration_ms=_SHORT_MS, max_ms=MAX_DOWNTIME_MS),
         Kind("promotion_rule", ("instance",), required=("rule",)),
         Kind("instance_site", ("instance",), required=("site",)),
         Kind("tag", ("instance", "name")),
         Kind("server_key", ("instance",), required=("fingerprint",)),
         Kind("durability_state", ("cluster_id",)),
-        Kind("join_token", ("digest",), duration_ms=DAY_MS // 24, longest_ms=DAY_MS),
+        Kind("join_token", ("digest",), duration_ms=DAY_MS // 24, max_ms=DAY_MS),
         Kind("role_binding", ("principal",), required=("roles",), check=_check_role_binding),
         Kind("bearer_token", ("holder",), required=("digest", "role"), duration_ms=365 * DAY_MS, check=_check_token),
         Kind("revocation", ("key_id",), check=lambda revocation: _check_digest(revocation.key_id, "key_id")),
@@ -197,7 +198,7 @@ def put_from_request(kind: Kind, request: Any) -> PutItem:
         expected_index=lambda: _expected_index(kind, request),
         begin_ms=lambda: None if begin is None else _time_ms(begin, "begin_time"),
         end_ms=lambda: None if end is None else _time_ms(end, "end_time"),
-        duration_ms=lambda: kind.duration_ms if duration is None else _duration_ms(duration, name, kind.longest_ms),
+        duration_ms=lambda: kind.duration_ms if duration is None else _duration_ms(duration, name, kind.max_ms),
     )
     return PutItem(
         parts["origin"],

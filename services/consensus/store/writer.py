@@ -32,7 +32,7 @@ from services.consensus.store_writes import StoreWrite, merge_writes
 
 FATAL_S: Final = 60.0
 _RETRY_S: Final = 0.1
-_LONGEST_RETRY_S: Final = 2.0
+_MAX_RETRY_S: Final = 2.0
 _IDLE_S: Final = 1.0
 """After this time without a write, the store does all its maintenance."""
 _MAINTAIN_EVERY: Final = 16
@@ -173,7 +173,7 @@ class StoreWriter:
                     raise
                 self._report(Trouble(StoreHealth.FAILED, str(error)))
                 self._stopping.wait(retry_s)
-                retry_s = min(2 * retry_s, _LONGEST_RETRY_S)
+                retry_s = min(2 * retry_s, _MAX_RETRY_S)
             if self._stopping.is_set():
                 return False
 

@@ -15,7 +15,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.orchestrator_file import translate
 from services.ctl.session import Output, command
 from services.ctl.text import Line, columns, good, indent, line, strong
-from services.shared.runtime.config.configuration import Mistake
+from services.shared.runtime.config.configuration import ConfigError
 from services.shared.runtime.config.values import CONFIG_FILE, CONFIG_VARIABLE, config_path, config_path_to_write
 from services.shared.runtime.private_files import GROUP_READABLE, replace_file
 
@@ -34,14 +34,14 @@ def _environment(file: Path | None) -> Mapping[str, str]:
 
 
 class Mistakes(TypedDict):
-    mistakes: Sequence[Mistake]
+    mistakes: Sequence[ConfigError]
 
 
 class Settings(TypedDict):
     """`settings` is empty if there are mistakes."""
 
     settings: Sequence[Value]
-    mistakes: Sequence[Mistake]
+    mistakes: Sequence[ConfigError]
 
 
 class ImportedSettings(TypedDict):
@@ -50,7 +50,7 @@ class ImportedSettings(TypedDict):
     file: str
     commands: Sequence[str]
     skipped: Mapping[str, str]
-    mistakes: Sequence[Mistake]
+    mistakes: Sequence[ConfigError]
 
 
 @command(app)
@@ -134,5 +134,5 @@ def import_file(
     output.show(lines, {"file": str(target), "commands": commands, "skipped": skipped, "mistakes": problems})
 
 
-def _mistake_lines(problems: Sequence[Mistake]) -> list[Line]:
+def _mistake_lines(problems: Sequence[ConfigError]) -> list[Line]:
     return [line(str(problem)) for problem in problems]

@@ -35,7 +35,7 @@ from services.ctl.text import dim, good, line, strong
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.system import new_uuid
 
-_LONGEST_CALL_S: Final = 10
+_MAX_CALL_S: Final = 10
 """The longest wait of one call, and so the interval between two reports of progress."""
 _REPEAT: Final = "the progress is recorded: repeat the command to continue"
 
@@ -81,7 +81,7 @@ class _Work:
                 return response
             if response.progress.waits_for != waits_for:
                 self._session.show_progress(line(dim(f"  waiting: {response.progress.waits_for}")))
-            waits_for, wait_s = response.progress.waits_for, 1 if new else min(2 * wait_s, _LONGEST_CALL_S)
+            waits_for, wait_s = response.progress.waits_for, 1 if new else min(2 * wait_s, _MAX_CALL_S)
             if monotonic_s() > deadline_s:
                 raise CtlError(f"not done after {self._limit}: {waits_for}; {_REPEAT}", Exit.REFUSED)
 

@@ -56,14 +56,14 @@ class Policy(enum.StrEnum):
 _CALL_TIMEOUT_S = 5.0
 _POLL_S = 2.0
 _RECENT_RECOVERIES = 20
-_MOST_NODES = 7
-_LAST_BASE_PORT = 65535 - LAST_OFFSET - PORT_STEP * (_MOST_NODES - 1)
+_MAX_NODES = 7
+_LAST_BASE_PORT = 65535 - LAST_OFFSET - PORT_STEP * (_MAX_NODES - 1)
 
 
 @command()
 def up(
     output: Output[UpEvent],
-    nodes: Annotated[int, typer.Option(min=1, max=_MOST_NODES, help="Number of nodes; 3 survive the loss of one.")] = 1,
+    nodes: Annotated[int, typer.Option(min=1, max=_MAX_NODES, help="Number of nodes; 3 survive the loss of one.")] = 1,
     data: Annotated[
         Path | None,
         typer.Option(file_okay=False, help="Directory for data and logs. [default: ~/.local/state/primacy]"),

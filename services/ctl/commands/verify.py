@@ -14,7 +14,7 @@ from services.ctl.session import CommandSession, command, continues, requester
 from services.ctl.text import dim, line, wrapped
 from services.ctl.views.verification import is_noticeable, progress_line, result_lines
 
-_LONGEST_CALL_S: Final = 10
+_MAX_CALL_S: Final = 10
 """The longest interval between two reports of progress."""
 
 
@@ -65,4 +65,4 @@ async def _follow(session: CommandSession[pb.VerifyResponse], request: pb.Verify
             request.begin_time.FromNanoseconds(
                 min(verification.begin_time.ToNanoseconds() for verification in response.verifications)
             )
-        request.wait.seconds = max(1, min(2 * request.wait.seconds, _LONGEST_CALL_S, int(session.suite.timeout_s / 3)))
+        request.wait.seconds = max(1, min(2 * request.wait.seconds, _MAX_CALL_S, int(session.suite.timeout_s / 3)))

@@ -10,11 +10,11 @@ from typing import Final
 from xml.sax.saxutils import escape
 
 from services.ctl.pictures.graph import Arrow, Card, Frame, Layout, frames
-from services.ctl.text import Mood, shortened
+from services.ctl.text import Style, shortened
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 
-_COLOURS: Final = {Mood.GOOD: "#2e7d32", Mood.WARN: "#b26a00", Mood.BAD: "#c62828"}
+_COLOURS: Final = {Style.GOOD: "#2e7d32", Style.WARN: "#b26a00", Style.BAD: "#c62828"}
 
 
 def dot(snapshot: TopologySnapshot) -> str:
@@ -45,7 +45,7 @@ def _node(card: Card) -> str:
 
 
 def _edge(arrow: Arrow) -> str:
-    style = "solid" if arrow.tone is Mood.GOOD else "dashed"
+    style = "solid" if arrow.tone is Style.GOOD else "dashed"
     facts = f"color={_quoted(_COLOURS[arrow.tone])}, style={style}"
     label = f", label={_quoted(arrow.label)}" if arrow.label else ""
     constraint = "" if arrow.in_tree else ", constraint=false"
@@ -58,9 +58,9 @@ def _quoted(text: str) -> str:
 
 
 _CLASSES: Final = {
-    Mood.GOOD: "fill:#e8f5e9,stroke:#2e7d32,color:#1b1b1b",
-    Mood.WARN: "fill:#fff8e1,stroke:#b26a00,color:#1b1b1b",
-    Mood.BAD: "fill:#ffebee,stroke:#c62828,color:#1b1b1b",
+    Style.GOOD: "fill:#e8f5e9,stroke:#2e7d32,color:#1b1b1b",
+    Style.WARN: "fill:#fff8e1,stroke:#b26a00,color:#1b1b1b",
+    Style.BAD: "fill:#ffebee,stroke:#c62828,color:#1b1b1b",
 }
 
 
@@ -89,7 +89,7 @@ def _mermaid_node(card: Card) -> str:
 
 
 def _arrow(arrow: Arrow) -> str:
-    line = "-->" if arrow.tone is Mood.GOOD else "-.->"
+    line = "-->" if arrow.tone is Style.GOOD else "-.->"
     return f'{line}|"{_escaped(arrow.label)}"|' if arrow.label else line
 
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from services.ctl.text import Line, Mood, printable
+from services.ctl.text import Line, Style, printable
 from services.ctl.views.topology import Branch, by_cluster, grow, notes, properties, status
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -31,7 +31,7 @@ class Card:
     name: str
     facts: str
     notes: tuple[str, ...]
-    tone: Mood
+    tone: Style
     primary: bool
 
 
@@ -42,7 +42,7 @@ class Arrow:
     source: InstanceKey
     replica: InstanceKey
     label: str
-    tone: Mood
+    tone: Style
     in_tree: bool
 
 
@@ -97,9 +97,9 @@ def _card(
     return Card(instance.key, printable(str(instance.key)), printable(facts), texts, tone, instance.key == primary)
 
 
-def _worst(spans: Line) -> Mood:
-    moods = {span.mood for span in spans}
-    return next((mood for mood in (Mood.BAD, Mood.WARN) if mood in moods), Mood.GOOD)
+def _worst(spans: Line) -> Style:
+    moods = {span.style for span in spans}
+    return next((style for style in (Style.BAD, Style.WARN) if style in moods), Style.GOOD)
 
 
 def _arrows(
@@ -113,10 +113,10 @@ def _arrows(
                 yield Arrow(channel.source, key, printable(channel.name), tone, in_tree)
 
 
-def _channel_tone(channel: ReplicationChannel, replica: Instance) -> Mood:
+def _channel_tone(channel: ReplicationChannel, replica: Instance) -> Style:
     if not replica.reading.last_check_valid:
-        return Mood.WARN
-    return Mood.GOOD if channel.replicating else Mood.BAD
+        return Style.WARN
+    return Style.GOOD if channel.replicating else Style.BAD
 
 
 @dataclass(frozen=True, slots=True)

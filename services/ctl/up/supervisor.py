@@ -59,7 +59,7 @@ def last_words(log_file: Path) -> str:
 
 
 FIRST_DELAY: Final = timedelta(milliseconds=250)
-LONGEST_DELAY: Final = timedelta(seconds=30)
+MAX_DELAY: Final = timedelta(seconds=30)
 FORGIVEN_AFTER: Final = timedelta(seconds=60)
 """After running this long, a process is considered stable: the next crash counts as the first one."""
 
@@ -80,7 +80,7 @@ class Backoff:
         if self.crashes == 0:
             return timedelta()
         doublings = min(self.crashes - 1, 16)  # Avoids an overflow; the maximum delay is reached long before.
-        return min(FIRST_DELAY * (1 << doublings), LONGEST_DELAY)
+        return min(FIRST_DELAY * (1 << doublings), MAX_DELAY)
 
 
 class EventKind(enum.StrEnum):

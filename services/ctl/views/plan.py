@@ -15,8 +15,8 @@ from primacy.topology.v1 import topology_pb2
 from services.ctl.text import (
     Cell,
     Line,
-    Mood,
     Span,
+    Style,
     bad,
     columns,
     dim,
@@ -37,17 +37,17 @@ from services.ctl.views.findings import finding_name
 from services.shared.mysql.settable import SETTABLE
 from services.shared.topology.convert import key_from_proto
 
-_VERDICTS: Final[Mapping[int, Mood]] = {
-    recovery_pb2.CANDIDATE_VERDICT_CHOSEN: Mood.GOOD,
-    recovery_pb2.CANDIDATE_VERDICT_ELIGIBLE: Mood.PLAIN,
-    recovery_pb2.CANDIDATE_VERDICT_REFUSED: Mood.WARN,
+_VERDICTS: Final[Mapping[int, Style]] = {
+    recovery_pb2.CANDIDATE_VERDICT_CHOSEN: Style.GOOD,
+    recovery_pb2.CANDIDATE_VERDICT_ELIGIBLE: Style.PLAIN,
+    recovery_pb2.CANDIDATE_VERDICT_REFUSED: Style.WARN,
 }
-_STATES: Final[Mapping[int, Mood]] = {
-    recovery_pb2.Step.STATE_DONE: Mood.GOOD,
-    recovery_pb2.Step.STATE_FAILED: Mood.BAD,
-    recovery_pb2.Step.STATE_UNKNOWN: Mood.BAD,
-    recovery_pb2.Step.STATE_RUNNING: Mood.WARN,
-    recovery_pb2.Step.STATE_SKIPPED: Mood.DIM,
+_STATES: Final[Mapping[int, Style]] = {
+    recovery_pb2.Step.STATE_DONE: Style.GOOD,
+    recovery_pb2.Step.STATE_FAILED: Style.BAD,
+    recovery_pb2.Step.STATE_UNKNOWN: Style.BAD,
+    recovery_pb2.Step.STATE_RUNNING: Style.WARN,
+    recovery_pb2.Step.STATE_SKIPPED: Style.DIM,
 }
 DEATHS: Final = (
     recovery_pb2.RECOVERY_KIND_UNSPECIFIED,
@@ -59,11 +59,11 @@ DEATHS: Final = (
 _MOVES: Final = (recovery_pb2.RECOVERY_KIND_DEAD_INTERMEDIATE, recovery_pb2.RECOVERY_KIND_DEAD_GROUP_MEMBER)
 """Recoveries without a promotion: replicas are moved to another source."""
 _JOINS: Final = (recovery_pb2.RECOVERY_KIND_REJOIN, recovery_pb2.RECOVERY_KIND_REBUILD)
-_MOST_NAMES: Final = 2
-_LOSSES: Final[Mapping[int, tuple[str, Mood]]] = {
-    recovery_pb2.Loss.STATE_PROVEN_NONE: ("none, proven", Mood.GOOD),
-    recovery_pb2.Loss.STATE_BOUNDED: ("bounded", Mood.WARN),
-    recovery_pb2.Loss.STATE_UNKNOWN: ("unknown", Mood.BAD),
+_MAX_NAMES: Final = 2
+_LOSSES: Final[Mapping[int, tuple[str, Style]]] = {
+    recovery_pb2.Loss.STATE_PROVEN_NONE: ("none, proven", Style.GOOD),
+    recovery_pb2.Loss.STATE_BOUNDED: ("bounded", Style.WARN),
+    recovery_pb2.Loss.STATE_UNKNOWN: ("unknown", Style.BAD),
 }
 
 
@@ -116,7 +116,7 @@ def _grouped(pairs: Iterable[tuple[str, str]]) -> dict[str, list[str]]:
 
 
 def _some(names: Sequence[str]) -> str:
-    return ", ".join(names) if len(names) <= _MOST_NAMES else f"{names[0]} and {len(names) - 1} others"
+    return ", ".join(names) if len(names) <= _MAX_NAMES else f"{names[0]} and {len(names) - 1} others"
 
 
 def data_lines(steps: Iterable[recovery_pb2.Step]) -> list[Line]:
@@ -170,7 +170,7 @@ def _candidate(candidate: recovery_pb2.PromotionCandidate) -> Sequence[Cell]:
     return (
         str(candidate.rank) if candidate.rank else "-",
         endpoint_text(candidate.instance),
-        Span(verdict, _VERDICTS.get(candidate.verdict, Mood.WARN)),
+        Span(verdict, _VERDICTS.get(candidate.verdict, Style.WARN)),
         line(refusal, candidate.reason, *missing),
     )
 
@@ -211,7 +211,7 @@ def _step(step: recovery_pb2.Step) -> Sequence[Cell]:
     elapsed = duration_text(step.elapsed) if step.HasField("elapsed") else ""
     return (
         f"{step.number:>2} {step_word(step)}",
-        Span(state, _STATES.get(step.state, Mood.PLAIN)),
+        Span(state, _STATES.get(step.state, Style.PLAIN)),
         f"{elapsed:>6}",
         _where(step),
         bad(step.error) if step.error else step.outcome,
@@ -238,7 +238,7 @@ def progress_line(step: recovery_pb2.Step) -> Line:
     is_brief = step.state == step.STATE_RUNNING and step.kind not in _LONG_STEPS and not step.outcome
     if is_brief or step.state in (step.STATE_UNSPECIFIED, step.STATE_PLANNED):
         return ()
-    state = Span(f"{enum_word(recovery_pb2.Step.State, step.state):<7}", _STATES.get(step.state, Mood.PLAIN))
+    state = Span(f"{enum_word(recovery_pb2.Step.State, step.state):<7}", _STATES.get(step.state, Style.PLAIN))
     details = f"{_where(step)}  {step.error or step.outcome or step.purpose}".strip()
     return line(f"  {step_word(step):<9} ", state, " ", bad(details) if step.error else details)
 
@@ -248,7 +248,7 @@ def unfinished_lines(steps: Iterable[recovery_pb2.Step]) -> list[Line]:
     lines = []
     for step in steps:
         if step.state in (step.STATE_RUNNING, step.STATE_FAILED, step.STATE_UNKNOWN) or step.remaining_statements:
-            state = Span(enum_word(recovery_pb2.Step.State, step.state), _STATES.get(step.state, Mood.PLAIN))
+            state = Span(enum_word(recovery_pb2.Step.State, step.state), _STATES.get(step.state, Style.PLAIN))
             detail = step.error or step.outcome or step.purpose
             lines.append(line(f"{step_word(step)} {_where(step)} ", state, detail and f": {detail}"))
             lines += remaining_lines(step)
@@ -262,18 +262,18 @@ def remaining_lines(step: recovery_pb2.Step) -> list[Line]:
 
 def loss_line(loss: recovery_pb2.Loss) -> Line:
     """Return the possible loss, with the evidence."""
-    word, mood = _LOSSES.get(loss.state, ("not stated", Mood.WARN))
+    word, style = _LOSSES.get(loss.state, ("not stated", Style.WARN))
     lost = f" {loss.gtid_set}" if loss.gtid_set else ""
     proof = f": {loss.proof}" if loss.proof else ""
-    return line(strong("loss"), " ", Span(word, mood), lost, proof)
+    return line(strong("loss"), " ", Span(word, style), lost, proof)
 
 
 def loss_cell(recovery: recovery_pb2.Recovery) -> Line:
     """Return the possible loss as a few words; empty for a recovery that promoted no server."""
     if not recovery.epoch or not recovery.HasField("loss"):
         return line("")
-    word, mood = _LOSSES.get(recovery.loss.state, ("not stated", Mood.WARN))
-    return line("loss ", Span(word, mood))
+    word, style = _LOSSES.get(recovery.loss.state, ("not stated", Style.WARN))
+    return line("loss ", Span(word, style))
 
 
 def lost_replicas_lines(replicas: Sequence[str]) -> list[Line]:
@@ -292,17 +292,17 @@ def phases_line(recovery: recovery_pb2.Recovery) -> list[Line]:
 
 def recovery_state(recovery: recovery_pb2.Recovery) -> Span:
     moods = {
-        recovery_pb2.Recovery.STATE_RUNNING: Mood.WARN,
-        recovery_pb2.Recovery.STATE_SUCCEEDED: Mood.GOOD,
-        recovery_pb2.Recovery.STATE_SUCCEEDED_WITH_LOSSES: Mood.WARN,
-        recovery_pb2.Recovery.STATE_OTHER_PROMOTED: Mood.WARN,
-        recovery_pb2.Recovery.STATE_FAILED: Mood.BAD,
-        recovery_pb2.Recovery.STATE_CANCELLED: Mood.WARN,
+        recovery_pb2.Recovery.STATE_RUNNING: Style.WARN,
+        recovery_pb2.Recovery.STATE_SUCCEEDED: Style.GOOD,
+        recovery_pb2.Recovery.STATE_SUCCEEDED_WITH_LOSSES: Style.WARN,
+        recovery_pb2.Recovery.STATE_OTHER_PROMOTED: Style.WARN,
+        recovery_pb2.Recovery.STATE_FAILED: Style.BAD,
+        recovery_pb2.Recovery.STATE_CANCELLED: Style.WARN,
     }
     word = enum_word(recovery_pb2.Recovery.State, recovery.state)
     if recovery.state == recovery_pb2.Recovery.STATE_SUCCEEDED_WITH_LOSSES:
         word = f"partly-succeeded ({_what_is_missing(recovery)})"
-    return Span(word, moods.get(recovery.state, Mood.PLAIN))
+    return Span(word, moods.get(recovery.state, Style.PLAIN))
 
 
 def _what_is_missing(recovery: recovery_pb2.Recovery) -> str:
@@ -384,8 +384,8 @@ def _price_lines(variables: Iterable[str]) -> list[Line]:
 
 
 def _head(severity: int, endpoint: str, check: str, text: str) -> Line:
-    mood, word = _WORDS.get(severity, (warn, "unknown"))
-    return line(mood(f"{word:<6}"), " ", strong(endpoint), f"  {check}: {text}")
+    style, word = _WORDS.get(severity, (warn, "unknown"))
+    return line(style(f"{word:<6}"), " ", strong(endpoint), f"  {check}: {text}")
 
 
 def _advice(advice: analysis_pb2.PreflightAdvice) -> list[Line]:
@@ -414,16 +414,16 @@ def _sum(response: analysis_pb2.PreflightResponse) -> Line:
     )
     looked = f"{len(response.read)} servers, {response.check_count} checks each: "
     rest = f", {len(response.undecided)} not checked, {len(response.unread)} not read"
-    mood = bad if would_break(response) else good
-    return line(mood(looked + ", ".join(counts) + rest))
+    style = bad if would_break(response) else good
+    return line(style(looked + ", ".join(counts) + rest))
 
 
-_CHANGE_STATES: Final[Mapping[int, tuple[str, Mood]]] = {
-    recovery_pb2.TopologyChange.STATE_RUNNING: ("running", Mood.WARN),
-    recovery_pb2.TopologyChange.STATE_SUCCEEDED: ("done", Mood.GOOD),
-    recovery_pb2.TopologyChange.STATE_PARTLY: ("partly done", Mood.WARN),
-    recovery_pb2.TopologyChange.STATE_UNDONE: ("failed and rolled back", Mood.BAD),
-    recovery_pb2.TopologyChange.STATE_FAILED: ("failed, not all changes were rolled back", Mood.BAD),
+_CHANGE_STATES: Final[Mapping[int, tuple[str, Style]]] = {
+    recovery_pb2.TopologyChange.STATE_RUNNING: ("running", Style.WARN),
+    recovery_pb2.TopologyChange.STATE_SUCCEEDED: ("done", Style.GOOD),
+    recovery_pb2.TopologyChange.STATE_PARTLY: ("partly done", Style.WARN),
+    recovery_pb2.TopologyChange.STATE_UNDONE: ("failed and rolled back", Style.BAD),
+    recovery_pb2.TopologyChange.STATE_FAILED: ("failed, not all changes were rolled back", Style.BAD),
 }
 
 
@@ -474,10 +474,10 @@ def _state(change: recovery_pb2.TopologyChange) -> Line:
         return line(bad("refused"), ": ", change.refusal_reason)
     if not change.state:
         return line("planned", dim("  (nothing was changed)"))
-    word, mood = _CHANGE_STATES[change.state]
+    word, style = _CHANGE_STATES[change.state]
     if change.kind == change_pb2.CHANGE_KIND_ENABLE_CLUSTER_GTID and change.state == change.STATE_FAILED:
         word = "stopped"  # It rolls nothing back.
-    return line(Span(word, mood))
+    return line(Span(word, style))
 
 
 def _step_lines(change: recovery_pb2.TopologyChange) -> list[Line]:
@@ -507,8 +507,8 @@ def _outcome_lines(step: recovery_pb2.Step, head: Line) -> Sequence[Line]:
     if step.kind == recovery_pb2.STEP_KIND_UNDO:
         state = warn("undone") if step.state == step.STATE_DONE else bad("not undone")
     else:
-        mood = {step.STATE_DONE: Mood.GOOD, step.STATE_RUNNING: Mood.WARN}.get(step.state, Mood.BAD)
-        state = Span(enum_word(recovery_pb2.Step.State, step.state), mood)
+        style = {step.STATE_DONE: Style.GOOD, step.STATE_RUNNING: Style.WARN}.get(step.state, Style.BAD)
+        state = Span(enum_word(recovery_pb2.Step.State, step.state), style)
     elapsed = f" {duration_text(step.elapsed)}" if step.HasField("elapsed") else ""
     result = bad(step.error) if step.error else Span(step.outcome)
     details = [line(result)] if result.text not in ("", step.purpose) else []

@@ -164,7 +164,7 @@ def standing_lines(standing: policy_pb2.GetPolicyResponse) -> list[Line]:
     """Return each part of the policy, then the global switch and the brake on automatic recoveries."""
     values = values_of(standing.effective)
     rows = [(strong(option_name(name)), value_text(values.get(name)), _source(standing, name)) for name in FIELDS]
-    return [*columns(rows), _switch(standing), _brake(standing.brake)]
+    return [*columns(rows), _switch(standing), _circuit_breaker(standing.brake)]
 
 
 def _source(standing: policy_pb2.GetPolicyResponse, name: str) -> Line:
@@ -182,7 +182,7 @@ def _switch(standing: policy_pb2.GetPolicyResponse) -> Line:
     return line("automatic recoveries are ", bad("off"), f" in the fleet, by {by.owner}: {by.reason or '-'}")
 
 
-def _brake(brake: policy_pb2.FleetBrake) -> Line:
+def _circuit_breaker(brake: policy_pb2.FleetBrake) -> Line:
     if not brake.count:
         return line("no brake: automatic promotions are not limited")
     text = f"brake: after {brake.count} automatic promotions within {duration_text(brake.period)}, further ones pause"

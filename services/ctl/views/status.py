@@ -46,7 +46,7 @@ _SCREEN: Final = 18
 """Lines for clusters and the group, after which further clusters are only counted."""
 _BEHIND: Final = 1.2
 """A node is overloaded if its interval between probes exceeds the setting by this factor; less may be temporary."""
-_MOST_IGNORED: Final = 50
+_MAX_IGNORED: Final = 50
 
 
 def verdict_of(response: health_pb2.GetHealthResponse, *, of_cluster: bool) -> tuple[int, str]:
@@ -348,6 +348,6 @@ def ignored_endpoints(nodes: Sequence[NodeStatus]) -> list[discovery_pb2.Refused
 
 
 def _ignored_lines(ignored: Sequence[discovery_pb2.RefusedEndpoint]) -> list[Line]:
-    lines = columns([("ignored", endpoint_text(entry.endpoint), entry.reason) for entry in ignored[:_MOST_IGNORED]])
-    rest = len(ignored) - _MOST_IGNORED
+    lines = columns([("ignored", endpoint_text(entry.endpoint), entry.reason) for entry in ignored[:_MAX_IGNORED]])
+    rest = len(ignored) - _MAX_IGNORED
     return [*lines, line(dim(f"and {rest} more: --output json has them all"))] if rest > 0 else lines

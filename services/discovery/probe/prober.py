@@ -25,7 +25,7 @@ from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, P
 from services.discovery.core.scheduling.baseline import Response
 from services.discovery.core.scheduling.schedule import (
     LONG_S,
-    LONGEST_WAIT_S,
+    MAX_WAIT_S,
     PLACES_ASIDE,
     NoSlot,
     Pool,
@@ -255,14 +255,14 @@ class PymysqlProber:
         if self._pools.ask(key, slot):
             wait.turn.set_result(None)
         ends = wait.limit.when()
-        sooner = self._loop.time() + LONGEST_WAIT_S[slot.pool]
+        sooner = self._loop.time() + MAX_WAIT_S[slot.pool]
         if ends is not None and sooner < ends:
             wait.limit.reschedule(sooner)
 
     async def _enter(self, key: InstanceKey, slot: Slot) -> None:
         if self._pools.ask(key, slot):
             return
-        wait = _Wait(self._loop.create_future(), asyncio.timeout(LONGEST_WAIT_S[slot.pool]), self._loop.time())
+        wait = _Wait(self._loop.create_future(), asyncio.timeout(MAX_WAIT_S[slot.pool]), self._loop.time())
         self._waits[key] = wait
         try:
             async with wait.limit:

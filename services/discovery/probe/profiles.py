@@ -11,7 +11,7 @@ from functools import cached_property, partial
 from typing import TypeVar
 
 from services.discovery.core.probes.profile import Profile, profile_of, select_profile
-from services.discovery.core.schema import (
+from services.discovery.core.probes.schema import (
     SchemaObjects,
     SchemaSummary,
     objects_of,
@@ -26,7 +26,7 @@ from services.shared.mysql.errors import AccessDenied, MysqlError, PrivilegeMiss
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor
 
-_PASSING = frozenset({1053, 1205, 1317, 1927, 1969, 3024})
+_TRANSIENT = frozenset({1053, 1205, 1317, 1927, 1969, 3024})
 """Errors of a shutdown, a lock, a kill or a time limit."""
 _SCHEMA_LIMIT = timedelta(seconds=30)
 
@@ -78,7 +78,7 @@ class MysqlProfiles:
         try:
             return read(connection, Dialect.of_session(connection.server_version))
         except (PrivilegeMissing, StatementFailed) as error:
-            return None if error.number in _PASSING else error.problem
+            return None if error.number in _TRANSIENT else error.problem
         except MysqlError:
             return None
         except (LookupError, TypeError, ValueError):

@@ -94,7 +94,7 @@ _NEED_STATUS: Final = frozenset({"status", "process", "wsrep", "disk_activity", 
 _NO_DISK_ACTIVITY: Final[Sequence[Row]] = ({"written": 0, "row_count": 0},)
 """What that wait shows: this part of a commit is short whatever its size, unless the write of a page does not end."""
 _SERVER_SHUTDOWN: Final = 1053
-_MOST_HANGING: Final = 3
+_MAX_HANGING: Final = 3
 """Maximum number of sessions that probes leave on a server."""
 _KEPT: Final = _COMPARED | {
     "dynamic",
@@ -303,7 +303,7 @@ class Session:
         connection.open()
         self._has_reported_shutdown = False
         if self._connection_id:
-            self._hanging = [*self._hanging[:_MOST_HANGING], self._connection_id]
+            self._hanging = [*self._hanging[:_MAX_HANGING], self._connection_id]
         self._connection_id, self._peer = connection.connection_id, connection.peer
         version = connection.server_version
         try:
@@ -390,7 +390,7 @@ class Session:
         own = {int(session["Id"]) for session in active(sessions) if session["User"] == self._settings.user}
         self._hanging = sorted(own.intersection(self._hanging) - {self._connection_id})
         is_replica = read_only and self._last.channels
-        if len(self._hanging) >= (1 if is_replica else _MOST_HANGING):
+        if len(self._hanging) >= (1 if is_replica else _MAX_HANGING):
             problem = f"an earlier probe still hangs in session {self._hanging[0]}: check the server's disk"
             raise ServerTimeout(str(self.key), 0, problem)
 

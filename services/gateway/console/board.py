@@ -14,7 +14,7 @@ from typing import Any, Final
 
 _KEPT: Final = 256
 """Maximum number of changes that a page may lag behind; beyond it, the page gets the complete state."""
-_MOST_BYTES: Final = 4 << 20
+_MAX_BYTES: Final = 4 << 20
 """The same in bytes."""
 _ENTRIES: Final = 200
 """Entries in one line of the whole state: some 50 KB, so that a browser shows the first ones early."""
@@ -65,7 +65,7 @@ class Board:
         self._changes.append(line)
         self._bytes += len(line)
         self._newest += 1
-        while len(self._changes) > _KEPT or self._bytes > _MOST_BYTES:
+        while len(self._changes) > _KEPT or self._bytes > _MAX_BYTES:
             self._bytes -= len(self._changes.popleft())
         self._news.set()
         self._news = asyncio.Event()

@@ -41,7 +41,7 @@ _POLL_S: Final = 1.0
 _CALL_S: Final = 2.0
 _LEAST_INTERVAL_S: Final = 0.1
 """Changes are sent at most ten times a second."""
-_MOST_BLOCKERS: Final = 500
+_MAX_BLOCKERS: Final = 500
 
 
 class BoardFeed:
@@ -90,7 +90,7 @@ class BoardFeed:
         self._tasks = []
 
     def _start(self) -> list[asyncio.Task[None]]:
-        self._withdraw_verdict("waiting for the recovery service of this node")
+        self._withdraw_vote("waiting for the recovery service of this node")
         return [
             asyncio.create_task(work)
             for work in (
@@ -206,7 +206,7 @@ class BoardFeed:
         while True:
             answer = await self._recovery.ListBlockers(recovery_pb2.ListBlockersRequest(), timeout=_CALL_S)
             self._responds("recovery")
-            blocked = answer.blocked[:_MOST_BLOCKERS]
+            blocked = answer.blocked[:_MAX_BLOCKERS]
             self.board.replace("blocker", {entry.instance: rows.blocker_row(entry) for entry in blocked})
             await asyncio.sleep(_POLL_S)
 
@@ -220,8 +220,8 @@ class BoardFeed:
                 for cluster_id in message.removed_cluster_ids:
                     self.board.put(f"health/{cluster_id}", None)
         finally:
-            self._withdraw_verdict("the recovery service of this node does not respond")
+            self._withdraw_vote("the recovery service of this node does not respond")
 
-    def _withdraw_verdict(self, reason: str) -> None:
+    def _withdraw_vote(self, reason: str) -> None:
         self.board.put("verdict", {"state": "unknown", "summary": reason})
         self.board.replace("health", {})

@@ -27,7 +27,7 @@ REGISTRY: Final = "consensus.v1.RegistryService"
 AUDIT: Final = "consensus.v1.AuditService"
 
 _PAGE: Final = 1_000
-_MOST_PAGES: Final = 50
+_MAX_PAGES: Final = 50
 _TIMEOUT_S: Final = 90.0
 """Longer than a topology change may take."""
 
@@ -80,7 +80,7 @@ class ServiceClient:
     async def listed(self, service: str, method_name: str, items: str, /, **fields: Any) -> list[Any]:
         collected: list[Any] = []
         token = ""
-        for _ in range(_MOST_PAGES):
+        for _ in range(_MAX_PAGES):
             page = await self.call(service, method_name, page_size=_PAGE, page_token=token, **fields)
             collected += getattr(page, items)
             token = page.next_page_token

@@ -62,9 +62,9 @@ _ORDER_VALID: Final = timedelta(seconds=3)
 """The same for the cut of a rewind, before which the agent must sync a file."""
 _COPY_S: Final = 300.0
 """Longest wait for an order of a copy. Its check may first have to delete an earlier one."""
-_LONGEST_START_S: Final = 6.0
+_MAX_START_S: Final = 6.0
 """An agent lets its server start within 5 s."""
-_LONGEST_TAIL: Final = 17 << 20
+_MAX_TAIL: Final = 17 << 20
 """More than an agent cuts."""
 _POLL_S: Final = 0.1
 _LATE_DRAIN: Final = timedelta(seconds=10)
@@ -247,7 +247,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         return pb.HandOverResponse(leads=True, outcome=await self._hand_over(key, request_id, f"agent of {key.host}"))
 
     async def Rewind(self, requests: AsyncIterator[pb.RewindRequest], context: Any) -> AsyncIterator[Any]:
-        node, deadline_s = self._node(), asyncio.get_running_loop().time() + _LONGEST_START_S
+        node, deadline_s = self._node(), asyncio.get_running_loop().time() + _MAX_START_S
 
         async def in_time(work: Awaitable[T]) -> T:
             async with asyncio.timeout_at(deadline_s):
@@ -452,7 +452,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         expire_ns = boottime_ns() + start.ahead_ns + nanoseconds(_ORDER_VALID)
         order = pb.RewindResponse.Order(recovery_id=recovery_id, fencing_token=token, expire_ns=expire_ns)
         start.order.set_result(pb.RewindResponse(order=order))
-        await asyncio.wait([start.result], timeout=_LONGEST_START_S)
+        await asyncio.wait([start.result], timeout=_MAX_START_S)
         result = start.result.result() if start.result.done() else pb.RewindRequest(error="it does not respond")
         if result.error:
             raise AgentFailed(result.error)
@@ -460,7 +460,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
 
     async def read_tail(self, server: InstanceKey, recovery_id: str) -> bytes:
         tail = bytearray()
-        while len(tail) <= _LONGEST_TAIL:
+        while len(tail) <= _MAX_TAIL:
             action = pb.AgentAction(read_tail=pb.AgentAction.ReadTail(recovery_id=recovery_id, offset=len(tail)))
             if not (part := (await self._request(server, action, None, _FENCE_S)).data):
                 return bytes(tail)

@@ -23,8 +23,8 @@ from services.shared.runtime.security.roles import Role
 from services.shared.topology.instance import is_endpoint
 
 CLUSTER_SERVICE_NAME: Final = "primacy.recovery.v1.ClusterService"
-_LONGEST_PAUSE: Final = timedelta(days=366)
-_LONGEST_NAME: Final = 255
+_MAX_PAUSE: Final = timedelta(days=366)
+_MAX_NAME: Final = 255
 
 
 class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
@@ -98,7 +98,7 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
         owner = _owner(fields_from_request(request, "cluster")["owner"])
         if request.rebuild and not request.validate_only and not (caller := current_caller()).role.includes(Role.ADMIN):
             raise RoleMissing(caller.name, "SetStandby with rebuild", caller.role.word, Role.ADMIN.word)
-        standby = _stripped(words_from_request(request.standby, "standby", _LONGEST_NAME), "standby")
+        standby = _stripped(words_from_request(request.standby, "standby", _MAX_NAME), "standby")
         outcome = await self._declarations.set_standby(
             request.cluster,
             standby,
@@ -140,17 +140,17 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
 
 
 def _duration(duration: Duration) -> timedelta:
-    if not 0 < duration.seconds <= _LONGEST_PAUSE.total_seconds():
-        raise InvalidField("duration", f"is not between one second and {_LONGEST_PAUSE.days} days")
+    if not 0 < duration.seconds <= _MAX_PAUSE.total_seconds():
+        raise InvalidField("duration", f"is not between one second and {_MAX_PAUSE.days} days")
     return timedelta(seconds=duration.seconds)
 
 
 def _owner(given: str) -> str:
-    return words_from_request(given.strip() or "operator", "owner", _LONGEST_NAME)
+    return words_from_request(given.strip() or "operator", "owner", _MAX_NAME)
 
 
 def _name(text: str, field: str) -> str:
-    name = _stripped(words_from_request(text, field, _LONGEST_NAME), field)
+    name = _stripped(words_from_request(text, field, _MAX_NAME), field)
     if is_endpoint(name):
         raise InvalidField(field, "has the form of an endpoint, which would name a server, not the cluster")
     return name

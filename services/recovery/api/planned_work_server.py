@@ -26,10 +26,10 @@ from services.shared.runtime.rpc.requests import key_from_request, words_from_re
 
 PLANNED_WORK_SERVICE_NAME: Final = "primacy.recovery.v1.PlannedWorkService"
 _DEFAULT_WAIT: Final = timedelta(seconds=2)
-_LONGEST_WAIT: Final = timedelta(seconds=60)
+_MAX_WAIT: Final = timedelta(seconds=60)
 _YEAR: Final = timedelta(days=366)
-_LONGEST_NAME: Final = 255
-_MOST_PATTERNS: Final = 50
+_MAX_NAME: Final = 255
+_MAX_PATTERNS: Final = 50
 
 ReadSchemas = Callable[[str], Awaitable[Sequence[SchemaComparison]]]
 """Compares the schemas of the cluster with this id now; returns none if that fails or takes too long."""
@@ -62,12 +62,12 @@ class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
         fields_from_request(request, "cluster", "client_id")
         terms = RollTerms(
             _terms(request, "roll"),
-            words_from_request(request.client_id, "client_id", _LONGEST_NAME),
+            words_from_request(request.client_id, "client_id", _MAX_NAME),
             request.begin,
-            words_from_request(request.task, "task", _LONGEST_NAME),
+            words_from_request(request.task, "task", _MAX_NAME),
             request.resume,
             key_from_request(request.serviced, "serviced") if request.serviced else None,
-            words_from_request(request.site, "site", _LONGEST_NAME),
+            words_from_request(request.site, "site", _MAX_NAME),
             request.await_restart,
             soak=_span(request, "soak", timedelta(), _YEAR),
             pause_before_primary=request.pause_before_primary,
@@ -85,9 +85,9 @@ class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
 
     async def AddServer(self, request: pb.AddServerRequest, context: Any) -> pb.AddServerResponse:
         given = fields_from_request(request, "instance", "cluster")
-        user = words_from_request(request.admin_user, "admin_user", _LONGEST_NAME)
+        user = words_from_request(request.admin_user, "admin_user", _MAX_NAME)
         login = AdminLogin(user, request.admin_password) if user else None
-        site = words_from_request(request.site, "site", _LONGEST_NAME)
+        site = words_from_request(request.site, "site", _MAX_NAME)
         progress = await self._work.add(given["instance"], request.cluster, site, login, _owner(given), _wait(request))
         return pb.AddServerResponse(progress=_to_proto(progress))
 
@@ -110,9 +110,9 @@ class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
 
     async def Verify(self, request: pb.VerifyRequest, context: Any) -> pb.VerifyResponse:
         given = fields_from_request(request)
-        if len(request.tables) > _MOST_PATTERNS or not all(request.tables):
-            raise InvalidField("tables", f"has an empty name, or more than {_MOST_PATTERNS}")
-        tables = tuple(sorted({words_from_request(name, "tables", _LONGEST_NAME) for name in request.tables}))
+        if len(request.tables) > _MAX_PATTERNS or not all(request.tables):
+            raise InvalidField("tables", f"has an empty name, or more than {_MAX_PATTERNS}")
+        tables = tuple(sorted({words_from_request(name, "tables", _MAX_NAME) for name in request.tables}))
         if request.cancel:
             progress = await self._verifier.cancel(request.cluster, _owner(given))
         elif "begin_time" in given:
@@ -140,7 +140,7 @@ class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
 
 def _scope(request: pb.DrainRequest | pb.UndrainRequest) -> Scope:
     instance = fields_from_request(request).get("instance")
-    host, site = (words_from_request(getattr(request, name), name, _LONGEST_NAME) for name in ("host", "site"))
+    host, site = (words_from_request(getattr(request, name), name, _MAX_NAME) for name in ("host", "site"))
     if not (instance or host or site):
         raise InvalidField("scope", "is required: an instance, a host or a site")
     return Scope(instance, host, site, request.cluster)
@@ -157,11 +157,11 @@ def _terms(
 
 
 def _owner(given: dict[str, Any]) -> str:
-    return words_from_request(given["owner"].strip() or "operator", "owner", _LONGEST_NAME)
+    return words_from_request(given["owner"].strip() or "operator", "owner", _MAX_NAME)
 
 
 def _wait(request: Any) -> timedelta:
-    return _span(request, "wait", _DEFAULT_WAIT, _LONGEST_WAIT)
+    return _span(request, "wait", _DEFAULT_WAIT, _MAX_WAIT)
 
 
 def _span(request: Any, field: str, default: timedelta, longest: timedelta) -> timedelta:

@@ -75,8 +75,8 @@ _CHECK_TIMEOUT_S: Final = 2.5
 """A response is useful for as long as the lease lasts, which is seconds on an overloaded node."""
 _HELD: Final = frozenset({lease_pb2.KeepAliveResponse.STATE_LIVE, lease_pb2.KeepAliveResponse.STATE_DRAINING})
 """States in which the lease is held. During a leadership transfer only the running step may continue."""
-_PASSING: Final = frozenset({"NOT_LEADER", "NO_LEADER", "OVERLOADED", "OUTCOME_UNKNOWN"})
-_PASSING_CODES: Final = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
+_TRANSIENT: Final = frozenset({"NOT_LEADER", "NO_LEADER", "OVERLOADED", "OUTCOME_UNKNOWN"})
+_TRANSIENT_CODES: Final = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED, grpc.StatusCode.CANCELLED)
 """Temporary errors; the lease limits how long a call is repeated."""
 
 
@@ -364,7 +364,7 @@ def _raise(subject: Recovery | str, remote: RemoteError) -> NoReturn:
             raise StaleFencingToken(int(facts.get("newest", 0)), int(facts.get("offered", 0)))
         case "RECOVERY_UNKNOWN" | "RECOVERY_CLOSED":
             raise RecoveryUnknown(recovery_id)
-        case reason if reason in _PASSING or remote.code in _PASSING_CODES:
+        case reason if reason in _TRANSIENT or remote.code in _TRANSIENT_CODES:
             raise JournalUnavailable(f"{reason or remote.code.name}: {remote.message}")
         case reason:
             raise JournalRefused(f"{reason or remote.code.name}: {remote.message}")

@@ -47,7 +47,7 @@ _ROUTINE_S: Final = 60.0
 """Interval between checks of an enforced durability: discovery does not read persisted variables."""
 _CATCH_UP_S: Final = 2.0
 """The same while a replica of a degraded cluster catches up: only its position shows when it has."""
-_LONGEST_PAUSE_S: Final = 600.0
+_MAX_PAUSE_S: Final = 600.0
 
 
 @dataclass
@@ -228,6 +228,6 @@ class DurabilityKeeper:
             return False
         if not self._report_difference(primary.cluster_id):
             return False
-        schedule.retry_pause_s = min(2 * schedule.retry_pause_s, _LONGEST_PAUSE_S) if is_repeated else 2.0
+        schedule.retry_pause_s = min(2 * schedule.retry_pause_s, _MAX_PAUSE_S) if is_repeated else 2.0
         schedule.attempted, schedule.retry_s = attempt, now_s + schedule.retry_pause_s
         return True

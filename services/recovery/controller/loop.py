@@ -63,14 +63,14 @@ _READ_AGAIN_S: Final = 2.0
 """Pause between full readings of the servers because of which a failover is refused."""
 _SKIPPING_S: Final = 0.5
 """How long a follower decides nothing after a failover has begun."""
-_MOST_PUBLISHING: Final = 16
+_MAX_PUBLISHING: Final = 16
 """Number of primaries that are published at the same time: consensus refuses calls beyond 32 on a connection, and each
 would be repeated only after a pause."""
 _BATCH_SIZE: Final = 12
 """How many new clusters are published at the same time. After a start, thousands are due at once."""
 _BATCH_PAUSE_S: Final = 1.0
 """How often that batch is refilled during a failover: a first publication changes every member, in each service."""
-MOST_REPEATED: Final = 8
+MAX_REPEATED: Final = 8
 """How many clusters without a finding, a change or a new reading a survey decides again, because time has passed."""
 _SURVEY_PAUSE_S: Final = 0.02
 """During a failover, the pause between two slices of a survey that has only clusters without findings left."""
@@ -105,7 +105,7 @@ class RecoveryApp:
         self._is_crowded = False
         self._skipping_since_s: float | None = None
         self._unpublished = UnpublishedNotes()
-        self._publishing = asyncio.Semaphore(_MOST_PUBLISHING)
+        self._publishing = asyncio.Semaphore(_MAX_PUBLISHING)
         self._new_clusters: dict[str, None] = {}
         """Clusters that wait for their first publication, longest first. A recovery may start in them."""
         self._batch: set[str] = set()
@@ -349,7 +349,7 @@ class RecoveryApp:
         self._deposed_watcher.update()
         unsettled = dict.fromkeys(self.decisions.unsettled())
         self._surveyed = {key: surveyed for key, surveyed in self._surveyed.items() if key in unsettled}
-        in_turn = set(islice(self._surveyed, MOST_REPEATED))
+        in_turn = set(islice(self._surveyed, MAX_REPEATED))
         for cluster_id in unsettled:
             if self._pace.must_yield:
                 await self._yield_to_failovers(cluster_id)
@@ -418,7 +418,7 @@ class RecoveryApp:
             guard, snapshot = self.node.lease.guard(), self._state.snapshot
             if guard is None or cluster_id not in snapshot.clusters:
                 return
-            alias = self._state.lasting_alias(cluster_id, snapshot.clusters[cluster_id].alias)
+            alias = self._state.stable_alias(cluster_id, snapshot.clusters[cluster_id].alias)
             epoch = record.epoch if record is not None else 0
             primary = ClusterRecord(cluster_id, alias, writer.key, writer.server_uuid, epoch)
             restored = self._state.restored.get(cluster_id, ())
@@ -469,7 +469,7 @@ class RecoveryApp:
     def _passed_gates(self, finding: Finding) -> tuple[GateState, ...]:
         return passed_gates(finding, self._gate_context(finding))
 
-    def _gate_context(self, finding: Finding, *, with_brake: bool = True) -> GateContext:
+    def _gate_context(self, finding: Finding, *, with_circuit_breaker: bool = True) -> GateContext:
         records = self._state.records_about(finding.cluster_id, finding.instance)
         return GateContext(
             cluster=self._policies.cluster(finding.cluster_id, self._state.snapshot),
@@ -481,7 +481,7 @@ class RecoveryApp:
             forbidden=self._recoveries.forbids(finding.cluster_id, finding.instance),
             registry=self._state.registry,
             brake=self._policies.brake,
-            paused_until=self._paused_until() if with_brake else None,
+            paused_until=self._paused_until() if with_circuit_breaker else None,
             hook_refusal=self._detecting.refusal(finding),
             unrecorded=self._state.unrecorded.get(finding.instance),
         )
@@ -491,7 +491,7 @@ class RecoveryApp:
         dead = Finding(primary.cluster_id, "", primary.key, FindingKind.DEAD_PRIMARY, True, primary.server_uuid)
         dead = replace(dead, detect_time=utc_now(), observation=observation)
         return closed_gates(
-            dead, replace(self._gate_context(dead, with_brake=False), hook_refusal="")
+            dead, replace(self._gate_context(dead, with_circuit_breaker=False), hook_refusal="")
         )  # No hook has run.
 
     def _paused_until(self) -> datetime | None:

@@ -33,11 +33,11 @@ from services.recovery.core.procedures.planned_work.moves import (
     CloseSessions,
     Copy,
     Inspect,
+    JobContext,
     Move,
     Store,
     Switchover,
     Waiting,
-    Workplace,
 )
 from services.recovery.core.servers.record import ClusterRecord, RecordUpdate
 from services.recovery.ports import AdminLogin, ClusterStore, JournalRefused, JournalUnavailable, Monitoring, Provision
@@ -64,7 +64,7 @@ _WAIT_FOR_WRITES: Final = timedelta(minutes=5)
 _SWITCHOVERS_AT_ONCE: Final = 4
 """A site may have hundreds of primaries, and each switchover is slower while others run."""
 
-NextMove = Callable[[Workplace], Move | None]
+NextMove = Callable[[JobContext], Move | None]
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,7 +152,7 @@ class PlannedWorkRequests:
         return progress if dry_run else await self._advance(jobs, wait, progress)
 
     async def undrain(self, scope: Scope, owner: str, wait: timedelta, *, await_restart: bool, force: bool) -> Progress:
-        def next_move(endpoints: Sequence[InstanceKey], place: Workplace) -> Move | None:
+        def next_move(endpoints: Sequence[InstanceKey], place: JobContext) -> Move | None:
             move = drains.undrain(place, endpoints, owner, await_restart=await_restart, force=force)
             return move or (None if force else drains.unprotected(place))
 
@@ -186,7 +186,7 @@ class PlannedWorkRequests:
         state = None if record is None else record.planned_work.roll
         return progress, state if state is not None and state.client_id == terms.client_id else None
 
-    async def _require_writer(self, place: Workplace, leaving: Sequence[InstanceKey], terms: DrainTerms) -> None:
+    async def _require_writer(self, place: JobContext, leaving: Sequence[InstanceKey], terms: DrainTerms) -> None:
         """Refuse work before it begins, if the routers would refuse its switchover."""
         if place.primary.key in leaving and not terms.force:
             successor = terms.successor and place.server(terms.successor).key
@@ -232,7 +232,7 @@ class PlannedWorkRequests:
             await self._set_site(endpoint, site, owner)
         return await self._advance([job], wait, progress)
 
-    async def _require_copy(self, place: Workplace, endpoint: InstanceKey, site: str, version: str) -> None:
+    async def _require_copy(self, place: JobContext, endpoint: InstanceKey, site: str, version: str) -> None:
         """Refuse a blank server whose copy would be refused, before it gets accounts and settings."""
         for _ in range(_AGENT_CHECK_S):
             if (host := self._node.agents.copy_host(endpoint)) is None or not host.obstacle:
@@ -396,7 +396,7 @@ class PlannedWorkRequests:
         return running
 
     async def _next_move(
-        self, job: _Job, place: Workplace
+        self, job: _Job, place: JobContext
     ) -> Store | Switchover | Copy | CloseSessions | Change | Waiting | None:
         while isinstance(move := job.next_move(place), Inspect):
             readings = (self._node.executor.software(place.server(key)) for key in move.servers)
@@ -417,7 +417,7 @@ class PlannedWorkRequests:
         text = f"the {recovery.kind.value.replace('_', ' ')} of {recovery.failed} is running"
         return f"{text}: {progress}" if progress else text
 
-    async def _make(self, place: Workplace, move: Store | Switchover | Copy | CloseSessions | Change) -> Sequence[str]:
+    async def _make(self, place: JobContext, move: Store | Switchover | Copy | CloseSessions | Change) -> Sequence[str]:
         """Make one move, and return its effects."""
         record, requests, epoch = place.record, self._app.requests, Precondition(place.record.epoch)
         match move:
@@ -479,7 +479,7 @@ class PlannedWorkRequests:
 
     # The input.
 
-    async def _workplace(self, job: _Job) -> Workplace:
+    async def _workplace(self, job: _Job) -> JobContext:
         """Read a cluster. The primary is first: its replicas may lack what it executes later."""
         node, record = self._node, self._record(job.cluster_id)
         known = node.situation(self._state.snapshot.known_as(record.endpoint))
@@ -491,7 +491,7 @@ class PlannedWorkRequests:
             if reading.reading.last_check_valid:
                 job.marks.setdefault(reading.key, reading)
         waits = (wait.blocked for wait in self._app.waits if wait.blocked.cluster_id == job.cluster_id)
-        return Workplace(
+        return JobContext(
             replace(known.with_readings(readings), now=utc_now()),
             self._state.snapshot,
             job.marks,

@@ -17,7 +17,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.decision.registry_gates import Brake, allowing_changes, brake_of
+from services.recovery.core.decision.registry_gates import CircuitBreaker, allowing_changes, circuit_breaker_of
 from services.recovery.core.model.errors import ObserveOnly
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import RecoverySelection
@@ -74,8 +74,8 @@ class Policies:
         return self._cache[scope]
 
     @property
-    def brake(self) -> Brake:
-        return brake_of(self._node_state.registry.settings, len(self._node_state.primaries))
+    def brake(self) -> CircuitBreaker:
+        return circuit_breaker_of(self._node_state.registry.settings, len(self._node_state.primaries))
 
     def topology(self) -> TopologySnapshot:
         """Return the topology as discovery sees it, with the registry data of its instances."""
@@ -186,7 +186,7 @@ class EffectiveState:
 
     policy: Policy
     switch: pb.Setting | None
-    brake: Brake
+    brake: CircuitBreaker
     paused_until: datetime | None
 
 

@@ -49,7 +49,7 @@ from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
 
-_MOST_BREAKS: Final = 3
+_MAX_BREAKS: Final = 3
 """Maximum number of attempts to continue a recovery that fails with an internal error; then it is closed."""
 _FORBIDDEN: Final = timedelta(seconds=10)
 """How long a refusal by consensus is remembered: it may be due to a downtime that ended only by this node's clock."""
@@ -366,7 +366,7 @@ class Recoveries:
             raise
         except Exception as error:
             self._breaks[recovery.recovery_id] += 1
-            if self._breaks[recovery.recovery_id] < _MOST_BREAKS:
+            if self._breaks[recovery.recovery_id] < _MAX_BREAKS:
                 raise
             log.exception("recovery.closed_after_errors", extra={"recovery_id": recovery.recovery_id})
             await self._give_up(recovery.recovery_id, guard, error)
@@ -380,7 +380,7 @@ class Recoveries:
             if step.state is StepState.RUNNING
         ]
         problem = (
-            f"closed, because an internal error ended it {_MOST_BREAKS} times: {type(error).__name__}: {error};"
+            f"closed, because an internal error ended it {_MAX_BREAKS} times: {type(error).__name__}: {error};"
             " nothing was rolled back: check which server is writable, and see the statements listed in its steps"
         )
         state = RecoveryState.FAILED if known.state is RecoveryState.RUNNING else known.state
@@ -486,7 +486,7 @@ _FREE_S: Final = 0.005
 """A complete check that takes no longer is never delayed; this covers up to a thousand instances."""
 _REST: Final = 9
 """A longer check is followed by a pause of this many times its duration, so checks use a tenth of the time."""
-_LONGEST_REST_S: Final = 3.0
+_MAX_REST_S: Final = 3.0
 """The limit of that pause. After a start every cluster is decided, which takes seconds, and a fence may be due next."""
 
 _AT_ONCE: Final = 4
@@ -556,4 +556,4 @@ class SurveyPace:
         """End a check; the next one is due after a pause."""
         now_s = monotonic_s()
         self._worked_s += now_s - self._begun_s
-        self._due_s = now_s + min(_REST * self._worked_s, _LONGEST_REST_S) if self._worked_s > _FREE_S else now_s
+        self._due_s = now_s + min(_REST * self._worked_s, _MAX_REST_S) if self._worked_s > _FREE_S else now_s

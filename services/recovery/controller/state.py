@@ -348,7 +348,7 @@ class NodeState:
         named, cluster = self.registry.names.get(record.cluster_id), self.snapshot.clusters.get(record.cluster_id)
         if named is not None:
             return named.alias
-        return self.lasting_alias(record.cluster_id, cluster.alias) if cluster is not None else record.alias
+        return self.stable_alias(record.cluster_id, cluster.alias) if cluster is not None else record.alias
 
     def with_subcluster(self, name: str) -> ClusterRecord | None:
         """Return the record that has a subcluster with this name."""
@@ -461,7 +461,7 @@ class NodeState:
         """Return what the present errant transactions of a replica contain; None: they are not read."""
         return self.errant_contents.get((replica.server_uuid, replica.errant_gtid_set))
 
-    def lasting_alias(self, cluster_id: str, alias: str) -> str:
+    def stable_alias(self, cluster_id: str, alias: str) -> str:
         """Return the alias of a cluster for records and the directory.
 
         An alias that is the endpoint of a server changes with each new primary. The first one is kept here, so that

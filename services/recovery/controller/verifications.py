@@ -51,7 +51,7 @@ _SHARED_WAIT_S: Final = 10.0
 _POLL_S: Final = 120.0
 """A request that is repeated within this time, before its caller has seen the result, begins no new verification."""
 _RETRY_S: Final = 1.0
-_MOST_AUTOMATIC: Final = 2
+_MAX_AUTOMATIC: Final = 2
 """No verification begins by itself while this many clusters are being read."""
 
 
@@ -187,7 +187,7 @@ class Verifier:
             return any(verification.is_running for verification in record.planned_work.verifications)
         stored = rules.recorded(cluster)
         known = rules.still_valid(cluster, stored)
-        has_room = sum(not run.waits_for for run in self._runs.values()) < _MOST_AUTOMATIC
+        has_room = sum(not run.waits_for for run in self._runs.values()) < _MAX_AUTOMATIC
         for member in cluster.others if has_room and not node.policies.why_not_reconciled(primary) else ():
             if rules.is_due(cluster, member, policy_of(member.key), now):
                 known[member.record.endpoint] = rules.begun(cluster, member, now)

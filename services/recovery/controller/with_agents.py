@@ -77,7 +77,7 @@ async def rescue(command: RescueCommand, guard: LeaseGuard, agents: Agents, exec
         number, StepState.DONE, f"it has every transaction in the log of {primary.key}", reading=replica
     )
     if offer.gtid_set:
-        left = command.timeout - timedelta(seconds=0 if command.lasting else monotonic_s() - began_s)
+        left = command.timeout - timedelta(seconds=0 if command.resets_on_progress else monotonic_s() - began_s)
         result = await executor.execute(replace(command, instance=replica, offer=offer, timeout=left), guard)
     if offer.doubt:
         state = StepState.FAILED if result.done else result.state

@@ -61,9 +61,9 @@ class ApplierWatch:
         self._work = work
         self._began_s = monotonic_s()
         command = work.command
-        longest_s = math.inf if command.longest is None else command.longest.total_seconds()
+        max_s = math.inf if command.longest is None else command.longest.total_seconds()
         self._deadline = ProgressDeadline(
-            command.timeout.total_seconds(), monotonic_s(), lasting=command.lasting, longest_s=longest_s
+            command.timeout.total_seconds(), monotonic_s(), resets_on_progress=command.resets_on_progress, max_s=max_s
         )
 
     @property
@@ -83,7 +83,7 @@ class ApplierWatch:
                 that were written count, too, and so does a statement that is being executed, such as `ALTER TABLE`.
         """
         work, step, now_s = self._work, self._work.command.step, monotonic_s()
-        if work.command.lasting:
+        if work.command.resets_on_progress:
             position = position, work.session.rows_written()
         activity = work.session.applier_activity()
         executes = self._deadline.note(position, now_s, busy=bool(activity)) and not why_not_applying(state, source)

@@ -39,9 +39,9 @@ _ADMITTING_ROUNDS: Final = 4
 _YOUNG_SHARE: Final = 0.9
 """The part of a drain in which young sessions may end by themselves. The rest closes those that belong to a pool."""
 _LIFETIME_POLL_S: Final = 0.05
-_MOST_KILLS: Final = 200
+_MAX_KILLS: Final = 200
 _KILLS_BOUND: Final = timedelta(seconds=1)
-_MOST_ROWS_TO_UNDO: Final = 10_000
+_MAX_ROWS_TO_UNDO: Final = 10_000
 """InnoDB rolls back about 100,000 rows a second, and a tenth of that on a busy host."""
 
 
@@ -105,7 +105,7 @@ def drain_clients(work: AnyWork, timeout: timedelta, last_old_id: int | None = N
                 break
             sleep(quiet_s if monotonic_s() - began_s < _HURRY_S else _QUIET_S[0])
             if idle := list(filter(may_close, remaining)):
-                _kill(work, KillIdle(tuple((session.id, session.activity) for session in idle[:_MOST_KILLS])))
+                _kill(work, KillIdle(tuple((session.id, session.activity) for session in idle[:_MAX_KILLS])))
     except (PrivilegeMissing, StatementFailed) as error:
         return f"clients were not drained: {describe(error)}"
     elapsed_ms = (monotonic_s() - began_s) * 1000
@@ -124,8 +124,8 @@ def close_sessions(work: AnyWork) -> int:
     """Kill all sessions of applications, whatever they do; return their number. Discovery keeps its own."""
     reader = work.credentials.reader_user
     sessions = [client.id for client in work.clients() if client.is_application and client.user != reader]
-    for first in range(0, len(sessions), _MOST_KILLS):
-        _kill(work, Kill(tuple(sessions[first : first + _MOST_KILLS])))
+    for first in range(0, len(sessions), _MAX_KILLS):
+        _kill(work, Kill(tuple(sessions[first : first + _MAX_KILLS])))
     return len(sessions)
 
 
@@ -160,5 +160,5 @@ def await_long_writes(work: AnyWork, wait: WaitForLongWrites) -> OpenWrite | Non
 def costly_write(writes: Iterable[OpenWrite]) -> OpenWrite | None:
     """Return a write that cannot be undone, or the largest if all of them cannot be undone at once."""
     by_size = sorted(writes, key=lambda write: (write.is_transactional, -write.row_count))
-    is_costly = sum(write.row_count for write in by_size) > _MOST_ROWS_TO_UNDO
+    is_costly = sum(write.row_count for write in by_size) > _MAX_ROWS_TO_UNDO
     return by_size[0] if by_size and (is_costly or not by_size[0].is_transactional) else None

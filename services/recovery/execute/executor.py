@@ -538,7 +538,7 @@ def _retry_policy(command: Command, guard: LeaseGuard, limits: StepLimits) -> Re
     match command:
         case FenceCommand():  # The failure timeout was its wait. It is repeated as a new step.
             return None
-        case RescueCommand(timeout=timeout, lasting=True):
+        case RescueCommand(timeout=timeout, resets_on_progress=True):
             return RetryPolicy(timeout, check=guard.wait_on)
         case RescueCommand(timeout=timeout):
             return RetryPolicy(timeout, now_s + timeout.total_seconds(), guard.wait_on)

@@ -67,7 +67,7 @@ from services.shared.topology.server import Flavor, WaitCause
 
 _GRACE: Final = timedelta(milliseconds=100)
 """How long a fence lets running statements end by themselves."""
-_LONGEST_PENDING: Final = timedelta(seconds=2.5)
+_MAX_PENDING: Final = timedelta(seconds=2.5)
 """How long `super_read_only` may stay pending after that; a fence has 5 s in all."""
 _LOCK_TIMEOUT: Final = timedelta(seconds=10)
 """Much longer: the lock request must not expire while commits are acknowledged without replicas."""
@@ -247,7 +247,7 @@ def force_read_only(work: AnyWork, grace: timedelta) -> int:
 
 def _end_writes(work: AnyWork, pending: Future[None], pending_id: int) -> int:
     """End the writes that a pending `super_read_only` waits for, or else cancel it; return the number of kills."""
-    deadline_s = monotonic_s() + _LONGEST_PENDING.total_seconds()
+    deadline_s = monotonic_s() + _MAX_PENDING.total_seconds()
     waits = work.session.read_semi_sync(work.instance).semi_sync.source_enabled
     with _writes_queued(work) if waits else nullcontext(False) as queued:
         clients = {client.id for client in application_sessions(work)}

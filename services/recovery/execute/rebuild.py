@@ -51,8 +51,8 @@ from services.shared.topology.process import has_restarted
 
 _NOT_RESTARTED: Final = 3707
 """The clone is complete, but the server has no supervisor to restart it, so it stops."""
-_LONGEST_CLONE: Final = timedelta(days=2)
-_LONGEST_SILENCE_S: Final = 30.0
+_MAX_CLONE: Final = timedelta(days=2)
+_MAX_SILENCE_S: Final = 30.0
 _POLL_S: Final = 0.5
 _TABLES_AT_ONCE: Final = 200
 _LOCK_WAIT: Final = timedelta(seconds=1)
@@ -217,7 +217,7 @@ def clone(work: AnyWork) -> StepResult:
         work.session.close()
 
     work.session.progress = "waiting for its restart"
-    deadline_s = monotonic_s() + (MAX_RESTART_S if is_confirmed else _LONGEST_SILENCE_S)
+    deadline_s = monotonic_s() + (MAX_RESTART_S if is_confirmed else _MAX_SILENCE_S)
     problem = "it has not stopped"
     while monotonic_s() < deadline_s:
         work.guard.wait_on()
@@ -246,7 +246,7 @@ def donor_account(settings: ExecutorSettings) -> ReplicationAccount:
 def _copy(work: AnyWork, copy: Clone, password: str) -> None:
     """Send the clone from another thread, so that its progress is shown, and a silent server is not waited for."""
     # After a cancellation, the runner kills the statement within the grace.
-    with work.pending(copy, work.limits.statement, _LONGEST_CLONE, password, grace_s=_POLL_S) as copying:
+    with work.pending(copy, work.limits.statement, _MAX_CLONE, password, grace_s=_POLL_S) as copying:
         _show_progress(work, copying)
     copying.result()
 
@@ -259,5 +259,5 @@ def _show_progress(work: AnyWork, copying: Future[None]) -> None:
             (copied_bytes, total_bytes), seen_s = session.clone_progress(), monotonic_s()
             if total_bytes:
                 work.session.progress = progress_text(copied_bytes, total_bytes, seen_s - began_s)
-        if monotonic_s() > seen_s + _LONGEST_SILENCE_S:
-            raise StepFailed(f"it has not responded for {_LONGEST_SILENCE_S:g} s")
+        if monotonic_s() > seen_s + _MAX_SILENCE_S:
+            raise StepFailed(f"it has not responded for {_MAX_SILENCE_S:g} s")

@@ -46,8 +46,8 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
         if executed(state) != before:  # MariaDB would apply a transaction a second time.
             return work.failed("it has applied further transactions meanwhile", reading=state)
         work.send_all((altered(start, port=offer.port),), password=offer.password)
-    progress = ProgressDeadline(math.inf, monotonic_s(), lasting=True)
-    deadline = ProgressDeadline(command.timeout.total_seconds(), monotonic_s(), lasting=True)
+    progress = ProgressDeadline(math.inf, monotonic_s(), resets_on_progress=True)
+    deadline = ProgressDeadline(command.timeout.total_seconds(), monotonic_s(), resets_on_progress=True)
     while True:
         work.guard.wait_on()
         work.session.wait_for_gtids(str(target), _WAIT_SLICE)
@@ -59,12 +59,12 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
         work.session.progress = f"still to apply: {abbreviated(str(left))}"
         is_busy = bool(work.session.applier_activity())
         progress.note(state.executed_gtid_set, monotonic_s(), busy=is_busy)
-        if command.lasting:  # The transfer of one large transaction may take longer than the timeout.
+        if command.resets_on_progress:  # The transfer of one large transaction may take longer than the timeout.
             deadline.note((state.executed_gtid_set, channel and channel.read_position), monotonic_s(), busy=is_busy)
         if progress.stalls(monotonic_s()):
             unblock_applier(work, state)
         problem = _why_stuck(channel, left)
-        is_over = not deadline.left_s(monotonic_s()) if command.lasting else monotonic_s() >= retry.end_s
+        is_over = not deadline.left_s(monotonic_s()) if command.resets_on_progress else monotonic_s() >= retry.end_s
         if problem and not is_over and _has_lost_agent(channel, start):
             with suppress(HoldOver):  # Safe on MariaDB too: the agent sends its transactions only once.
                 work.send_all((StopReplica(Threads.IO, RESCUE_CHANNEL), StartReplica(Threads.IO, RESCUE_CHANNEL)))

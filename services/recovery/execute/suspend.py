@@ -20,7 +20,7 @@ from services.shared.topology.instance import Instance
 
 _GRACE: Final = timedelta(milliseconds=100)
 """How long running statements may take to end by themselves."""
-_LONGEST_STANDSTILL_S: Final = 5.0
+_MAX_STANDSTILL_S: Final = 5.0
 
 
 def suspend(work: AnyWork) -> StepResult:
@@ -36,7 +36,7 @@ def suspend(work: AnyWork) -> StepResult:
     except MysqlError as error:
         return work.failed(f"{member} could not be read: {describe(error)}")
     _end_writes(work)
-    deadline, waits = ProgressDeadline(_LONGEST_STANDSTILL_S, monotonic_s(), lasting=True), pauses()
+    deadline, waits = ProgressDeadline(_MAX_STANDSTILL_S, monotonic_s(), resets_on_progress=True), pauses()
     while not isinstance(compare(ahead, state := work.read()), Same):
         deadline.note(state.executed_gtid_set, monotonic_s())
         if not deadline.left_s(monotonic_s()):

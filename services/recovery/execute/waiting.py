@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 _PAUSES_S: Final = (0.005, 0.01, 0.02, 0.05, 0.1)
 _RETRY_PAUSES_S: Final = (*_PAUSES_S, 0.25)
-_LONGEST_ATTEMPT_S: Final = 5.0
+_MAX_ATTEMPT_S: Final = 5.0
 """Then a new connection is tried: a firewall may have dropped the old one, or the recovery may be cancelled."""
 _NO_ROUTE: Final = (errno.EHOSTUNREACH, errno.ENETUNREACH)
 
@@ -58,7 +58,7 @@ class RetryPolicy:
         """Yield how long each attempt may take: at once, and after growing pauses until the deadline."""
         deadline_s = min(monotonic_s() + self.timeout.total_seconds(), self.end_s)
         for pause_s in _growing(_RETRY_PAUSES_S):
-            yield timedelta(seconds=min(max(deadline_s - monotonic_s(), 0), _LONGEST_ATTEMPT_S))
+            yield timedelta(seconds=min(max(deadline_s - monotonic_s(), 0), _MAX_ATTEMPT_S))
             if monotonic_s() + pause_s >= deadline_s:
                 return
             sleep(pause_s)
@@ -113,16 +113,16 @@ _STALLED_S: Final = 1.0
 class ProgressDeadline:
     """A timeout that starts when it is created. Times are seconds of one monotonic clock."""
 
-    def __init__(self, timeout_s: float, now_s: float, *, lasting: bool, longest_s: float = math.inf) -> None:
+    def __init__(self, timeout_s: float, now_s: float, *, resets_on_progress: bool, max_s: float = math.inf) -> None:
         """Start the timeout.
 
         Args:
-            lasting: The timeout restarts whenever the applier has made progress.
+            resets_on_progress: The timeout restarts whenever the applier has made progress.
         """
         self._timeout_s = timeout_s
-        self._longest_s = longest_s
-        self._latest_s = now_s + longest_s
-        self._lasting = lasting
+        self._max_s = max_s
+        self._latest_s = now_s + max_s
+        self._resets_on_progress = resets_on_progress
         self._ends_s = now_s + timeout_s
         self._reached: Hashable = None
         self._moved_s = now_s
@@ -138,7 +138,7 @@ class ProgressDeadline:
         advances = busy or reached != self._reached
         if advances:
             self._reached, self._moved_s, self._has_stalled = reached, now_s, False
-            if self._lasting:
+            if self._resets_on_progress:
                 self._ends_s = now_s + self._timeout_s
         return advances
 
@@ -155,8 +155,8 @@ class ProgressDeadline:
     @property
     def over(self) -> str:
         if self._latest_s < self._ends_s:
-            return f"not within {self._longest_s:g} s, and another replica can be promoted"
-        return f"{'nothing was applied for' if self._lasting else 'not within'} {self._timeout_s:g} s"
+            return f"not within {self._max_s:g} s, and another replica can be promoted"
+        return f"{'nothing was applied for' if self._resets_on_progress else 'not within'} {self._timeout_s:g} s"
 
 
 class TimeLimit:

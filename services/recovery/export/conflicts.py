@@ -19,7 +19,7 @@ from services.shared.mysql.connect import MysqlConnection
 from services.shared.mysql.errors import AccessDenied, PrivilegeMissing, StatementFailed
 
 _NO_SUCH_TABLE: Final = (1049, 1146)
-_LONGEST_CHECK: Final = 1 << 20
+_MAX_CHECK: Final = 1 << 20
 _SCHEMA: Final = """
     PRAGMA journal_mode = OFF;
     PRAGMA synchronous = OFF;
@@ -87,7 +87,7 @@ class Conflicts:
             conflicts.append(next(filter(None, dependencies), None) or self._doubt(change))
             for key in keys:
                 self._touch(key, gtid)
-        if any(len(condition) > _LONGEST_CHECK for _, condition, _ in checks):
+        if any(len(condition) > _MAX_CHECK for _, condition, _ in checks):
             return [conflict or unknown("a row is too large to compare") for conflict in conflicts]
         if checks and str(table) not in self._unreadable:
             try:

@@ -15,7 +15,7 @@ from pymysql.protocol import MysqlPacket
 
 from services.recovery.export.errors import Incomplete
 from services.shared.mysql.binlog import GTIDS, HEADER, MAGIC, Gtid, Kind, open_payload
-from services.shared.mysql.client import LONGEST_EVENT
+from services.shared.mysql.client import MAX_EVENT
 
 WITHOUT_CHANGES: Final = GTIDS | {
     Kind.FORMAT_DESCRIPTION,
@@ -63,8 +63,8 @@ def split(file: IO[bytes]) -> Iterator[bytes]:
     """Yield the bytes of each event from the current position of a file."""
     while header := file.read(HEADER.size):
         size = HEADER.unpack(header)[3]
-        if not HEADER.size <= size <= LONGEST_EVENT:
-            raise Incomplete(f"an event has {size} bytes; the limit is {LONGEST_EVENT}")
+        if not HEADER.size <= size <= MAX_EVENT:
+            raise Incomplete(f"an event has {size} bytes; the limit is {MAX_EVENT}")
         yield header + file.read(size - HEADER.size)
 
 
@@ -109,9 +109,9 @@ def _inflated(event: Event) -> Event:
         columns = reader.read_length_encoded_integer() or 0
         reader.advance((columns + 7) // 8 * (2 if kind is Kind.UPDATE_ROWS_V1 else 1))
     packed, inflater = reader.read_all(), zlib.decompressobj()
-    content = inflater.decompress(packed[1 + (packed[0] & 7) :], LONGEST_EVENT)
+    content = inflater.decompress(packed[1 + (packed[0] & 7) :], MAX_EVENT)
     if not inflater.eof:
-        raise Incomplete(f"a compressed event is damaged, or exceeds {LONGEST_EVENT} bytes")
+        raise Incomplete(f"a compressed event is damaged, or exceeds {MAX_EVENT} bytes")
     return replace(event, kind=kind, body=event.body[: -len(packed)] + content)
 
 

@@ -30,7 +30,7 @@ _INTEGER_SIZES: Final = {
     FIELD_TYPE.TINY: 1, FIELD_TYPE.SHORT: 2, FIELD_TYPE.INT24: 3, FIELD_TYPE.LONG: 4, FIELD_TYPE.LONGLONG: 8,
 }  # fmt: skip
 _WIDE_ENCODINGS: Final = {"ucs2": "utf-16-be", "utf16": "utf-16-be", "utf16le": "utf-16-le", "utf32": "utf-32-be"}
-_LONGEST_COMPARED: Final = 256
+_MAX_COMPARED: Final = 256
 """Longer strings are compared by their digest."""
 
 
@@ -53,7 +53,7 @@ class Value:
         name = identifier(column)
         if self.data is None:
             return f"{name} IS NULL" if self is NULL else f"{name} = {self.sql}"
-        if len(self.data) > _LONGEST_COMPARED:
+        if len(self.data) > _MAX_COMPARED:
             return f"SHA2(CAST({name} AS BINARY), 256) = '{hashlib.sha256(self.data).hexdigest()}'"
         return f"CAST({name} AS BINARY) = {self.sql}"
 

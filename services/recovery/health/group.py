@@ -17,7 +17,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition, LostDataCenter
 from primacy.consensus.v1 import consensus_pb2
 from primacy.recovery.v1.node_report_pb2 import NodeReport, RouterReport
 
-from services.recovery.core.decision.earlier_recoveries import RELEASE_OF_BRAKE
+from services.recovery.core.decision.earlier_recoveries import CIRCUIT_BREAKER_RESET
 from services.recovery.core.model import advised
 from services.recovery.health.routers import uninformed_routers, unreachable, update_problems
 from services.recovery.health.sentences import names_text
@@ -247,7 +247,7 @@ def _automation_problems(
         yield not_ready("recoveries-off", evidence, Advice.of(advised.enable_recoveries()))
     if paused_until is not None:
         evidence = f"after too many automatic recoveries, further ones are paused until {moment(paused_until)}"
-        yield not_ready("brake", evidence, RELEASE_OF_BRAKE)
+        yield not_ready("brake", evidence, CIRCUIT_BREAKER_RESET)
     if not any(report.holds_lease for report in view.reports):
         evidence = "no node is known to hold the lease that a recovery needs"
         yield not_ready("no-lease", evidence, f"see the logs of recovery and consensus on {leader}", unknown=True)

@@ -91,10 +91,10 @@ _SLICE_S: Final = 0.003
 """Time after which other tasks may run."""
 _LONG_PAUSE_S: Final = 0.03
 """The least pause after a slice while more urgent work is running. On a starved node, a slice takes much longer."""
-_REHEARSE_EVERY_S, _REHEARSE_EVERY_S_PER_SERVER = 5.0, 0.18
+_DRY_RUN_INTERVAL_S, _DRY_RUN_INTERVAL_S_PER_SERVER = 5.0, 0.18
 """Least interval of rehearsals while only positions change: in a small fleet, and in a large one."""
-_MOST_UNREAD: Final = 120
-_NOT_REHEARSED: Final = Advice.of(WaitUntil("primacy has rehearsed its advice"))
+_MAX_UNREAD: Final = 120
+_NO_DRY_RUN: Final = Advice.of(WaitUntil("primacy has rehearsed its advice"))
 
 
 class _Interval(float, enum.Enum):
@@ -131,7 +131,7 @@ class _Assessed:
 
 
 @dataclass(frozen=True, slots=True)
-class _Rehearsed:
+class _CachedDryRun:
     """A dry run, with the version of the cluster and the monotonic time at which it was made.
 
     Attributes:
@@ -150,7 +150,7 @@ class HealthMonitor:
 
     Attributes:
         clusters: By ID. They change together with `fleet`, and with the message to watchers.
-        assessment_count, rehearsal_count: How often a cluster was assessed, and its failover rehearsed.
+        assessment_count, dry_run_count: How often a cluster was assessed, and its failover rehearsed.
     """
 
     def __init__(
@@ -169,8 +169,8 @@ class HealthMonitor:
         self.fleet = pb.FleetHealth(verdict=pb.VERDICT_UNKNOWN)
         self.clusters: dict[str, pb.ClusterHealth] = {}
         self.router_reports: Sequence[RouterReport] = ()
-        self.assessment_count = self.rehearsal_count = 0
-        self._watchers = Watchers[pb.WatchHealthResponse](_MOST_UNREAD)
+        self.assessment_count = self.dry_run_count = 0
+        self._watchers = Watchers[pb.WatchHealthResponse](_MAX_UNREAD)
         self._is_late = False
         self._refreshing = asyncio.Lock()
         self._shared = _SharedEvidence()
@@ -190,11 +190,11 @@ class HealthMonitor:
         self._routes: Mapping[str, Sequence[RouterReport]] = {}
         self._assessed: dict[str, _Assessed] = {}
         """The last assessment of each cluster, oldest first."""
-        self._rehearsed: dict[str, _Rehearsed] = {}
+        self._dry_runs: dict[str, _CachedDryRun] = {}
         self._lags = defaultdict[str, LagHistory](LagHistory)
         self._waiting: dict[str, None] = {}
         """Clusters that wait for a rehearsal, longest first."""
-        self._rehearsal_budget, self._advice_budget = Budget(thread_cpu_s), Budget(monotonic_s)
+        self._dry_run_budget, self._advice_budget = Budget(thread_cpu_s), Budget(monotonic_s)
 
     async def run(self) -> NoReturn:
         """Refresh the verdict until cancelled."""
@@ -215,7 +215,7 @@ class HealthMonitor:
         with self._watchers.join([everything]) as watcher:
             try:
                 while True:
-                    if (change := await watcher.next(_REHEARSE_EVERY_S)) is not None:
+                    if (change := await watcher.next(_DRY_RUN_INTERVAL_S)) is not None:
                         yield change
             except WatchEnded:
                 return
@@ -301,7 +301,7 @@ class HealthMonitor:
         return self._is_late or self._app.has_new_clusters or self._state.is_failing_over(self._now())
 
     def _forget(self, cluster_id: str) -> None:
-        for results in (self.clusters, self._assessed, self._rehearsed, self._rejoining, self._lags):
+        for results in (self.clusters, self._assessed, self._dry_runs, self._rejoining, self._lags):
             results.pop(cluster_id, None)
         for queue in (self._waiting, self._unadvised):
             queue.pop(cluster_id, None)
@@ -318,7 +318,7 @@ class HealthMonitor:
     def _turns(self) -> Iterator[str]:
         """Yield a few clusters of each kind that are due although their evidence has not changed."""
         if (self._waiting or self._unadvised) and not self._must_wait():
-            for queue, budget in ((self._waiting, self._rehearsal_budget), (self._unadvised, self._advice_budget)):
+            for queue, budget in ((self._waiting, self._dry_run_budget), (self._unadvised, self._advice_budget)):
                 yield from islice(queue, _TURNS_PER_TICK if budget.exceeds() else 0)
         now_s, overdue = monotonic_s(), defaultdict[_Interval, list[tuple[float, str]]](list)
         for cluster_id, last in self._assessed.items():
@@ -428,7 +428,7 @@ class HealthMonitor:
         self._unadvised.pop(cluster_id, None)
         budget = advice_budget if advice_budget.exceeds() else None  # Asked once, or rejoins might never have a turn.
         analysed = self._with_advice(cluster_id, analysed, earlier, budget)
-        name = state.lasting_alias(cluster_id, discovered.alias) or cluster_id
+        name = state.stable_alias(cluster_id, discovered.alias) or cluster_id
         health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])
         health.rebuild_obstacle = self._rebuild_refusals.get(cluster_id, "")
         if primary and not (health.rebuild_obstacle or self._app.node.side_effects.hooks.at(HookPoint.REBUILD)):
@@ -460,7 +460,7 @@ class HealthMonitor:
             outages = (recovery.outage for recovery in reversed(history) if recovery.counts_as_promotion)
             if outage := next(filter(None, outages), None):
                 health.rehearsal.expected_outage.FromTimedelta(outage)
-        rejoining = self._rehearsed_rejoins(cluster_id, budget) if cluster.replaced else ()
+        rejoining = self._dry_run_rejoins(cluster_id, budget) if cluster.replaced else ()
         held, has_account = self._held.get(cluster_id, ()), self._app.node.has_replication_account
         if shared.lacks_quorum:
             held = [replace(wait, advice=without_quorum(wait.advice)) for wait in held]
@@ -484,7 +484,7 @@ class HealthMonitor:
             for cause in causes:
                 cause.advice.CopyFrom(known.get((cause.type, cause.reason, cause.instance), cause.advice))
                 if cause.severity == SEVERITY_CRITICAL and not cause.advice.options:  # It always has an action.
-                    cause.advice.CopyFrom(advice_to_proto(_NOT_REHEARSED))
+                    cause.advice.CopyFrom(advice_to_proto(_NO_DRY_RUN))
             return conditions
         problems = [
             Problem(
@@ -501,7 +501,7 @@ class HealthMonitor:
             cause.advice.CopyFrom(advice_to_proto(advice))
         return conditions
 
-    def _rehearsed_rejoins(self, cluster_id: str, budget: Budget | None) -> Sequence[InstanceKey]:
+    def _dry_run_rejoins(self, cluster_id: str, budget: Budget | None) -> Sequence[InstanceKey]:
         """Return the servers that would rejoin by themselves. A promise ends when its cluster changes."""
         version = self._state.shape_version_of(cluster_id)
         if budget is not None:
@@ -509,19 +509,19 @@ class HealthMonitor:
                 self._rejoining[cluster_id] = version, self._app.decisions.rejoining(cluster_id)
         else:
             self._unadvised[cluster_id] = None
-        rehearsed_version, servers = self._rejoining.get(cluster_id, (None, ()))
-        return servers if rehearsed_version == version else ()
+        dry_run_version, servers = self._rejoining.get(cluster_id, (None, ()))
+        return servers if dry_run_version == version else ()
 
     def _rehearsal(
         self, cluster_id: str, primary: Instance, policy: Policy, topology: TopologySnapshot
-    ) -> _Rehearsed | None:
+    ) -> _CachedDryRun | None:
         """Return a valid rehearsal, a new one if the budget allows.
 
         A refusal stands until the next rehearsal, unless it is about another policy or other servers.
         """
         version, now_s = self._state.shape_version_of(cluster_id), monotonic_s()
-        interval_s = max(_REHEARSE_EVERY_S, len(topology.instances) * _REHEARSE_EVERY_S_PER_SERVER)
-        last = self._rehearsed.get(cluster_id)
+        interval_s = max(_DRY_RUN_INTERVAL_S, len(topology.instances) * _DRY_RUN_INTERVAL_S_PER_SERVER)
+        last = self._dry_runs.get(cluster_id)
         age_s = now_s - last.time_s if last and last.version == version else float("inf")
         if age_s < interval_s:
             return last
@@ -529,26 +529,26 @@ class HealthMonitor:
         subject = policy, primary.key, {replica.key for replica in replicas if not replica.reading.has_failed}
         is_valid = age_s < 3 * max(interval_s, _Interval.HEALTHY.value)
         reserve_s = BURST_S / 2 if is_valid else 0  # Clusters that have changed come first.
-        if self._rehearsal_budget.exceeds(reserve_s) and not self._must_wait():
-            self.rehearsal_count += 1
+        if self._dry_run_budget.exceeds(reserve_s) and not self._must_wait():
+            self.dry_run_count += 1
             earlier = last.dry_run if last and last.version == version else None
-            with self._rehearsal_budget.charged():
-                dry_run = self._rehearse(cluster_id, primary, earlier)
+            with self._dry_run_budget.charged():
+                dry_run = self._dry_run(cluster_id, primary, earlier)
                 summary = rehearsal_to_proto(dry_run.plan) if dry_run.plan else None
             self._waiting.pop(cluster_id, None)
-            self._rehearsed[cluster_id] = _Rehearsed(version, subject, now_s, dry_run, summary)
-            return self._rehearsed[cluster_id]
+            self._dry_runs[cluster_id] = _CachedDryRun(version, subject, now_s, dry_run, summary)
+            return self._dry_runs[cluster_id]
         if is_valid:
             return last
         self._waiting[cluster_id] = None
         return replace(last, summary=None) if last and last.dry_run.refusal and last.subject == subject else None
 
-    def _rehearse(self, cluster_id: str, primary: Instance, earlier: DryRun | None) -> DryRun:
+    def _dry_run(self, cluster_id: str, primary: Instance, earlier: DryRun | None) -> DryRun:
         try:
             situation = self._app.node.situation(primary.key, automatic=True)
-            return readiness.rehearse(situation, self._app.side_effects(cluster_id, primary.key), earlier)
+            return readiness.dry_run_failover(situation, self._app.side_effects(cluster_id, primary.key), earlier)
         except Exception as error:  # The data of one cluster must not end the verdict on the others.
-            log.exception("recovery.not_rehearsed", extra={"cluster": cluster_id})
+            log.exception("recovery.no_dry_run", extra={"cluster": cluster_id})
             evidence = f"the dry run of a failover ended with an internal error: {type(error).__name__}"
             return DryRun(None, not_ready("rehearsal-failed", evidence, "see the log of recovery"))
 

@@ -13,9 +13,9 @@ from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
 from primacy.recovery.v1.node_report_pb2 import NodeReport
 
 from services.recovery.core.advice.durability import of_missing_acknowledger
-from services.recovery.core.advice.refusal import of_rehearsal, why_refused
+from services.recovery.core.advice.refusal import of_dry_run, why_refused
 from services.recovery.core.candidates.outcome import ReplicaSet
-from services.recovery.core.candidates.worst_case import Harm, Weakness, levelled, weaknesses
+from services.recovery.core.candidates.worst_case import Weakness, WeaknessKind, levelled, weaknesses
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.decision.registry_gates import Closed
@@ -45,10 +45,10 @@ from services.shared.topology.reading_update import with_age
 from services.shared.topology.server import GroupMemberState
 
 _OVERDUE: Final = "drain-overdue"
-_MOST_EVENTS: Final = 20
+_MAX_EVENTS: Final = 20
 """The most that one advice enables; the next one has the others."""
 RECOVERY_BLOCKED: Final = "recovery-blocked"
-_NOT_REHEARSED: Final = not_ready(
+_NO_DRY_RUN: Final = not_ready(
     "not-rehearsed",
     "no failover was rehearsed since the cluster or its policy changed",
     Advice.of(WaitUntil("the next rehearsal")),
@@ -62,9 +62,12 @@ _EXPECTED_BLOCKERS: Final = frozenset({
     BlockerKind.DOWNTIME, BlockerKind.PAUSED, BlockerKind.POLICY,  # Decisions of an operator.
 })  # fmt: skip
 _REASONS: Final = {
-    Harm.REFUSED: ("failover-refused", "correct that on {server}; `primacy preflight {primary}` has the statements"),
-    Harm.COMMITS_WAIT: ("commits-would-wait", "add a replica that can acknowledge, or use `--degrade-after`"),
-    Harm.REPLICA_LOST: (
+    WeaknessKind.REFUSED: (
+        "failover-refused",
+        "correct that on {server}; `primacy preflight {primary}` has the statements",
+    ),
+    WeaknessKind.COMMITS_WAIT: ("commits-would-wait", "add a replica that can acknowledge, or use `--degrade-after`"),
+    WeaknessKind.REPLICA_LOST: (
         "replica-would-be-lost",
         "correct that on the replica, or accept it with a downtime; `primacy preflight {primary}` has the statements",
     ),
@@ -100,7 +103,7 @@ class DryRun:
     worst: WorstCases | None = None
 
 
-def rehearse(situation: Situation, side_effects: SideEffects, earlier: DryRun | None = None) -> DryRun:
+def dry_run_failover(situation: Situation, side_effects: SideEffects, earlier: DryRun | None = None) -> DryRun:
     """Run the automatic failover of a primary against a model of the servers, and examine its worst cases.
 
     Args:
@@ -118,11 +121,11 @@ def rehearse(situation: Situation, side_effects: SideEffects, earlier: DryRun | 
     crash = plan(situation, side_effects)
     if crash.successor is None:
         evidence = f"a failover would be refused, because {why_refused(crash)}"
-        return DryRun(None, not_ready("failover-refused", evidence, of_rehearsal(situation, crash), primary))
+        return DryRun(None, not_ready("failover-refused", evidence, of_dry_run(situation, crash), primary))
     worst = _worst_cases(situation, side_effects, crash, earlier.worst if earlier else None)
     loss = crash.loss
     for weakness in worst.weaknesses if loss.state is LossState.PROVEN_NONE else ():
-        if weakness.harm is Harm.WRITE_LOST:
+        if weakness.harm is WeaknessKind.WRITE_LOST:
             loss = Loss(LossState.UNKNOWN, proof=weakness.text)
     return DryRun(replace(crash, steps=(), loss=loss), worst.silence, worst)  # Thousands of results are kept.
 
@@ -156,9 +159,9 @@ def _silence_problem(situation: Situation, side_effects: SideEffects) -> Conditi
 
 def _broken_promises(cluster: Cluster, failover: Plan, harms: Iterable[Weakness]) -> Iterator[Condition]:
     for harm, server, text in harms:
-        if harm in _REASONS and not (harm is Harm.REPLICA_LOST and server in failover.lost_replicas):
+        if harm in _REASONS and not (harm is WeaknessKind.REPLICA_LOST and server in failover.lost_replicas):
             reason, work = _REASONS[harm]
-            advice = of_missing_acknowledger(cluster, failover) if harm is Harm.COMMITS_WAIT else NO_ADVICE
+            advice = of_missing_acknowledger(cluster, failover) if harm is WeaknessKind.COMMITS_WAIT else NO_ADVICE
             yield not_ready(reason, text, advice | by_hand(work.format(primary=failover.failed, server=server)), server)
 
 
@@ -170,7 +173,7 @@ def _lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Cond
         if replica.key in failover.lost_replicas and replica.replicating and not is_excused:
             why = reasons.get(replica.key, "").rpartition("; lost: ")[2]
             evidence = f"a failover to {failover.successor} would leave {replica.key} without a source ({why})"
-            reason, advice = _REASONS[Harm.REPLICA_LOST]
+            reason, advice = _REASONS[WeaknessKind.REPLICA_LOST]
             yield not_ready(reason, evidence, advice.format(primary=failover.failed), replica.key)
 
 
@@ -195,7 +198,7 @@ def failover_ready(
     elif cluster.record is None or primary is None:
         problems.append(_NOT_PUBLISHED)
     elif dry_run is None or dry_run.plan is None or dry_run.refusal is not None:
-        problems.append((dry_run and dry_run.refusal) or _NOT_REHEARSED)
+        problems.append((dry_run and dry_run.refusal) or _NO_DRY_RUN)
     else:
         problems += _broken_promises(cluster, dry_run.plan, dry_run.worst.weaknesses if dry_run.worst else ())
         problems += _lost_replicas(dry_run.plan, members)
@@ -215,8 +218,8 @@ def failover_ready(
 
 
 def _despite_drain(cause: Condition, drained: InstanceKey, owner: str) -> Condition:
-    of_rehearsal = (_NOT_REHEARSED.reason, "no-ready-replica", *(reason for reason, _ in _REASONS.values()))
-    if cause.severity == SEVERITY_CRITICAL or (cause.reason not in of_rehearsal and cause.instance != str(drained)):
+    of_dry_run = (_NO_DRY_RUN.reason, "no-ready-replica", *(reason for reason, _ in _REASONS.values()))
+    if cause.severity == SEVERITY_CRITICAL or (cause.reason not in of_dry_run and cause.instance != str(drained)):
         return cause
     excused = copy(cause)
     excused.accepted = "" if cause.reason == _OVERDUE else f"{drained} is drained by {owner}"
@@ -320,7 +323,7 @@ def events_would_stop(primary: Instance, cluster_name: str, event: str, grant: s
 def events_stopped(primary: Instance, events: Sequence[EnableEvent]) -> Condition:
     first, more = events[0], f" and {len(events) - 1} more" if len(events) > 1 else ""
     evidence = f"scheduled events are still disabled on {primary.key} as on a replica: {first.database}.{first.name}"
-    enable = RunSql(primary.key, sql_of(events[:_MOST_EVENTS], dialect_of(primary)))
+    enable = RunSql(primary.key, sql_of(events[:_MAX_EVENTS], dialect_of(primary)))
     advice = Advice.of(enable, when="they are meant to run")
     advice |= by_hand("disable or drop it on the primary").when("one is not meant to run")
     return not_ready("events-stopped", evidence + more, advice, primary.key)

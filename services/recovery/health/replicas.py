@@ -9,15 +9,15 @@ from primacy.recovery.v1.health_pb2 import ReplicaVerdict
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.health.group import not_ready
-from services.shared.replication.readiness import Grade, Harm, Verdict, any_by_gtid, reasons_of, text_of
+from services.shared.replication.readiness import Grade, MismatchSeverity, Readiness, any_by_gtid, reasons_of, text_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.shortfall import Lack
 
 
-def _verdicts(cluster: Cluster, primary: Instance) -> Sequence[tuple[Instance, Verdict]]:
+def _verdicts(cluster: Cluster, primary: Instance) -> Sequence[tuple[Instance, Readiness]]:
     replicas = [server for server in cluster.servers if server.key != primary.key and server.group is None]
     by_gtid = any_by_gtid(cluster.snapshot.direct_replicas(primary.key))
-    return [(replica, cluster.verdict_on(replica, primary, by_gtid=by_gtid)) for replica in replicas]
+    return [(replica, cluster.readiness_of(replica, primary, by_gtid=by_gtid)) for replica in replicas]
 
 
 def replica_verdicts(cluster: Cluster, primary: Instance) -> Iterator[ReplicaVerdict]:
@@ -49,6 +49,6 @@ def server_problems(cluster: Cluster, primary: Instance) -> Iterator[Condition]:
             if reason.kind in (Lack.CERTIFICATE_EXPIRES, Lack.CERTIFICATE_EXPIRED):
                 evidence = f"{server.key} needs a new certificate, because {reason.text}"
                 yield not_ready(f"server-{reason.kind.value}", evidence, reason.work_on(server), server.key)
-            elif server.key == primary.key and reason.effect.harm is Harm.OTHER_BEHAVIOUR:
+            elif server.key == primary.key and reason.effect.harm is MismatchSeverity.OTHER_BEHAVIOUR:
                 evidence = f"{server.key} was promoted although {reason.text}"
                 yield not_ready("primary-differs", evidence, reason.work_on(server), server.key)

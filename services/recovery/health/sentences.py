@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final
 
-_MOST_NAMES: Final = 4
+_MAX_NAMES: Final = 4
 
 
 class Sentence(enum.Enum):
@@ -108,6 +108,6 @@ def age_text(age: timedelta) -> str:
 
 def names_text(names: Sequence[str]) -> str:
     """Return names as in `a, b and c`; of many, the first few and the number of the others."""
-    if len(names) > _MOST_NAMES:
-        names = [*names[: _MOST_NAMES - 1], f"{len(names) - _MOST_NAMES + 1} more"]
+    if len(names) > _MAX_NAMES:
+        names = [*names[: _MAX_NAMES - 1], f"{len(names) - _MAX_NAMES + 1} more"]
     return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))

@@ -41,7 +41,7 @@ from services.shared.topology.role import Role
 
 _NEWS_FOR: Final = timedelta(days=1)
 """How long a promotion is part of the story."""
-_MOST_PROBLEMS: Final = 4
+_MAX_PROBLEMS: Final = 4
 _DOWN: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
 _SECOND_WRITER: Final = (FindingKind.SEVERAL_PRIMARIES.code, FindingKind.UNPUBLISHED_WRITER.code)
 _PREVENT_FAILOVER: Final = ("failover-refused", "no-quorum")
@@ -388,8 +388,8 @@ def _problems(causes: Sequence[Condition], facts: ClusterFacts) -> list[_Problem
     for cause in causes:
         problem = _of_down(cause, down, facts, is_needed=is_needed) if cause in down else _problem(cause, facts)
         distinct.setdefault(" ".join(problem.sentences), problem)
-    problems = list(distinct.values())[:_MOST_PROBLEMS]
-    if (further := len(distinct) - _MOST_PROBLEMS) > 0:
+    problems = list(distinct.values())[:_MAX_PROBLEMS]
+    if (further := len(distinct) - _MAX_PROBLEMS) > 0:
         problems.append(_Problem([Sentence.FURTHER_PROBLEMS(count=further)]))
     return problems
 
@@ -441,8 +441,8 @@ def _may_have_last_writes(endpoint: str, facts: ClusterFacts) -> bool:
 
 def _will_rejoin(endpoint: str, facts: ClusterFacts) -> bool:
     """Return whether a server that is down becomes a replica without an operator, once it runs again."""
-    is_rehearsed = InstanceKey.parse(endpoint) in facts.rejoining
-    return is_rehearsed and facts.is_replaced(endpoint) and not _may_have_last_writes(endpoint, facts)
+    has_dry_run = InstanceKey.parse(endpoint) in facts.rejoining
+    return has_dry_run and facts.is_replaced(endpoint) and not _may_have_last_writes(endpoint, facts)
 
 
 def _would_be_cloned(endpoint: str, facts: ClusterFacts) -> bool:

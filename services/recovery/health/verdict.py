@@ -25,7 +25,7 @@ PENDING_FOR: Final = timedelta(seconds=5)
 """Long enough for an election, the restart of a service, or the second attempt of a login."""
 _CONSEQUENCE_PENDING_FOR: Final = timedelta(seconds=20)
 """The limit while another condition is pending: a replica that restarts is also missing as a candidate."""
-_MOST_FURTHER_CAUSES: Final = 10
+_MAX_FURTHER_CAUSES: Final = 10
 DATA_CENTER_LOST: Final = "data-center-lost"
 NODE_DOWN: Final = "node-down"
 _WITHOUT_FAILOVER: Final = frozenset({"policy", "downtime", "no-replica", "failover-refused"})
@@ -68,7 +68,7 @@ def condition_of(condition_type: Condition.Type.ValueType, problems: Iterable[Co
     causes = sorted((cause for cause in problems if cause.type == condition_type), key=verdict_of, reverse=True)
     if not causes:
         return Condition(type=condition_type, status=Condition.STATUS_TRUE, evidence=proof)
-    worst, *others = map(deepcopy, causes[: 1 + _MOST_FURTHER_CAUSES])
+    worst, *others = map(deepcopy, causes[: 1 + _MAX_FURTHER_CAUSES])
     for cause in (worst, *others):  # A condition of the group may be a problem of a cluster.
         del cause.further_causes[:]
     worst.further_causes.extend(cause for cause in others if cause.status == Condition.STATUS_FALSE)

@@ -50,7 +50,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step,
 from services.recovery.core.model.verification import Verification
 from services.recovery.core.procedures.changes.procedure import has_no_effect, last_attempt
 from services.recovery.core.servers.record import (
-    LONGEST_POSITION,
+    MAX_POSITION,
     Closure,
     ClusterRecord,
     Drain,
@@ -73,7 +73,7 @@ from services.shared.mapping import (
     time_to_proto,
 )
 from services.shared.mysql.dialect import Dialect
-from services.shared.mysql.gtid import LONGEST_TEXT, abbreviated
+from services.shared.mysql.gtid import MAX_TEXT, abbreviated
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import policy_to_proto
 from services.shared.topology.channel import Upstream
@@ -81,9 +81,9 @@ from services.shared.topology.convert import key_from_proto, upstream_from_proto
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 
-_LONGEST_SET: Final = 40_000
+_MAX_SET: Final = 40_000
 """Maximum length of a GTID set in a loss. A journal record has 256 KB and up to four of these sets."""
-_LONGEST_OF_CANDIDATES: Final = 20_000
+_MAX_OF_CANDIDATES: Final = 20_000
 """Maximum length of each text of all candidates together, for the same reason: a cluster can have hundreds."""
 
 kind_from_proto = enum_mapping(RecoveryKind, pb.RecoveryKind.DESCRIPTOR)[1]
@@ -120,7 +120,7 @@ def _shortened(value: Any, longest: int, *names: str) -> Any:
 
 def step_to_proto(step: Step, *, journal: bool = False) -> pb.Step:
     """Return a step as message: with its statements for the API, with its operations for the journal."""
-    message = _step_to_proto(_shortened(step, LONGEST_TEXT, "outcome", "error"))
+    message = _step_to_proto(_shortened(step, MAX_TEXT, "outcome", "error"))
     if journal:
         message.operations = msgspec.msgpack.encode((step.dialect, step.operations, step.undo))
     else:
@@ -174,7 +174,7 @@ def _map_with_sets(
     to_proto, from_proto = mapping(value, message, names=names)
 
     def to_short_proto(original: Any) -> Message:
-        return to_proto(_shortened(_shortened(original, _LONGEST_SET, *sets), LONGEST_TEXT, *parts))
+        return to_proto(_shortened(_shortened(original, _MAX_SET, *sets), MAX_TEXT, *parts))
 
     convert_with(value, to_short_proto, from_proto)
     return to_short_proto, from_proto
@@ -210,7 +210,7 @@ def keys_to_proto(keys: Iterable[InstanceKey]) -> list[str]:
 
 def with_short_texts(candidates: Sequence[PromotionCandidate]) -> tuple[PromotionCandidate, ...]:
     """Return promotion candidates with shortened texts: the more candidates there are, the shorter."""
-    longest = min(LONGEST_TEXT, _LONGEST_OF_CANDIDATES // max(len(candidates), 1))
+    longest = min(MAX_TEXT, _MAX_OF_CANDIDATES // max(len(candidates), 1))
     return tuple(
         _shortened(candidate, longest, "reason", "received_gtid_set", "missing_gtid_set") for candidate in candidates
     )
@@ -304,7 +304,7 @@ def standing_to_proto(standing: EffectiveState) -> policy_pb2.GetPolicyResponse:
     )
 
 
-_LONGEST_STATEMENT: Final = 1_000
+_MAX_STATEMENT: Final = 1_000
 """Maximum length of a statement in the journal."""
 _PHASES: Final = {
     StepState.PLANNED: journal_pb2.StepRecord.PHASE_INTENT,
@@ -379,7 +379,7 @@ def stop_to_proto(stop: InterruptedStep) -> journal_pb2.Stop:
     return journal_pb2.Stop(
         fencing_token=stop.fencing_token,
         step=stop.step,
-        statement=stop.statement.strip()[:_LONGEST_STATEMENT].rstrip(),
+        statement=stop.statement.strip()[:_MAX_STATEMENT].rstrip(),
         outcome_known=stop.outcome_known,
         stop_time=time_to_proto(stop.stop_time),
     )
@@ -387,14 +387,14 @@ def stop_to_proto(stop: InterruptedStep) -> journal_pb2.Stop:
 
 def _step_from_record(message: journal_pb2.StepRecord) -> Step:
     hold = duration_from_proto(message.hold) if message.HasField("hold") else None
-    return (_known_step if len(message.data) <= _LONGEST_KNOWN_STEP else _step_from_bytes)(message.data, hold)
+    return (_known_step if len(message.data) <= _MAX_KNOWN_STEP else _step_from_bytes)(message.data, hold)
 
 
 def _step_from_bytes(encoded: bytes, hold: timedelta | None) -> Step:
     return step_from_proto(pb.Step.FromString(encoded), hold)
 
 
-_LONGEST_KNOWN_STEP: Final = 4096
+_MAX_KNOWN_STEP: Final = 4096
 _known_step: Final = lru_cache(maxsize=256)(_step_from_bytes)
 """Each entry of the journal brings all steps of its recovery again, to all nodes."""
 
@@ -468,7 +468,7 @@ def members_to_proto(members: Iterable[MemberRecord]) -> list[cluster_pb2.Cluste
     """Return members as messages. A position that is too long becomes unknown, so that the role is still stored."""
     messages = []
     for member in members:
-        message = _public_member(member if len(member.position) <= LONGEST_POSITION else replace(member, position=""))
+        message = _public_member(member if len(member.position) <= MAX_POSITION else replace(member, position=""))
         message.failed_kind = member.failed_kind.value if member.failed_kind is not None else ""
         if member.acknowledged is not None:
             message.acknowledged = _acknowledged_to_proto(member.acknowledged).SerializeToString()

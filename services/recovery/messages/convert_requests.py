@@ -32,12 +32,12 @@ from services.shared.runtime.security.callers import current_caller
 from services.shared.topology.key import InstanceKey
 
 _LONGEST: Final = timedelta(seconds=60)
-_LONGEST_CHANNEL: Final = 64
+_MAX_CHANNEL: Final = 64
 
 
 Timed = pb.StartRecoveryRequest | pb.StartFailoverRequest | pb.StartSwitchoverRequest
 
-_MOST_FINDINGS: Final = 100
+_MAX_FINDINGS: Final = 100
 
 
 def timeout_from_proto(message: Timed) -> timedelta | None:
@@ -82,7 +82,7 @@ def precondition_from_request(request: Timed | pb.StartRejoinRequest | pb.StartR
 
 
 def _channel(name: str, field: str) -> str:
-    return words_from_request(name, field, _LONGEST_CHANNEL)
+    return words_from_request(name, field, _MAX_CHANNEL)
 
 
 def _timeout(duration: duration_pb2.Duration, field: str) -> timedelta:
@@ -217,8 +217,8 @@ def which_from_request(request: policy_pb2.AcknowledgeRequest) -> tuple[registry
 
 def problems_from_request(request: health_pb2.AdviseRequest) -> list[tuple[str, Problem]]:
     """Return the problem of each finding, with the ID of its cluster; raise `InvalidField`."""
-    if len(request.findings) > _MOST_FINDINGS:
-        raise InvalidField("findings", f"has more than {_MOST_FINDINGS} entries")
+    if len(request.findings) > _MAX_FINDINGS:
+        raise InvalidField("findings", f"has more than {_MAX_FINDINGS} entries")
     try:
         return [(finding.cluster_id, _problem_of(finding)) for finding in request.findings]
     except (KeyError, ValueError, OverflowError):

@@ -17,7 +17,7 @@ from datetime import timedelta
 from typing import Any, Final, TypeVar
 
 from services.recovery.core.decision.verification import shares_gtids
-from services.recovery.core.model.verification import MOST_KEYS, Chunk, TableCursor, TableResult
+from services.recovery.core.model.verification import MAX_KEYS, Chunk, TableCursor, TableResult
 from services.recovery.core.servers.inventory import Table, stores_rows, volatile_tables
 from services.recovery.ports import ComparisonFailed, ComparisonWaits
 from services.recovery.verify import statements
@@ -40,10 +40,10 @@ _FIRST_CHUNK_ROWS: Final = 1000
 _STATEMENT_LIMIT: Final = timedelta(seconds=10)
 _LISTED_ROWS: Final = 500
 _PARTS: Final = 8
-_MOST_ROWS_WITHOUT_KEY: Final = 100_000
-_MOST_RUNNING_THREADS: Final = 25
+_MAX_ROWS_WITHOUT_KEY: Final = 100_000
+_MAX_RUNNING_THREADS: Final = 25
 """The default of Percona Toolkit's `--max-load`."""
-_LONGEST_LAG: Final = timedelta(seconds=2)
+_MAX_LAG: Final = timedelta(seconds=2)
 _STABLE_READINGS: Final = 12
 """A flag that changes at random looks stable and unequal this often in a row with a probability of 2**-35."""
 _STABLE_PAUSE_S: Final = 0.03
@@ -52,7 +52,7 @@ _SETTLE_S: Final = 5.0
 _ALTERED: Final = frozenset({1049, 1054, 1146, 1176, 1412})
 """An unknown database, column, table or index, and a changed definition."""
 _TOO_SLOW: Final = frozenset({1969, 3024})
-_PASSING: Final = frozenset({1040, 1203, 1205, 1213, 1226, 1317})
+_TRANSIENT: Final = frozenset({1040, 1203, 1205, 1213, 1226, 1317})
 """Too many connections, a locked table, and a killed statement."""
 _TRUNCATED: Final = 1301
 """A function has returned NULL or a prefix, because its result exceeds `max_allowed_packet`. This is only a warning."""
@@ -77,7 +77,7 @@ class _Session:
         except (AccessDenied, PrivilegeMissing) as error:
             raise ComparisonFailed(self.key, str(error)) from None
         except MysqlError as error:
-            if isinstance(error, StatementFailed) and error.number not in _PASSING:
+            if isinstance(error, StatementFailed) and error.number not in _TRANSIENT:
                 raise
             raise ComparisonWaits(str(error), self.key) from None
 
@@ -166,14 +166,14 @@ class _Pair:
         if not shares_gtids(replica.instance, primary.instance):
             (end,) = await primary.rows(primary.dialect.show_binary_log_status)
             channel = replica.instance.channels[0].name
-            wait = replica.dialect.wait_for_position(end["File"], int(end["Position"]), channel, _LONGEST_LAG).text
+            wait = replica.dialect.wait_for_position(end["File"], int(end["Position"]), channel, _MAX_LAG).text
         elif primary.dialect.mariadb:
             # The wait knows only replicated transactions, and not those that a former primary has written itself.
             position, logged = await _all(*(server.value("SELECT @@gtid_binlog_pos") for server in (primary, replica)))
             wanted = ",".join(sorted(set(position.split(",")) - set(logged.split(","))))
-            wait = replica.dialect.wait_for_gtids(wanted, _LONGEST_LAG).text
+            wait = replica.dialect.wait_for_gtids(wanted, _MAX_LAG).text
         else:
-            wait = replica.dialect.wait_for_gtids(await primary.value("SELECT @@gtid_executed"), _LONGEST_LAG).text
+            wait = replica.dialect.wait_for_gtids(await primary.value("SELECT @@gtid_executed"), _MAX_LAG).text
         if await replica.value(wait) != 0:
             raise ComparisonWaits(f"{replica.session.key} lags", replica.session.key)
 
@@ -200,7 +200,7 @@ class _Pair:
         if row_count <= _LISTED_ROWS:
             return await self._compare_rows(definition, span)
         low, end = span
-        while len(self.different) < MOST_KEYS:
+        while len(self.different) < MAX_KEYS:
             high = await self.primary.boundary(definition, (low, end), row_count // _PARTS + 1)
             await self.catch_up()
             original, copy = await _all(*(side.sum(definition, (low, high)) for side in (self.primary, self.replica)))
@@ -220,7 +220,7 @@ class _Pair:
         copy = await self.replica.checksums(definition.select_range(span, limit))
         suspects = [key for key in original | copy if original.get(key) != copy.get(key)]
         for start in range(0, len(suspects), _LISTED_ROWS):
-            if len(self.different) < MOST_KEYS:
+            if len(self.different) < MAX_KEYS:
                 await self._settle(suspects[start : start + _LISTED_ROWS], read)
         if limit in (len(original), len(copy)) and not self.different:
             raise ComparisonWaits(f"many rows are being inserted into {definition.table}")
@@ -253,7 +253,7 @@ class _Pair:
 
     def result(self, definition: Definition) -> TableResult | None:
         keys = self.different or self.busy
-        shown = tuple(definition.shown(key) for key in keys[:MOST_KEYS] if key != _WHOLE)
+        shown = tuple(definition.shown(key) for key in keys[:MAX_KEYS] if key != _WHOLE)
         reason = "rows differ" if self.different else "rows change too often"
         return TableResult(str(definition.table), bool(self.different), reason, shown) if keys else None
 
@@ -298,7 +298,7 @@ class MysqlComparer:
         pairs = {replica.key: _Pair(source, self._server(replica, go_on)) for replica in replicas}
         chunks: dict[InstanceKey, Chunk] = {}
         try:
-            if (count := int(await source.value("SHOW GLOBAL STATUS LIKE 'Threads_running'"))) > _MOST_RUNNING_THREADS:
+            if (count := int(await source.value("SHOW GLOBAL STATUS LIKE 'Threads_running'"))) > _MAX_RUNNING_THREADS:
                 raise ComparisonWaits(f"{primary.key} is busy, with {count} running threads")
             definition = await source.definition(table)
             if not cursor.last_key:
@@ -339,10 +339,10 @@ class MysqlComparer:
         table = definition.table
         if cursor.definition not in ("", definition.digest):
             raise _Incomparable(_MEANWHILE)
-        size = self._chunk_rows.get(table, _FIRST_CHUNK_ROWS) if definition.index else _MOST_ROWS_WITHOUT_KEY + 1
+        size = self._chunk_rows.get(table, _FIRST_CHUNK_ROWS) if definition.index else _MAX_ROWS_WITHOUT_KEY + 1
         high = await source.boundary(definition, (cursor.last_key, _WHOLE), size)
         if high and definition.index is None:
-            raise _Incomparable(f"it has no key, and more than {_MOST_ROWS_WITHOUT_KEY:,} rows")
+            raise _Incomparable(f"it has no key, and more than {_MAX_ROWS_WITHOUT_KEY:,} rows")
         if high and high == cursor.last_key:
             raise _Incomparable("the order of its key is not supported")
         await _all(*(pair.catch_up() for pair in pairs.values()))

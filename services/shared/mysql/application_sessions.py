@@ -38,7 +38,7 @@ _TRANSACTION: Final = re.compile(
     r"^---TRANSACTION [^\n]*ACTIVE[^\n]*\n(?:[^-][^\n]*\n){0,4}?(?:MySQL|MariaDB) thread id (\d+)", re.MULTILINE
 )
 _TRUNCATED: Final = "... truncated..."
-_MOST_SCANS: Final = 32
+_MAX_SCANS: Final = 32
 """On a busy host, a session can begin a transaction while others are killed, so each is checked right before its own
 kill. MariaDB scans all sessions for a check, so a large pool is checked in groups."""
 
@@ -75,7 +75,7 @@ def kill_idle(dialect: Dialect, sessions: Sequence[tuple[int, int]]) -> tuple[st
     transaction that begins between the two fails.
     """
     if dialect.mariadb:
-        size = math.ceil(len(sessions) / _MOST_SCANS) or 1
+        size = math.ceil(len(sessions) / _MAX_SCANS) or 1
         return tuple(_kill_idle_on_mariadb(sessions[first : first + size]) for first in range(0, len(sessions), size))
     return tuple(
         statement

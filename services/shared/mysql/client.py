@@ -18,7 +18,7 @@ import pymysql
 from pymysql.constants import COMMAND
 from pymysql.protocol import FieldDescriptorPacket, MysqlPacket
 
-from services.shared.mysql.results import LONGEST_ANSWER, MOST_COLUMNS
+from services.shared.mysql.results import MAX_ANSWER, MAX_COLUMNS
 
 _Connection: Any = pymysql.Connection  # The type stubs lack the overridden members.
 _MySQLResult: Any = pymysql.connections.MySQLResult
@@ -27,7 +27,7 @@ TOO_LONG: Final = 2020
 """MySQL's error number for a response that exceeds the client's limit."""
 KEY_REFUSED: Final = 2062
 """MySQL's error number for an insecure call; here, the key of a server is not a pinned one."""
-LONGEST_EVENT: Final = 128 << 20
+MAX_EVENT: Final = 128 << 20
 """Limit for an event of a binary log: both images of a row that fills MySQL's default `max_allowed_packet`."""
 
 _LOST: Final = 2013
@@ -58,13 +58,13 @@ def may_be_unverified(address: str, *, verified_only: bool | None) -> bool:
     return not ipaddress.ip_address(address.partition("%")[0]).is_global
 
 
-_LONGEST_DESCRIPTION: Final = 1024
+_MAX_DESCRIPTION: Final = 1024
 _known_description: Final = lru_cache(maxsize=1024)(FieldDescriptorPacket)
 
 
 def _description(packet: bytes, encoding: str) -> Any:
     """Return a column from its description; cached, because responses mostly consist of known ones."""
-    return (_known_description if len(packet) <= _LONGEST_DESCRIPTION else FieldDescriptorPacket)(packet, encoding)
+    return (_known_description if len(packet) <= _MAX_DESCRIPTION else FieldDescriptorPacket)(packet, encoding)
 
 
 class _Result(_MySQLResult):  # type: ignore[misc]
@@ -111,7 +111,7 @@ class Client(_Connection):  # type: ignore[misc]
         self._uses_sha2 = False
         self._encrypted = False
         self._received = 0
-        self._longest = LONGEST_ANSWER
+        self._longest = MAX_ANSWER
         self._described = 0
         self._ends_s: float | None = None
         super().__init__(**options)
@@ -191,7 +191,7 @@ class Client(_Connection):  # type: ignore[misc]
         position, non_blocking, server_id = 4, 1, 0  # Any other ID would disconnect the replica that has it.
         request = struct.pack("<IHI", position, non_blocking, server_id) + file.encode()
         self._execute_command(COMMAND.COM_BINLOG_DUMP, request)
-        self._longest = LONGEST_EVENT
+        self._longest = MAX_EVENT
         while True:
             self._received, self._ends_s = 0, None
             packet = self._read_packet()
@@ -230,8 +230,8 @@ class Client(_Connection):  # type: ignore[misc]
             self._described = 0
             return super()._read_packet(packet_type)
         self._described += 1
-        if self._described > MOST_COLUMNS:
-            raise pymysql.OperationalError(TOO_LONG, f"a result of more than {MOST_COLUMNS} columns")
+        if self._described > MAX_COLUMNS:
+            raise pymysql.OperationalError(TOO_LONG, f"a result of more than {MAX_COLUMNS} columns")
         return super()._read_packet(_description)
 
     def _read_bytes(self, num_bytes: int) -> bytes:

@@ -48,7 +48,7 @@ from services.shared.mysql.tcp import ADDRESSES
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
-_LONGEST_COMMAND: Final = 0xFFFFFE
+_MAX_COMMAND: Final = 0xFFFFFE
 _SHORTER: Final = 32
 """Number of bytes by which a response may be shorter than the previous one before the event loop is notified late:
 numbers may have fewer digits. A result with its column descriptions is longer, so there is no notification before
@@ -576,7 +576,7 @@ def _query_packet(statements: tuple[str, ...]) -> bytes:
 def _command(statement: str) -> bytes:
     """Return the packet that runs a statement ("MySQL Source Code Documentation", COM_QUERY)."""
     command = bytes([COMMAND.COM_QUERY]) + statement.encode()
-    if len(command) > _LONGEST_COMMAND:
+    if len(command) > _MAX_COMMAND:
         raise ValueError(f"statements of {len(command)} bytes do not fit into a packet")
     return len(command).to_bytes(3, "little") + b"\0" + command
 

@@ -333,7 +333,7 @@ class Dialect:
         # Without FOR CHANNEL, all channels would be removed, so the default channel must be named, too.
         return Statement(f"RESET {self._replica} ALL FOR CHANNEL {literal(channel)}")
 
-    def set_lasting(self, name: str, value: str) -> str:
+    def set_persistent(self, name: str, value: str) -> str:
         """Set a global variable, and keep it in a restart if the server can."""
         return f"SET {'PERSIST' if self.persists_variables else 'GLOBAL'} {name} = {value}"
 

@@ -19,7 +19,7 @@ _ACCESS_DENIED: Final = frozenset({1044, 1045, 1129, 1130, 1698, 1820, 1862, 205
 _PRIVILEGE_MISSING: Final = frozenset({1142, 1143, 1227, 1370})
 _UNREACHABLE: Final = frozenset({2002, 2003, 2005})
 _LOST: Final = frozenset({2006, 2013, 2014, 2055, 1053, 1927, 3169, 4031})
-_LONGEST_PROBLEM: Final = 1024
+_MAX_PROBLEM: Final = 1024
 """Maximum length of a server's error message: real ones have at most 512 bytes, and journal records are limited."""
 _UNKNOWN_HOST: Final = 2005
 _INSECURE_TRANSPORT: Final = 3159
@@ -41,7 +41,7 @@ class MysqlError(Exception):
     completed: list[Sequence[Row]] = field(default_factory=list, repr=False)
 
     def __post_init__(self) -> None:
-        self.problem = self.problem[:_LONGEST_PROBLEM]
+        self.problem = self.problem[:_MAX_PROBLEM]
 
     def __str__(self) -> str:
         return f"{self.endpoint}: {self.problem}" + (f" ({self.number})" if self.number else "")

@@ -27,12 +27,12 @@ from services.shared.topology.server import Flavor
 
 GTID_MODES: Final = ("OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON")
 """MySQL changes `gtid_mode` only to a neighbour in this order."""
-LONGEST_TEXT: Final = 4_000
+MAX_TEXT: Final = 4_000
 """Maximum number of characters of a GTID set in a journal record: log entries are limited, and sets may have
 megabytes."""
 _MANY: Final = 1_000
 """Number of members, intervals or characters from which on a set is treated as long."""
-_MOST_POSITIONS: Final = 1_000
+_MAX_POSITIONS: Final = 1_000
 """Maximum number of positions of a MariaDB server: one per domain, in its binary log also one per server."""
 _RESULTS: Final = 32
 _CUT: Final = "…"
@@ -281,7 +281,7 @@ class MysqlGtidSet(_GtidMap[tuple[str, str]]):
         return ",".join(":".join(written) for written in parts.values())
 
 
-_SETS: Final = RecentTexts[Any](100_000_000, per_character=4, most_entries=5_000)
+_SETS: Final = RecentTexts[Any](100_000_000, per_character=4, max_entries=5_000)
 
 
 class MariadbGtidSet(_GtidMap[int]):
@@ -313,8 +313,8 @@ class MariadbGtidSet(_GtidMap[int]):
         Raises:
             GtidFormatError: The form is not `domain-server-sequence`, a number is out of range, or there are too many.
         """
-        if text.count(",") >= _MOST_POSITIONS:  # Each is united with all before it.
-            raise GtidFormatError(f"more than {_MOST_POSITIONS} positions")
+        if text.count(",") >= _MAX_POSITIONS:  # Each is united with all before it.
+            raise GtidFormatError(f"more than {_MAX_POSITIONS} positions")
         positions = [cls._position(part) for part in "".join(text.split()).split(",") if part]
         return reduce(cls.union, positions) if positions else cls({}, {})
 
@@ -400,7 +400,7 @@ def difference(flavor: Flavor | None, gtid_set: str, *others: str) -> str:
     return str(rest)
 
 
-def abbreviated(gtid_set: str, longest: int = LONGEST_TEXT) -> str:
+def abbreviated(gtid_set: str, longest: int = MAX_TEXT) -> str:
     """Return the text of a GTID set for people and records; a long one is cut, with the number of omitted characters.
 
     The shortened form cannot be mistaken for a GTID set: `parse` refuses it.

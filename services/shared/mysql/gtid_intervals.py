@@ -119,18 +119,18 @@ _ENTRY: Final = 500
 class RecentTexts(Generic[Value]):
     """A thread-safe cache of values by the text from which they were parsed; its size is measured in bytes."""
 
-    def __init__(self, capacity: int, per_character: int, most_entries: int) -> None:
+    def __init__(self, capacity: int, per_character: int, max_entries: int) -> None:
         """Create an empty cache.
 
         Args:
             capacity: Number of bytes after which old entries are dropped; at most twice as much is used.
             per_character: Memory for text and value, in bytes per character of the text.
-            most_entries: The same limit for the number of entries. Each reading of a busy server has a new text, and
+            max_entries: The same limit for the number of entries. Each reading of a busy server has a new text, and
                 short ones alone would fill a capacity that is meant for sets of megabytes.
         """
         self._capacity = capacity
         self._per_character = per_character
-        self._most_entries = most_entries
+        self._max_entries = max_entries
         self._size = 0
         self._newer: dict[str, Value] = {}
         self._older: dict[str, Value] = {}
@@ -144,7 +144,7 @@ class RecentTexts(Generic[Value]):
     def put(self, text: str, value: Value) -> None:
         size = len(text) * self._per_character + _ENTRY
         self._size += size
-        if self._size > self._capacity or len(self._newer) >= self._most_entries:
+        if self._size > self._capacity or len(self._newer) >= self._max_entries:
             self._older, self._newer, self._size = self._newer, {}, size
         self._newer[text] = value
 
@@ -162,15 +162,15 @@ _LONG: Final = 10_000
 _UUID_LENGTH: Final = 36
 _SHOWN: Final = 80
 """Characters of a text that an error shows."""
-MOST_INTERVALS: Final = 100_000
+MAX_INTERVALS: Final = 100_000
 """Intervals of one server UUID. A hostile server can report a million, others with each reading, and to compare them
 would stop a process for seconds. Servers have some hundred where appliers do not keep the order of commits."""
-MOST_SERVERS: Final = 50_000
+MAX_SERVERS: Final = 50_000
 """Server UUIDs in one set."""
-_CHECKED: Final = RecentTexts[str](80_000_000, per_character=1, most_entries=2 * MOST_SERVERS)
+_CHECKED: Final = RecentTexts[str](80_000_000, per_character=1, max_entries=2 * MAX_SERVERS)
 """Validated parts of long texts, shared as one string by all sets."""
 _PARTS: Final = RecentTexts[tuple[tuple[tuple[str, str], Intervals], ...]](
-    64_000_000, per_character=13, most_entries=10_000
+    64_000_000, per_character=13, max_entries=10_000
 )
 
 
@@ -181,11 +181,11 @@ class GtidFormatError(ValueError):
 def read_members(text: str) -> Mapping[tuple[str, str], Intervals | str]:
     """Return the members of a set in lower case without white space, or raise `GtidFormatError`."""
     members: dict[tuple[str, str], Intervals | str] = {}
-    if text.count(",") >= MOST_SERVERS:
-        raise GtidFormatError(f"a set with more than {MOST_SERVERS} servers")
+    if text.count(",") >= MAX_SERVERS:
+        raise GtidFormatError(f"a set with more than {MAX_SERVERS} servers")
     for part in text.split(",") if text else ():
-        if len(part) > MOST_INTERVALS and part.count(":") > MOST_INTERVALS:
-            raise GtidFormatError(f"more than {MOST_INTERVALS} intervals of {part[:_UUID_LENGTH]!r}")
+        if len(part) > MAX_INTERVALS and part.count(":") > MAX_INTERVALS:
+            raise GtidFormatError(f"more than {MAX_INTERVALS} intervals of {part[:_UUID_LENGTH]!r}")
         checked = _checked(part) if len(text) > _LONG else None
         if checked is not None and (key := (part[:_UUID_LENGTH], "")) not in members:
             members[key] = checked

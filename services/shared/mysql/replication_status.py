@@ -52,20 +52,20 @@ _COUNT_HEARTBEATS: Final = (
 )
 """MySQL 5.7 shows no times of transactions: `ContactTimes` determines the time of the last contact."""
 
-LONGEST_TEXT: Final = 1024
+MAX_TEXT: Final = 1024
 """Maximum number of characters that are kept of an error message."""
 
 _LARGEST: Final = 2**32 - 1
 RESCUE_CHANNEL: Final = "primacy_rescue"
 """The temporary channel, and its user, with which a replica fetches transactions from an agent."""
-_MOST_CHANNELS: Final = 256
+_MAX_CHANNELS: Final = 256
 _UUID_LENGTH: Final = 36
 _CENTURY_S: Final = 100 * 365 * 86400
 _IO_STATES: Final = {"yes": ThreadState.ON, "no": ThreadState.OFF, "connecting": ThreadState.CONNECTING}
 _SQL_STATES: Final = {"yes": ThreadState.ON, "no": ThreadState.OFF}
 _FAILED_ATTEMPT: Final = re.compile(r"(?:This was attempt|\sretries:) (\d{1,20})")
 """In a connection error of MySQL, since 8.0.33 and before."""
-_MOST_ATTEMPTS: Final = re.compile(r"maximum-retries: (\d{1,20})")
+_MAX_ATTEMPTS: Final = re.compile(r"maximum-retries: (\d{1,20})")
 """In a connection error of MariaDB. The limit is a startup option that no variable shows."""
 
 
@@ -88,8 +88,8 @@ def channels_from_rows(rows: Sequence[Row]) -> tuple[ReplicationChannel, ...]:
     Raises:
         ValueError: A value is impossible, or there are more channels than a server can have.
     """
-    if len(rows) > _MOST_CHANNELS:
-        raise ValueError(f"more than {_MOST_CHANNELS} replication channels")
+    if len(rows) > _MAX_CHANNELS:
+        raise ValueError(f"more than {_MAX_CHANNELS} replication channels")
     channels = (_channel(row) for row in rows if _renamed(row, "Source_Host") and _number(_renamed(row, "Source_Port")))
     others = (channel for channel in channels if channel.name != RESCUE_CHANNEL)
     return tuple(sorted(others, key=lambda channel: channel.name))
@@ -161,7 +161,7 @@ def _with_heartbeat(channel: ReplicationChannel, row: Row | None, now: datetime)
 def _channel(row: Row) -> ReplicationChannel:
     using_gtid = _text(row.get("Using_Gtid"))
     io_state = _IO_STATES.get(_text(_renamed(row, "Replica_IO_Running")).lower(), ThreadState.UNKNOWN)
-    io_error = _text(row.get("Last_IO_Error"))[:LONGEST_TEXT]
+    io_error = _text(row.get("Last_IO_Error"))[:MAX_TEXT]
     lag = _renamed(row, "Seconds_Behind_Source")
     return ReplicationChannel(
         name=str(row.get("Channel_Name") or row.get("Connection_name") or ""),
@@ -177,7 +177,7 @@ def _channel(row: Row) -> ReplicationChannel:
         io_errno=_number(row.get("Last_IO_Errno")),
         io_error=io_error,
         sql_errno=_number(row.get("Last_SQL_Errno")),
-        sql_error=_text(row.get("Last_SQL_Error"))[:LONGEST_TEXT],
+        sql_error=_text(row.get("Last_SQL_Error"))[:MAX_TEXT],
         sql_delay=reported_span(_number(row.get("SQL_Delay"))),
         gtid_positioning=_number(row.get("Auto_Position")) == 1 or using_gtid.lower() not in ("", "no"),
         using_gtid=using_gtid,
@@ -212,7 +212,7 @@ def _is_last_attempt(io_error: str, row: Row) -> bool:
 
 
 def _retry_period(io_error: str, row: Row) -> timedelta | None:
-    limit, interval_s = _MOST_ATTEMPTS.search(io_error), _count(row.get("Connect_Retry"))
+    limit, interval_s = _MAX_ATTEMPTS.search(io_error), _count(row.get("Connect_Retry"))
     return reported_span(int(limit[1]) * interval_s) if limit and int(limit[1]) and interval_s else None
 
 
@@ -451,7 +451,7 @@ def with_failed_workers(
     """Return the channels with the failed workers from the rows of `SELECT_FAILED_WORKERS`, by id."""
     workers: dict[str, list[ApplierWorker]] = {}
     for row in rows:
-        worker = ApplierWorker(int(row["worker"]), int(row["number"]), str(row["text"])[:LONGEST_TEXT])
+        worker = ApplierWorker(int(row["worker"]), int(row["number"]), str(row["text"])[:MAX_TEXT])
         workers.setdefault(str(row["channel"]), []).append(worker)
     return tuple(
         replace(

@@ -17,14 +17,14 @@ Row = Mapping[str, Any]
 _INTEGERS: Final = frozenset({1, 2, 3, 8, 9, 13})
 """Integer column types: TINYINT, SMALLINT, INT, BIGINT, MEDIUMINT, YEAR."""
 _MORE_RESULTS: Final = 0x0008
-_LONGEST_PACKET: Final = 0xFFFFFF
+_MAX_PACKET: Final = 0xFFFFFF
 _OK, _END, _ERROR, _FILE_WANTED, _NULL = 0x00, 0xFE, 0xFF, 0xFB, 0xFB
-LONGEST_ANSWER: Final = 32 << 20
+MAX_ANSWER: Final = 32 << 20
 """Maximum size of one response in bytes. A server reports a GTID set five times, and such a set may have 4 MB.
 Without a limit, one server that sends endlessly could use all memory."""
-MOST_ROWS: Final = 20_000
+MAX_ROWS: Final = 20_000
 """Maximum number of rows of one result: parsing takes time per row, and a hostile server can send millions."""
-MOST_COLUMNS: Final = 4096
+MAX_COLUMNS: Final = 4096
 """Maximum number of columns of one result, as in MySQL: more than a million fit into the longest answer, and parsing
 them takes ten seconds of CPU time."""
 RECEIVE_SIZE: Final = 65536
@@ -33,9 +33,9 @@ _PORTIONS: Final = 16
 _DESCRIPTIONS_KEPT: Final = 64
 """Maximum number of cached column descriptions per statement: one for each server version and position among the
 results."""
-_LONGEST_DESCRIPTION: Final = 32 << 10
+_MAX_DESCRIPTION: Final = 32 << 10
 """Maximum size of a cached description in bytes. The longest one, of the replication status, has 8 KB."""
-_MOST_DESCRIBED: Final = 16 << 20
+_MAX_DESCRIBED: Final = 16 << 20
 """Maximum size of the cache in bytes: all servers share it, and a hostile one can send any description."""
 
 
@@ -44,7 +44,7 @@ class ResultsBroken(Exception):
 
 
 class TooManyRows(ResultsBroken):
-    """A result has more than `MOST_ROWS` rows.
+    """A result has more than `MAX_ROWS` rows.
 
     Attributes:
         completed: Results of the statements before it.
@@ -88,10 +88,10 @@ class Columns:
     def note(self, statement: str, number: int, described: bytes, columns: tuple[Column, ...]) -> None:
         """Cache a description; if the statement has many, it replaces the oldest one."""
         descriptions = self._known.get((statement, number), [])
-        if len(described) > _LONGEST_DESCRIPTION or any(described == one for one, _ in descriptions):
+        if len(described) > _MAX_DESCRIPTION or any(described == one for one, _ in descriptions):
             return
         self._size += len(described)
-        if self._size > _MOST_DESCRIBED:
+        if self._size > _MAX_DESCRIBED:
             self._known, self._size = {}, len(described)
         self._known[statement, number] = [*descriptions[1 - _DESCRIPTIONS_KEPT :], (described, columns)]
 
@@ -186,8 +186,8 @@ class _Packets:
     def next(self) -> bytes:
         """Return the content of the next packet; a long one is joined from its parts."""
         buffer, start = self.buffer, self.at + 4
-        length = int.from_bytes(buffer[self.at : start], "little") & _LONGEST_PACKET
-        if 0 < length < _LONGEST_PACKET and start + length <= len(buffer):  # Nearly always: a probe reads a dozen.
+        length = int.from_bytes(buffer[self.at : start], "little") & _MAX_PACKET
+        if 0 < length < _MAX_PACKET and start + length <= len(buffer):  # Nearly always: a probe reads a dozen.
             self.at = start + length
             return buffer[start : self.at]
         return self._next_in_parts()
@@ -201,7 +201,7 @@ class _Packets:
             part = self.buffer[self.at + 4 : self.at + 4 + length]
             self.at += 4 + length
             whole = whole + part if whole else part
-            if length < _LONGEST_PACKET:
+            if length < _MAX_PACKET:
                 break
         if not whole:
             raise ResultsBroken("an empty packet")
@@ -212,8 +212,8 @@ class _Packets:
         missing = self.at + count - len(self.buffer)
         if missing <= 0:
             return
-        if self.at + count > LONGEST_ANSWER:
-            raise ResultsBroken(f"the response exceeds {LONGEST_ANSWER >> 20} MiB")
+        if self.at + count > MAX_ANSWER:
+            raise ResultsBroken(f"the response exceeds {MAX_ANSWER >> 20} MiB")
         parts = [self.buffer]
         try:
             while missing > 0:
@@ -284,7 +284,7 @@ class ResultReader:
         if head[0] == _FILE_WANTED:
             raise ResultsBroken("the server requests a local file")
         count, _ = _length(head, 0)
-        if count > MOST_COLUMNS:
+        if count > MAX_COLUMNS:
             raise ResultsBroken(f"a result of {count} columns")
         columns = tuple(_column(packets.next()) for _ in range(count))
         if packets.next()[:1] != b"\xfe":
@@ -306,8 +306,8 @@ class ResultReader:
             if packet[0] == _ERROR:
                 raise _refusal(packet, completed)
             count += 1
-            if count > MOST_ROWS:
-                raise TooManyRows(f"a result of more than {MOST_ROWS} rows")
+            if count > MAX_ROWS:
+                raise TooManyRows(f"a result of more than {MAX_ROWS} rows")
 
 
 def _refusal(packet: bytes, completed: list[LazyRows]) -> StatementRefused:

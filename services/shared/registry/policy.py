@@ -168,10 +168,10 @@ _COMPANIONS: Final = {"loss_rule": "max_lost_transactions", "min_observers": "wi
 _SHORTEST_TIMEOUTS: Final = dict.fromkeys(("failure_timeout", "stall_timeout"), timedelta(seconds=2))
 """Anything shorter would let a single slow probe decide."""
 _MAY_BE_ZERO: Final = ("replica_wait", "rescue_timeout", "client_drain_timeout", "verify_interval", "degrade_after")
-_LONGEST_CLIENT_DRAIN: Final = timedelta(seconds=5)
+_MAX_CLIENT_DRAIN: Final = timedelta(seconds=5)
 """Applications wait for this long, and the hold of the step that blocks writes must cover it."""
 _MAX_OBSERVERS: Final = 7
-_LONGEST_TIMEOUT: Final = timedelta(days=366)
+_MAX_TIMEOUT: Final = timedelta(days=366)
 
 policy_to_proto, _from_proto = mapping(
     Policy,
@@ -240,14 +240,14 @@ def effective_policy(
 def invalid_fields(stored: pb.Policy) -> Iterator[tuple[str, str]]:
     """Yield the name of each field whose value is invalid, with the reason."""
     for name, value in values_of(stored).items():
-        if name in _SHORTEST_TIMEOUTS and not _SHORTEST_TIMEOUTS[name] <= value <= _LONGEST_TIMEOUT:
-            yield name, f"is not between {value_text(_SHORTEST_TIMEOUTS[name])} and {value_text(_LONGEST_TIMEOUT)}"
+        if name in _SHORTEST_TIMEOUTS and not _SHORTEST_TIMEOUTS[name] <= value <= _MAX_TIMEOUT:
+            yield name, f"is not between {value_text(_SHORTEST_TIMEOUTS[name])} and {value_text(_MAX_TIMEOUT)}"
         elif isinstance(value, timedelta) and value <= timedelta() and (value or name not in _MAY_BE_ZERO):
             yield name, "must be longer than 0"
-    if stored.client_drain_timeout.ToNanoseconds() / 1e9 > _LONGEST_CLIENT_DRAIN.total_seconds():
-        yield "client_drain_timeout", f"is longer than {value_text(_LONGEST_CLIENT_DRAIN)}"
-    if stored.degrade_after.seconds > _LONGEST_TIMEOUT.total_seconds():
-        yield "degrade_after", f"is longer than {value_text(_LONGEST_TIMEOUT)}"
+    if stored.client_drain_timeout.ToNanoseconds() / 1e9 > _MAX_CLIENT_DRAIN.total_seconds():
+        yield "client_drain_timeout", f"is longer than {value_text(_MAX_CLIENT_DRAIN)}"
+    if stored.degrade_after.seconds > _MAX_TIMEOUT.total_seconds():
+        yield "degrade_after", f"is longer than {value_text(_MAX_TIMEOUT)}"
     if stored.HasField("min_observers") and not 1 <= stored.min_observers <= _MAX_OBSERVERS:
         yield "min_observers", f"is not between 1 and {_MAX_OBSERVERS}"
     for pattern in stored.promotion_ignore_hosts:

@@ -20,7 +20,7 @@ ANALYSIS: Final = "analysis."
 AUDIT_KEEP: Final = "audit.keep"
 """How long the group keeps records of the audit log; at least a day, so that a call that shortens it stays recorded."""
 DEFAULT_AUDIT_KEEP: Final = timedelta(days=90)
-_LONGEST_KEPT: Final = timedelta(days=3650)
+_MAX_KEPT: Final = timedelta(days=3650)
 LONGEST: Final = timedelta(days=1)
 """A replica that lags more than a day counts as lagging in any case."""
 
@@ -59,8 +59,8 @@ def _span(text: str) -> timedelta:
 
 def _keep(text: str) -> timedelta:
     span = parse_duration(text)
-    if not timedelta(days=1) <= span <= _LONGEST_KEPT:
-        raise ValueError(f"{text!r} is not between 1d and {_LONGEST_KEPT.days}d")
+    if not timedelta(days=1) <= span <= _MAX_KEPT:
+        raise ValueError(f"{text!r} is not between 1d and {_MAX_KEPT.days}d")
     return span
 
 

@@ -23,7 +23,7 @@ from services.shared.topology.shortfall import Lack, Shortfall
 _APPLIER_KILLED: Final = 1756
 """MySQL leaves this error on a parallel applier that was killed, as a failover does to one that waits for the rest of a
 transaction. The transaction is rolled back, so the applier is merely stopped."""
-_MOST_NAMED: Final = 3
+_MAX_NAMED: Final = 3
 
 
 class Grade(enum.IntEnum):
@@ -34,7 +34,7 @@ class Grade(enum.IntEnum):
     UNFIT = 3
 
 
-class Flaw(enum.Enum):
+class FailedCheck(enum.Enum):
     """The reasons that the probes and the record show."""
 
     UNREACHABLE = "unreachable"
@@ -53,7 +53,7 @@ class Flaw(enum.Enum):
     DELAYED = "delayed"
 
 
-class Harm(enum.IntEnum):
+class MismatchSeverity(enum.IntEnum):
     """What applications would notice on a server with a shortfall; larger is worse."""
 
     NONE = 0
@@ -72,7 +72,7 @@ class Effect(NamedTuple):
     """
 
     grade: Grade
-    harm: Harm = Harm.NONE
+    harm: MismatchSeverity = MismatchSeverity.NONE
     work: str = ""
     hides_age: bool = False
 
@@ -82,46 +82,52 @@ _COPY: Final = (
 )
 _UNLOGGED: Final = " without logging it (see docs/how-to/verify.md#repair-the-schema)"
 _RENEW: Final = "renew the TLS certificate of {server}, and reload it (ALTER INSTANCE RELOAD TLS; MariaDB: FLUSH SSL)"
-EFFECTS: Final[Mapping[Flaw | Lack, Effect]] = {
-    Flaw.UNREACHABLE: Effect(Grade.UNFIT, hides_age=True),
-    Flaw.NO_GTID: Effect(Grade.UNFIT),
-    Flaw.APPLIER_FAILED: Effect(Grade.UNFIT),
-    Flaw.MULTI_SOURCE: Effect(Grade.UNFIT),
-    Flaw.NO_SOURCE: Effect(Grade.UNFIT, hides_age=True),
-    Flaw.BANNED: Effect(Grade.UNFIT),
-    Flaw.NO_LOG: Effect(
+EFFECTS: Final[Mapping[FailedCheck | Lack, Effect]] = {
+    FailedCheck.UNREACHABLE: Effect(Grade.UNFIT, hides_age=True),
+    FailedCheck.NO_GTID: Effect(Grade.UNFIT),
+    FailedCheck.APPLIER_FAILED: Effect(Grade.UNFIT),
+    FailedCheck.MULTI_SOURCE: Effect(Grade.UNFIT),
+    FailedCheck.NO_SOURCE: Effect(Grade.UNFIT, hides_age=True),
+    FailedCheck.BANNED: Effect(Grade.UNFIT),
+    FailedCheck.NO_LOG: Effect(
         Grade.LAST_RESORT, work="restart {server} with log_bin and log_slave_updates in its option file"
     ),
-    Flaw.SERVER_ID: Effect(Grade.LAST_RESORT),
-    Flaw.PURGED: Effect(Grade.LAST_RESORT, work="rebuild {server}"),
-    Flaw.ERRANT: Effect(Grade.LAST_RESORT),
-    Flaw.DRIFT: Effect(Grade.LAST_RESORT),
-    Flaw.STOPPED: Effect(Grade.LAST_RESORT),
-    Flaw.LAGS: Effect(Grade.LAST_RESORT),
-    Flaw.DELAYED: Effect(Grade.LAST_RESORT, work="add a replica without a delay"),
-    Lack.STANDSTILL: Effect(Grade.LAST_RESORT, Harm.OLD_DATA, hides_age=True),
-    Lack.ACCOUNT: Effect(Grade.LAST_RESORT, Harm.ACCESS_DENIED, _COPY),
-    Lack.PASSWORD: Effect(Grade.LAST_RESORT, Harm.ACCESS_DENIED, _COPY),
-    Lack.GRANTS: Effect(Grade.LAST_RESORT, Harm.ACCESS_DENIED, _COPY),
-    Lack.PLUGIN: Effect(Grade.LAST_RESORT, Harm.ACCESS_DENIED, "load the plugin of {subject} on {server}"),
+    FailedCheck.SERVER_ID: Effect(Grade.LAST_RESORT),
+    FailedCheck.PURGED: Effect(Grade.LAST_RESORT, work="rebuild {server}"),
+    FailedCheck.ERRANT: Effect(Grade.LAST_RESORT),
+    FailedCheck.DRIFT: Effect(Grade.LAST_RESORT),
+    FailedCheck.STOPPED: Effect(Grade.LAST_RESORT),
+    FailedCheck.LAGS: Effect(Grade.LAST_RESORT),
+    FailedCheck.DELAYED: Effect(Grade.LAST_RESORT, work="add a replica without a delay"),
+    Lack.STANDSTILL: Effect(Grade.LAST_RESORT, MismatchSeverity.OLD_DATA, hides_age=True),
+    Lack.ACCOUNT: Effect(Grade.LAST_RESORT, MismatchSeverity.ACCESS_DENIED, _COPY),
+    Lack.PASSWORD: Effect(Grade.LAST_RESORT, MismatchSeverity.ACCESS_DENIED, _COPY),
+    Lack.GRANTS: Effect(Grade.LAST_RESORT, MismatchSeverity.ACCESS_DENIED, _COPY),
+    Lack.PLUGIN: Effect(Grade.LAST_RESORT, MismatchSeverity.ACCESS_DENIED, "load the plugin of {subject} on {server}"),
     Lack.REPLICATION_ACCOUNT: Effect(Grade.LAST_RESORT),
-    Lack.SETTING: Effect(Grade.LAST_RESORT, Harm.OTHER_BEHAVIOUR, "give {subject} the same value on all servers"),
-    Lack.CERTIFICATE_EXPIRED: Effect(Grade.LAST_RESORT, Harm.UNTRUSTED, _RENEW),
+    Lack.SETTING: Effect(
+        Grade.LAST_RESORT, MismatchSeverity.OTHER_BEHAVIOUR, "give {subject} the same value on all servers"
+    ),
+    Lack.CERTIFICATE_EXPIRED: Effect(Grade.LAST_RESORT, MismatchSeverity.UNTRUSTED, _RENEW),
     Lack.CERTIFICATE_EXPIRES: Effect(Grade.READY, work=_RENEW),
-    Lack.OBJECT: Effect(Grade.LAST_RESORT, Harm.OTHER_BEHAVIOUR, "create the {subject} on {server}" + _UNLOGGED),
-    Lack.DEFINITION: Effect(Grade.LAST_RESORT, Harm.OTHER_BEHAVIOUR, "correct the {subject} on {server}" + _UNLOGGED),
-    Lack.DEFINER: Effect(Grade.LAST_RESORT, Harm.OTHER_BEHAVIOUR, _COPY),
+    Lack.OBJECT: Effect(
+        Grade.LAST_RESORT, MismatchSeverity.OTHER_BEHAVIOUR, "create the {subject} on {server}" + _UNLOGGED
+    ),
+    Lack.DEFINITION: Effect(
+        Grade.LAST_RESORT, MismatchSeverity.OTHER_BEHAVIOUR, "correct the {subject} on {server}" + _UNLOGGED
+    ),
+    Lack.DEFINER: Effect(Grade.LAST_RESORT, MismatchSeverity.OTHER_BEHAVIOUR, _COPY),
     Lack.NOTE: Effect(Grade.READY, work="if that is not intended, correct it on {server}"),
     Lack.NOT_CHECKED: Effect(Grade.READY),
     Lack.EARLIER_CONFLICT: Effect(Grade.READY),
-    Lack.UNKNOWN: Effect(Grade.LAST_RESORT, Harm.OTHER_BEHAVIOUR, "correct that on {server}"),
+    Lack.UNKNOWN: Effect(Grade.LAST_RESORT, MismatchSeverity.OTHER_BEHAVIOUR, "correct that on {server}"),
 }
 
 
 class Reason(NamedTuple):
     """One part of a verdict; the fields are those of `Shortfall`."""
 
-    kind: Flaw | Lack
+    kind: FailedCheck | Lack
     text: str
     subject: str = ""
 
@@ -134,7 +140,7 @@ class Reason(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class Readiness:
     """The reasons about a replica, the worst first. Those of a ready one are only remarks."""
 
     replica: Instance
@@ -145,8 +151,8 @@ class Verdict:
         return self.reasons[0].effect.grade if self.reasons else Grade.READY
 
     @property
-    def harm(self) -> Harm:
-        return max((reason.effect.harm for reason in self.reasons), default=Harm.NONE)
+    def harm(self) -> MismatchSeverity:
+        return max((reason.effect.harm for reason in self.reasons), default=MismatchSeverity.NONE)
 
     @property
     def objections(self) -> list[Reason]:
@@ -158,7 +164,7 @@ class Verdict:
         """The reasons that applications would notice."""
         return [reason for reason in self.reasons if reason.effect.harm]
 
-    def has(self, kind: Flaw | Lack) -> bool:
+    def has(self, kind: FailedCheck | Lack) -> bool:
         return any(reason.kind is kind for reason in self.reasons)
 
     def data_age(self, down: DownPrimary | None = None) -> timedelta | None:
@@ -204,7 +210,7 @@ class Peers:
         return ""
 
 
-def verdict_on(
+def readiness_of(
     replica: Instance,
     *,
     by_gtid: bool = True,
@@ -214,7 +220,7 @@ def verdict_on(
     ban: str = "",
     peers: Peers | None = None,
     primary: Instance | None = None,
-) -> Verdict:
+) -> Readiness:
     """Return the verdict on a replica.
 
     Args:
@@ -224,28 +230,32 @@ def verdict_on(
         drifts: Its drift, if more is known than discovery has taken from the record.
         ban: Why the policy or the record of its cluster excludes it.
         peers: None: it is not compared with them. A failover needs that only for its next source.
-        primary: If it does not respond, a lost connection to it is no flaw of the replica.
+        primary: If it does not respond, a lost connection to it is no failed_check of the replica.
     """
     channels = replica.channels_in_use if channel is None else (channel,)
     drifts = replica.drift if drifts is None else drifts
     texts = {
-        Flaw.UNREACHABLE: replica.reading.has_failed and "it does not respond",
-        Flaw.NO_GTID: by_gtid and why_without_gtids(replica, channels, flavor or replica.flavor),
-        Flaw.APPLIER_FAILED: applier_failure(channels),
-        Flaw.MULTI_SOURCE: len(replica.channels) > 1 and "it also replicates from another source",
-        Flaw.NO_SOURCE: not replica.sources and "it has no source",
-        Flaw.BANNED: ban or _own_ban(replica, drifts),
-        Flaw.NO_LOG: why_without_log(replica),
-        Flaw.SERVER_ID: peers and peers.why_id_shared(replica),
-        Flaw.PURGED: peers and peers.why_log_missing(replica),
-        Flaw.ERRANT: replica.errant_gtid_set and "it has errant transactions",
-        Flaw.DRIFT: handling_of(drifts).promoted is Use.LAST and drift_text(drifts),
-        Flaw.STOPPED: any(_is_stopped(channel, primary) for channel in channels) and "it does not replicate",
-        Flaw.LAGS: any(channel.lags() for channel in channels) and "it lags",
-        Flaw.DELAYED: any(channel.sql_delay > REASONABLE_LAG for channel in channels) and "it is a delayed replica",
+        FailedCheck.UNREACHABLE: replica.reading.has_failed and "it does not respond",
+        FailedCheck.NO_GTID: by_gtid and why_without_gtids(replica, channels, flavor or replica.flavor),
+        FailedCheck.APPLIER_FAILED: applier_failure(channels),
+        FailedCheck.MULTI_SOURCE: len(replica.channels) > 1 and "it also replicates from another source",
+        FailedCheck.NO_SOURCE: not replica.sources and "it has no source",
+        FailedCheck.BANNED: ban or _own_ban(replica, drifts),
+        FailedCheck.NO_LOG: why_without_log(replica),
+        FailedCheck.SERVER_ID: peers and peers.why_id_shared(replica),
+        FailedCheck.PURGED: peers and peers.why_log_missing(replica),
+        FailedCheck.ERRANT: replica.errant_gtid_set and "it has errant transactions",
+        FailedCheck.DRIFT: handling_of(drifts).promoted is Use.LAST and drift_text(drifts),
+        FailedCheck.STOPPED: any(_is_stopped(channel, primary) for channel in channels) and "it does not replicate",
+        FailedCheck.LAGS: any(channel.lags() for channel in channels) and "it lags",
+        FailedCheck.DELAYED: any(channel.sql_delay > REASONABLE_LAG for channel in channels)
+        and "it is a delayed replica",
     }
-    reasons = [*(Reason(flaw, text) for flaw, text in texts.items() if text), *reasons_of(replica.shortfalls)]
-    return Verdict(replica, tuple(sorted(reasons, key=lambda reason: (-reason.effect.grade, -reason.effect.harm))))
+    reasons = [
+        *(Reason(failed_check, text) for failed_check, text in texts.items() if text),
+        *reasons_of(replica.shortfalls),
+    ]
+    return Readiness(replica, tuple(sorted(reasons, key=lambda reason: (-reason.effect.grade, -reason.effect.harm))))
 
 
 def reasons_of(shortfalls: Iterable[Shortfall]) -> Iterator[Reason]:
@@ -256,7 +266,7 @@ def reasons_of(shortfalls: Iterable[Shortfall]) -> Iterator[Reason]:
 def text_of(reasons: Iterable[Reason]) -> str:
     """Return the first few reasons as clauses; empty if there is none."""
     texts = [reason.text for reason in reasons]
-    return "; ".join(texts[:_MOST_NAMED]) + (f"; and {len(texts) - _MOST_NAMED} more" if texts[_MOST_NAMED:] else "")
+    return "; ".join(texts[:_MAX_NAMED]) + (f"; and {len(texts) - _MAX_NAMED} more" if texts[_MAX_NAMED:] else "")
 
 
 def any_by_gtid(replicas: Iterable[Instance]) -> bool:

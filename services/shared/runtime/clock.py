@@ -80,7 +80,7 @@ class SteadyClock:
             if (elapsed_us := (self._boottime() - self._last_ns) // 1000) > 0:
                 # In plain numbers: a probe reads this clock several times, and scaling a `timedelta` is slow.
                 ahead_us = round((self._wall_time() - self._last).total_seconds() * 1e6) - elapsed_us
-                most_us = round(elapsed_us * SLEW)
-                self._last += timedelta(0, 0, elapsed_us + min(max(ahead_us, -most_us), most_us))
+                max_us = round(elapsed_us * SLEW)
+                self._last += timedelta(0, 0, elapsed_us + min(max(ahead_us, -max_us), max_us))
                 self._last_ns += elapsed_us * 1000
             return self._last

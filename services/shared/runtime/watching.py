@@ -13,7 +13,7 @@ from services.shared.runtime.errors import WatcherTooSlow
 T = TypeVar("T")
 
 
-MOST_MERGED: Final = 100
+MAX_MERGED: Final = 100
 """How often the unread changes of a reader are merged while it reads nothing; then it is dropped."""
 
 
@@ -47,7 +47,7 @@ class Watcher(Generic[T]):
 
         A reader that is only slow gets merged changes instead: to start again would cost it far more.
         """
-        if self._merge is not None and len(self._unread) >= self._limit and self._merged < MOST_MERGED:
+        if self._merge is not None and len(self._unread) >= self._limit and self._merged < MAX_MERGED:
             self._unread = deque((self._merge(self._unread),))
             self._merged += 1
         if len(self._unread) >= self._limit:

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-_LONGEST_SET: Final = 16_000
+_MAX_SET: Final = 16_000
 """The most characters that consensus stores of a GTID set."""
 
 
@@ -99,7 +99,7 @@ def merged(*drifts: Drift) -> Drifts:
     for drift in drifts:
         sets = drift.gtid_set or "", by_cause.get(drift.cause, drift).gtid_set or ""
         both = ",".join(sorted({part.strip() for gtid_set in sets for part in gtid_set.split(",")}))
-        by_cause[drift.cause] = Drift(drift.cause, both if all(sets) and len(both) <= _LONGEST_SET else None)
+        by_cause[drift.cause] = Drift(drift.cause, both if all(sets) and len(both) <= _MAX_SET else None)
     return tuple(by_cause[cause] for cause in Cause if cause in by_cause) if by_cause else ()
 
 

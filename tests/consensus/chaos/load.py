@@ -22,7 +22,7 @@ KEYS: Final = tuple(str(uuid.uuid5(uuid.NAMESPACE_DNS, f"cluster-{number}")) for
 """Clusters whose primary is written; at most eight clients use each."""
 WRITER_COUNT: Final = 6
 READER_COUNT: Final = 2
-_LONGEST_PAUSE_S: Final = 0.04
+_MAX_PAUSE_S: Final = 0.04
 _STEP_COUNT: Final = 3
 _UNKNOWN: Final = frozenset(("CLUSTER_UNKNOWN",))
 _OVERTAKEN: Final = frozenset(("STALE_FENCING_TOKEN",))
@@ -76,7 +76,7 @@ class Load:
         return max(holder.token for holder in self._holders)
 
     async def _pause(self) -> None:
-        await asyncio.sleep(self._random.uniform(0, _LONGEST_PAUSE_S))
+        await asyncio.sleep(self._random.uniform(0, _MAX_PAUSE_S))
 
     async def _write_for_ever(self, client: int) -> None:
         asking = GroupClient(self._group)

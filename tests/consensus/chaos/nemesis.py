@@ -180,8 +180,8 @@ class Nemesis:
     def _some_links(self) -> Iterator[TcpProxy]:
         return (link for link in self._group.links.values() if self._random.random() < 0.5)
 
-    async def _hold(self, shortest_s: float, longest_s: float) -> None:
-        await asyncio.sleep(self._random.uniform(shortest_s, longest_s))
+    async def _hold(self, shortest_s: float, max_s: float) -> None:
+        await asyncio.sleep(self._random.uniform(shortest_s, max_s))
 
     async def _kill(self, *members: MemberProcess) -> None:
         for member in members:

@@ -50,7 +50,7 @@ class Silence:
         unreached: Connections that were not, by why.
         most_held: Files that the member had open at most, beyond those before.
         left_open: Connections that the member had not ended in time.
-        longest_s: Life of the connection that lived longest.
+        max_s: Life of the connection that lived longest.
         before_kb: Memory of the member before; later the most, and what it took in the end.
         terms: By how much the terms of all members grew: elections.
         lapses: By how much the number of the leader's lease grew.
@@ -68,7 +68,7 @@ class Silence:
     unreached: Counter[str] = field(default_factory=Counter)
     most_held: int = 0
     left_open: int = 0
-    longest_s: float = 0.0
+    max_s: float = 0.0
     before_kb: int = 0
     most_kb: int = 0
     after_kb: int = 0
@@ -107,7 +107,7 @@ class Silence:
             "unreached": told(self.unreached),
             "most_held": self.most_held,
             "left_open": self.left_open,
-            "longest_s": f"{self.longest_s:.1f}",
+            "max_s": f"{self.max_s:.1f}",
             "rss_before_mb": f"{self.before_kb / 1024:.1f}",
             "rss_most_mb": f"{self.most_kb / 1024:.1f}",
             "rss_after_mb": f"{self.after_kb / 1024:.1f}",
@@ -206,7 +206,7 @@ async def _fall_silent(target: Target, count: int, found: Silence) -> None:
                         pass
         except TimeoutError:
             found.left_open += 1
-        found.longest_s = max(found.longest_s, time.monotonic() - begun)
+        found.max_s = max(found.max_s, time.monotonic() - begun)
         writer.close()
 
     ends = (target.raft, target.api)

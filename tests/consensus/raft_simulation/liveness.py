@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from tests.consensus.raft_simulation.node import Node
     from tests.consensus.raft_simulation.world import World
 
-LONGEST_PAUSE = 3000 * MILLISECOND
+MAX_PAUSE = 3000 * MILLISECOND
 PROBES = 20
 
 
@@ -31,9 +31,9 @@ def demand_liveness(world: World) -> None:
     world.timers.end()
     world.operators.replace_quarantined()
     limit = world.weights.election_max
-    _await(world, "a leader with a lease", LONGEST_PAUSE + 10 * limit, lambda: _leader(world) is not None)
-    _commit_something(world, LONGEST_PAUSE + 20 * limit)
-    _await(world, "equal members", LONGEST_PAUSE + 20 * limit + _backlog_time(world), lambda: _is_settled(world))
+    _await(world, "a leader with a lease", MAX_PAUSE + 10 * limit, lambda: _leader(world) is not None)
+    _commit_something(world, MAX_PAUSE + 20 * limit)
+    _await(world, "equal members", MAX_PAUSE + 20 * limit + _backlog_time(world), lambda: _is_settled(world))
     for node in [node for node in world.nodes.values() if node not in world.members()]:
         node.retire()  # A former member may still be told what it missed, until it knows.
     world.run_until(max(world.now + 2 * limit, late_until))

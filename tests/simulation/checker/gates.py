@@ -20,7 +20,7 @@ from tests.simulation.model.session import Account
 
 _HEALING_S: Final = 60.0
 """The hold after a failover can end by itself after this time, if nothing was lost."""
-_RETRY_S, _LONGEST_RETRY_S = 5.0, 60.0
+_RETRY_S, _MAX_RETRY_S = 5.0, 60.0
 _ENABLED: Final[Mapping[RecoveryKind, Callable[[Policy], bool]]] = {
     RecoveryKind.READ_ONLY_PRIMARY: lambda policy: policy.recover_read_only_primary,
     RecoveryKind.RESTARTED_PRIMARY: lambda policy: policy.reopen_restarted_primary,
@@ -33,7 +33,7 @@ _ENABLED: Final[Mapping[RecoveryKind, Callable[[Policy], bool]]] = {
 
 def retry_pause_s(failure_count: int) -> float:
     """Return the pause after a number of consecutive failed attempts."""
-    return min(_RETRY_S * 2.0 ** (failure_count - 1), _LONGEST_RETRY_S) if failure_count else 0.0
+    return min(_RETRY_S * 2.0 ** (failure_count - 1), _MAX_RETRY_S) if failure_count else 0.0
 
 
 class _Begun(NamedTuple):
@@ -165,10 +165,10 @@ class Gates:
         count = sum(not orders.may_be_acknowledged(*failover) for failover in recent)
         return "despite the brake" if count >= max(orders.brakes) else ""
 
-    def _holds(self, last: _Begun, time_s: float, longest_s: float) -> bool:
+    def _holds(self, last: _Begun, time_s: float, max_s: float) -> bool:
         """Return whether the hold after a recovery surely lasted until a time."""
         orders = self._truth.orders
-        hold_s = min(longest_s, *(policy.block_period.total_seconds() for policy in orders.policies))
+        hold_s = min(max_s, *(policy.block_period.total_seconds() for policy in orders.policies))
         return not orders.may_be_acknowledged(*last) and time_s < last.time_s + hold_s - REACTION_S
 
     def on_promoted(self, cluster: Cluster, lost: Sequence[Write]) -> None:

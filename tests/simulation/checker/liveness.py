@@ -134,11 +134,11 @@ class Liveness:
     def _judge_attempt(self, recovery: Recovery) -> None:
         """A failover that nothing disturbs does not fail while it is owed, or while an applier makes progress."""
         truth, age_s = self._truth, self._truth.age_s(recovery)
-        is_owed = self._debt is not None and self._debt.violation is Violation.NO_FAILOVER
-        is_owed = is_owed and truth.watch.duration_s("writes are owed") > age_s
+        is_rollback_pending = self._debt is not None and self._debt.violation is Violation.NO_FAILOVER
+        is_rollback_pending = is_rollback_pending and truth.watch.duration_s("writes are owed") > age_s
         channels = (member.channel for member in truth.clusters[0].members if truth.is_steady(member, age_s))
         is_impatient = age_s > _KNOWN_S and any(channel.is_executing and not channel.is_stuck for channel in channels)
-        if (is_owed or is_impatient) and truth.is_undisturbed_since(truth.world.now_s - age_s):
+        if (is_rollback_pending or is_impatient) and truth.is_undisturbed_since(truth.world.now_s - age_s):
             evidence = f"the failover of {recovery.failed.host} gives up without a cause: {recovery.error[:200]}"
             truth.tally.violate(Violation.NO_FAILOVER, evidence)
 
@@ -413,18 +413,21 @@ class Liveness:
             policy.rejoin_automatically and policy.start_stopped_replication for policy in truth.orders.policies
         )
         is_free = truth.may_act_on(member) and not (member.channel.is_held_up or member.channel.is_dumped)
-        is_owed = (
+        is_rollback_pending = (
             is_absent
             and truth.watch.duration_s(("works", primary)) >= 0
             and not (self._has_rival(cluster) or primary.has_lost_data or cluster.subclusters)
             and ((is_free and self._can_follow(cluster, member, primary)) or self._has_timed_out(cluster, member))
         )
-        if is_owed and member.data.channel is None:
+        if is_rollback_pending and member.data.channel is None:
             self._absent.add(member)
         elif member in self._absent and member.channel.replicates:
             self._absent.remove(member)
             truth.tally.count(Check.REPLICA_RETURNS)
-        if truth.watch.update(("absent", member), is_owed and not truth.open_recoveries) > _REPAIR_S + self._retry_s:
+        if (
+            truth.watch.update(("absent", member), is_rollback_pending and not truth.open_recoveries)
+            > _REPAIR_S + self._retry_s
+        ):
             evidence = f"{member} does not replicate, although it has nothing that {primary} lacks"
             truth.tally.violate(Violation.NOT_REJOINED, evidence)
 

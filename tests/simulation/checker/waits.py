@@ -42,8 +42,10 @@ class Waits:
                 self._followed.pop(member, None)
             truth.watch.update(("unreadable", member), not self._is_readable(member))
         was_counted = truth.watch.duration_s("awaited") >= 0
-        is_owed = any(self._awaited(cluster, member) for member in cluster.members if self._is_readable(member))
-        if truth.watch.update("awaited", is_owed) >= 0 and not was_counted:
+        is_rollback_pending = any(
+            self._awaited(cluster, member) for member in cluster.members if self._is_readable(member)
+        )
+        if truth.watch.update("awaited", is_rollback_pending) >= 0 and not was_counted:
             truth.tally.count(Check.REPLICA_WAIT)
 
     def before_promotion(self, cluster: Cluster, server: Server, recovery: Recovery) -> None:

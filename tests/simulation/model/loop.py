@@ -25,7 +25,7 @@ START_S: Final = 100_000.0
 """The clock at the start. It leaves room for uptimes that exceed every limit of the product."""
 OWNER: Final = ContextVar[object]("owner")
 """The process to which the running task belongs."""
-_MOST_CALLBACKS: Final = 200_000
+_MAX_CALLBACKS: Final = 200_000
 """Within one instant; more are a loop that never waits."""
 
 
@@ -131,7 +131,7 @@ class VirtualLoop:
                 if when >= self.now_s:
                     self.now_s = when + 1e-9  # Rounding must not leave the clock just before the timer.
                 ready.append(handle)
-            for _ in range(_MOST_CALLBACKS):
+            for _ in range(_MAX_CALLBACKS):
                 handle = ready.popleft()
                 if held and (owner := handle.context.get(OWNER)) in held:
                     held[owner].append(handle)

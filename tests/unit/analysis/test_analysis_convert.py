@@ -19,10 +19,10 @@ from services.analysis.core.model import (
     AnalysisLimits,
     FindingChanges,
     PeerMessage,
-    PeerVerdict,
+    PeerVote,
     TopologyDelta,
     TopologyProgress,
-    VerdictChanges,
+    VoteChanges,
     kind_to_proto,
 )
 from services.analysis.core.replica import InstanceType
@@ -207,13 +207,11 @@ def test_a_notice_goes_out_whole_and_is_an_alarm_once_a_restart_would_be_over() 
 
 
 def test_verdicts_come_as_they_went() -> None:
-    told = VerdictChanges(
-        (PeerVerdict(PRIMARY, FindingKind.DEAD_PRIMARY, timedelta(seconds=3)),), (InstanceKey("db9", 1),)
-    )
-    message = convert.verdicts_to_proto("node2", told, timedelta(seconds=1))
+    told = VoteChanges((PeerVote(PRIMARY, FindingKind.DEAD_PRIMARY, timedelta(seconds=3)),), (InstanceKey("db9", 1),))
+    message = convert.votes_to_proto("node2", told, timedelta(seconds=1))
     assert convert.peer_message_from_proto(message) == PeerMessage("node2", told, timedelta(seconds=1))
-    assert convert.peer_message_from_proto(convert.verdicts_to_proto("node2", None, None)) == PeerMessage(
-        "node2", VerdictChanges(), None
+    assert convert.peer_message_from_proto(convert.votes_to_proto("node2", None, None)) == PeerMessage(
+        "node2", VoteChanges(), None
     )
 
 
@@ -221,7 +219,7 @@ def test_a_verdict_of_a_later_version_is_as_if_nothing_was_said() -> None:
     message = verdict_pb2.WatchVerdictsResponse(
         changed=[pb.Verdict(instance="db0:3306", kind=999)]  # type: ignore[arg-type]
     )
-    assert convert.peer_message_from_proto(message).changes == VerdictChanges(ended=(PRIMARY,))
+    assert convert.peer_message_from_proto(message).changes == VoteChanges(ended=(PRIMARY,))
 
 
 def test_events_come_in_as_values() -> None:

@@ -11,8 +11,8 @@ import pytest
 
 from lab.nodes.registry_items import policy_item
 from services.analysis.core.analyst import Analyst
-from services.analysis.core.evidence import PeerVerdicts
-from services.analysis.core.model import AnalysisLimits, Finding, PeerMessage, PeerVerdict, VerdictChanges
+from services.analysis.core.evidence import PeerVotes
+from services.analysis.core.model import AnalysisLimits, Finding, PeerMessage, PeerVote, VoteChanges
 from services.shared.registry.durability import AFTER_SYNC, NO_FALLBACK
 from services.shared.registry.items import FLEET, Registry, Scope
 from services.shared.registry.policy import Durability
@@ -39,7 +39,7 @@ IDLE = with_channel(a_replica(1, heartbeat=0), heartbeat_period=timedelta(second
 
 @pytest.fixture
 def analyst() -> Analyst:
-    return Analyst(AnalysisLimits(), PeerVerdicts("node1", ["node2"]))
+    return Analyst(AnalysisLimits(), PeerVotes("node1", ["node2"]))
 
 
 def probe(
@@ -125,7 +125,7 @@ def test_connections_to_a_primary_that_is_known_to_be_alive_are_not_tested(analy
     probe(analyst, 2, IDLE)
     assert not probe(analyst, 7, IDLE, 1040, FailureKind.SATURATED).connection_test_time
     assert not probe(analyst, 8, with_channel(IDLE, last_heartbeat_time=at(7))).connection_test_time
-    healthy = VerdictChanges((PeerVerdict(PRIMARY, FindingKind.NO_PROBLEM),))
+    healthy = VoteChanges((PeerVote(PRIMARY, FindingKind.NO_PROBLEM),))
     analyst.take_peer_message("node2", PeerMessage("node2", healthy, timedelta()), at(8), first=True)
     assert not probe(analyst, 20, IDLE).connection_test_time
 

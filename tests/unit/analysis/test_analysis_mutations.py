@@ -14,7 +14,7 @@ from services.analysis.core.instance_facts import InstanceFacts
 from services.analysis.core.kinds import CONSEQUENCES, VERDICTS, StructureWarning, consequence_of
 from services.analysis.core.replica import GtidKind
 from services.analysis.core.rules import RULES, WARNING_RULES, Rule, WarningRule, judge, warn
-from services.analysis.core.suppressions import Verdict, why_not_actionable, why_omitted, why_skipped
+from services.analysis.core.suppressions import RuleResult, why_not_actionable, why_omitted, why_skipped
 from services.analysis.offline import read_case
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Downtime
@@ -26,7 +26,7 @@ Facts = Mapping[str, Any]
 
 
 @cache
-def verdicts() -> Mapping[str, Verdict]:
+def verdicts() -> Mapping[str, RuleResult]:
     """Return what the tables say of the subject of each example."""
     found = {}
     for name, example in files().items():

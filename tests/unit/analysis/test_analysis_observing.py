@@ -7,15 +7,15 @@ from datetime import timedelta
 import pytest
 
 from services.analysis.core.analyst import Analyst
-from services.analysis.core.evidence import PeerVerdicts
+from services.analysis.core.evidence import PeerVotes
 from services.analysis.core.model import (
     AnalysisLimits,
     Finding,
     FindingChanges,
     PeerMessage,
-    PeerVerdict,
+    PeerVote,
     TopologyDelta,
-    VerdictChanges,
+    VoteChanges,
 )
 from services.shared.registry.observers import ObserverStanding
 from services.shared.topology.findings import FindingKind
@@ -33,15 +33,15 @@ DIES = TopologyDelta(
 
 def word(kind: FindingKind | None, held: float = 0, staleness: timedelta | None = timedelta()) -> PeerMessage:
     """Return what node2 says of the primary; None: it is not analysed there."""
-    changes = VerdictChanges(ended=(PRIMARY,))
+    changes = VoteChanges(ended=(PRIMARY,))
     if kind is not None:
-        changes = VerdictChanges((PeerVerdict(PRIMARY, kind, timedelta(seconds=held)),))
+        changes = VoteChanges((PeerVote(PRIMARY, kind, timedelta(seconds=held)),))
     return PeerMessage("node2", changes, staleness)
 
 
 @pytest.fixture
 def analyst() -> Analyst:
-    analyst = Analyst(AnalysisLimits(), PeerVerdicts("node1", [N2, N3]))
+    analyst = Analyst(AnalysisLimits(), PeerVotes("node1", [N2, N3]))
     analyst.take(a_topology(*HEALTHY), at(1))
     return analyst
 
@@ -106,7 +106,7 @@ def test_the_wait_ends_by_itself_and_at_once_when_all_agree(analyst: Analyst) ->
     assert not finding(analyst.tick(at(2.3))).observation.waiting
     assert analyst.next_tick() is None
 
-    agreeing = Analyst(AnalysisLimits(), PeerVerdicts("node1", [N2]))
+    agreeing = Analyst(AnalysisLimits(), PeerVotes("node1", [N2]))
     agreeing.take(a_topology(*HEALTHY), at(1))
     agreeing.take_peer_message(N2, word(K.DEAD_PRIMARY), at(1.5), first=True)
     assert not finding(agreeing.take(DIES, at(2))).observation.waiting
@@ -117,7 +117,7 @@ def test_a_node_that_is_lost_falls_silent_and_what_it_said_before_does_not_count
     analyst.take_peer_message(N2, word(K.DEAD_PRIMARY), at(1.5), first=True)
     analyst.take(DIES, at(2))
     assert standings(finding(analyst.lose_peer(N2, at(2.1))))["node2"] is S.SILENT
-    back = analyst.take_peer_message(N2, PeerMessage("node2", VerdictChanges(), timedelta()), at(2.2), first=True)
+    back = analyst.take_peer_message(N2, PeerMessage("node2", VoteChanges(), timedelta()), at(2.2), first=True)
     assert back is None
 
 
@@ -130,7 +130,7 @@ def test_what_nobody_acts_upon_has_no_observers_and_other_nodes_change_no_code(a
 
 
 def test_a_lonely_node_is_its_only_observer_and_waits_for_nobody() -> None:
-    analyst = Analyst(AnalysisLimits(), PeerVerdicts("node1"))
+    analyst = Analyst(AnalysisLimits(), PeerVotes("node1"))
     analyst.take(a_topology(*HEALTHY), at(1))
     found = finding(analyst.take(DIES, at(2)))
     assert standings(found) == {"node1": S.AGREES}
@@ -145,9 +145,9 @@ def test_what_is_told_to_other_nodes_is_the_bare_verdict(analyst: Analyst) -> No
     analyst.take(DIES, at(4))
     changes = analyst.verdicts.take_changes(at(4))
     assert changes is not None
-    assert changes.changed[0] == PeerVerdict(PRIMARY, K.DEAD_PRIMARY)
+    assert changes.changed[0] == PeerVote(PRIMARY, K.DEAD_PRIMARY)
     analyst.take(TopologyDelta(removed_instances=(PRIMARY,)), at(5))
-    assert analyst.verdicts.take_changes(at(5)) == VerdictChanges(ended=(PRIMARY,))
+    assert analyst.verdicts.take_changes(at(5)) == VoteChanges(ended=(PRIMARY,))
 
 
 def disagreements(analyst: Analyst, seconds: float) -> list[str]:

@@ -16,7 +16,7 @@ from tests.support.recovery.large_fleet import LargeFleet
 from tests.support.recovery.topologies import NOW
 
 SERVERS: Final = 3_000
-LONGEST_S: Final = 0.03
+MAX_S: Final = 0.03
 """A tenth of the time for which the lease is known to be valid, as CPU time. Measured: 0.007 s."""
 
 
@@ -43,7 +43,7 @@ def test_no_piece_of_a_review_takes_long() -> None:
     while analyst.clusters_due:
         spans.append(cpu_s(lambda: analyst.review(NOW, REVIEW_SLICE)))
     spans.append(cpu_s(analyst.reported))
-    assert max(spans) < LONGEST_S
+    assert max(spans) < MAX_S
 
 
 def test_new_positions_of_healthy_servers_cost_little() -> None:

@@ -7,7 +7,7 @@ from datetime import timedelta
 from hypothesis import given
 from hypothesis import strategies as st
 
-from services.ctl.up.supervisor import FIRST_DELAY, FORGIVEN_AFTER, LONGEST_DELAY, Backoff
+from services.ctl.up.supervisor import FIRST_DELAY, FORGIVEN_AFTER, MAX_DELAY, Backoff
 
 SHORT = timedelta(seconds=1)
 
@@ -32,4 +32,4 @@ def test_what_never_crashed_starts_at_once() -> None:
 def test_delay_never_shrinks_nor_passes_the_limit(crashes: int) -> None:
     before, after = Backoff(crashes), Backoff(crashes).after_crash(SHORT)
 
-    assert before.delay <= after.delay <= LONGEST_DELAY
+    assert before.delay <= after.delay <= MAX_DELAY

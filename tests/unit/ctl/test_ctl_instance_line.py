@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from services.ctl.text import Mood, plain
+from services.ctl.text import Style, plain
 from services.ctl.views.topology import cells, notes, status
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Downtime, Instance, PromotionRule
@@ -65,31 +65,31 @@ def test_cells(instance: Instance, text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("instance", "word", "mood"),
+    ("instance", "word", "style"),
     [
-        pytest.param(primary("p"), "ok", Mood.GOOD, id="healthy"),
+        pytest.param(primary("p"), "ok", Style.GOOD, id="healthy"),
         pytest.param(
             replace(primary("p"), reading=replace(primary("p").reading, outdated=True)),
             "stale",
-            Mood.BAD,
+            Style.BAD,
             id="not looked at lately",
         ),
         pytest.param(
             replace(replica("r", "p"), channels=(replace(channel("p"), io_state=ThreadState.CONNECTING),)),
             "not-replicating",
-            Mood.BAD,
+            Style.BAD,
             id="a connecting thread does not replicate",
         ),
         pytest.param(
             replace(replica("r", "p"), channels=(replace(channel("p"), sql_state=ThreadState.UNKNOWN),)),
             "not-replicating",
-            Mood.BAD,
+            Style.BAD,
             id="a thread not read does not replicate",
         ),
     ],
 )
-def test_status_is_the_worst_thing(instance: Instance, word: str, mood: Mood) -> None:
-    assert (status(instance).text, status(instance).mood) == (word, mood)
+def test_status_is_the_worst_thing(instance: Instance, word: str, style: Style) -> None:
+    assert (status(instance).text, status(instance).style) == (word, style)
 
 
 @pytest.mark.parametrize(

@@ -13,8 +13,8 @@ from services.discovery.core.model import DirectoryEntry, Limits, ProbeResult, R
 from services.discovery.core.scheduling.schedule import Pool
 from services.discovery.core.topology.feed import Revised
 from services.discovery.core.topology.topology import Topology
-from services.discovery.polling import LEAST_ROUTINE, MOST_DUE, MOST_ROUTINE
-from services.discovery.publisher import MOST_ALONG
+from services.discovery.polling import LEAST_ROUTINE, MAX_DUE, MAX_ROUTINE
+from services.discovery.publisher import MAX_ALONG
 from services.discovery.watch import TURN_S
 from services.shared.runtime.watching import Watcher
 from services.shared.topology.instance import Instance
@@ -74,9 +74,9 @@ def test_failure_is_sent_after_a_bounded_number_of_routine_probes_and_readings(c
                 sent = await sent_until_failure(watched, watcher)
             assert watched.ready.is_set() is not is_starting
             asked = watched.prober.asked
-            assert [probed for probed, _, _ in asked].index(key("p0")) <= 2 * MOST_DUE
-            assert sum(slot.pool is Pool.ROUTINE for _, _, slot in asked) <= MOST_ROUTINE
-            assert len(sent) <= 2 * MOST_ALONG
+            assert [probed for probed, _, _ in asked].index(key("p0")) <= 2 * MAX_DUE
+            assert sum(slot.pool is Pool.ROUTINE for _, _, slot in asked) <= MAX_ROUTINE
+            assert len(sent) <= 2 * MAX_ALONG
 
     run_virtually(scenario())
 

@@ -20,7 +20,7 @@ from services.discovery.core.model import (
 )
 from services.discovery.core.scheduling.schedule import LONG_S, Pool, Rank, Slot
 from services.discovery.core.topology.topology import Topology
-from services.discovery.polling import MOST_ROUTINE
+from services.discovery.polling import MAX_ROUTINE
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind, SuspicionCause
@@ -226,7 +226,7 @@ def test_overloaded_node_delays_replicas_but_no_primary() -> None:
             watched.prober.queue_s = dict.fromkeys(map(attrgetter("key"), fleet[1:]), 2.0)  # As if this node were slow.
             watched.prober.most_waiting = 0
             await asyncio.sleep(20)
-            assert watched.prober.most_waiting <= MOST_ROUTINE + 1
+            assert watched.prober.most_waiting <= MAX_ROUTINE + 1
             watched.prober.asked.clear()
             await asyncio.sleep(10)
             assert sum(one == key("p") for one, _, _ in watched.prober.asked) >= 9

@@ -13,7 +13,7 @@ import pytest
 
 from lab.nodes.certificates import Authority, bearer_token, trust_state
 from services.gateway import http
-from services.gateway.http import LONGEST_OF_VIEWER, Response, read_body
+from services.gateway.http import MAX_OF_VIEWER, Response, read_body
 from services.gateway.listener import HttpListener
 from services.gateway.settings import GatewaySettings
 from services.gateway.wrong_tokens import BURST, INTERVAL_S
@@ -64,7 +64,7 @@ async def test_viewer_sends_short_requests_only_and_sees_no_internal_error(tmp_p
     }
     async with gateway(Discovery(), **files) as (port, _):  # type: ignore[abstract, arg-type]
         tls, path = client_tls(eve), f"{DISCOVERY}/GetCluster"
-        empty = json.dumps({"instances": [{}] * (LONGEST_OF_VIEWER // 3)}).encode()
+        empty = json.dumps({"instances": [{}] * (MAX_OF_VIEWER // 3)}).encode()
         assert (await fetch(port, path, empty, tls=tls)).status == 413, "parsing it would stop the gateway"
         packed = {"content-type": "application/json", "content-encoding": "gzip"}
         assert (await fetch(port, path, gzip.compress(b" " * (1 << 20)), packed, tls=tls)).status >= 400

@@ -23,7 +23,7 @@ from lab.nodes.certificates import trust_of
 from services.gateway.__main__ import serving
 from services.gateway.settings import GatewaySettings
 from services.shared.replication.data_age import DownPrimary, down_primary
-from services.shared.replication.readiness import verdict_on
+from services.shared.replication.readiness import readiness_of
 from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.rpc.grpc_server import GrpcServer
 from services.shared.topology.convert import instance_from_proto
@@ -208,7 +208,7 @@ def replica(**channel: Any) -> topology_pb2.Instance:
     ],
 )
 def test_replicas_that_applications_may_read_from(found: topology_pb2.Instance, fit: bool) -> None:
-    assert (verdict_on(instance_from_proto(found)).why_no_reads(timedelta(seconds=10)) == "") is fit
+    assert (readiness_of(instance_from_proto(found)).why_no_reads(timedelta(seconds=10)) == "") is fit
 
 
 CRASH_TIME = datetime(2026, 1, 1, tzinfo=UTC)
@@ -258,7 +258,7 @@ def failing_primary(
     ],
 )
 def test_replicas_that_serve_reads_while_the_primary_is_down(member: topology_pb2.Instance, fit: bool) -> None:
-    verdict = verdict_on(instance_from_proto(member))
+    verdict = readiness_of(instance_from_proto(member))
     assert (verdict.why_no_reads(timedelta(seconds=10), down(failing_primary(), [member])) == "") is fit
 
 

@@ -15,7 +15,7 @@ from services.analysis.core.kinds import Claim, Severity
 from services.analysis.core.view import Check
 from services.shared.mysql.auth_plugins import AuthPlugin
 from services.shared.mysql.dialect import Dialect
-from services.shared.replication.readiness import Peers, Reason, verdict_on
+from services.shared.replication.readiness import Peers, Reason, readiness_of
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -158,7 +158,7 @@ class Subject:
         instance = server.instance
         assert instance.flavor is not None
         flavor = next((other.instance.flavor for other in cluster.servers if other.key == cluster.primary), None)
-        verdict = verdict_on(instance, flavor=flavor, peers=peers)
+        verdict = readiness_of(instance, flavor=flavor, peers=peers)
         return cls(server, cluster, Dialect.for_server(instance.flavor, instance.version), verdict.reasons)
 
     @property

@@ -38,7 +38,7 @@ from services.shared.registry.durability import (
     why_not_in_force,
 )
 from services.shared.registry.policy import value_text
-from services.shared.replication.readiness import Flaw, Grade, any_by_gtid, verdict_on
+from services.shared.replication.readiness import FailedCheck, Grade, any_by_gtid, readiness_of
 from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
@@ -60,7 +60,7 @@ _SAY_UNPROTECTED: Final = frozenset(
 )
 """Findings of the decision table that already report that no replica replicates from a primary."""
 _LOCKED: Final = FindingKind.LOCKED_SEMI_SYNC_PRIMARY
-_LONGEST_COMMIT_WAIT: Final = timedelta(seconds=3)
+_MAX_COMMIT_WAIT: Final = timedelta(seconds=3)
 """A wait is seen when it is 2 s old, and its finding is pending for 5 s. The sum is the default timeout of semi-sync;
 backups and large transactions block commits for less time."""
 _SMALLEST_GROUP: Final = 3
@@ -123,7 +123,7 @@ def _commits_wait(primary: Instance, view: ClusterView) -> bool:
         timeout = primary.semi_sync.timeout if wait.cause is WaitCause.SEMI_SYNC else None
         start_time = wait.begin_time - timedelta(seconds=MIN_WAIT_S)
         has_timed_out = timeout is not None and seen_time - start_time < timeout <= view.context.now - start_time
-        if seen_time - wait.begin_time >= _LONGEST_COMMIT_WAIT and not has_timed_out:
+        if seen_time - wait.begin_time >= _MAX_COMMIT_WAIT and not has_timed_out:
             return True
     return _lacks_acknowledgers(primary, view)
 
@@ -513,8 +513,8 @@ def unprotected(view: ClusterView) -> Iterator[Seen]:
             continue
         replicas = view.replicas_of(primary.key)
         by_gtid = any_by_gtid(replicas)
-        verdicts = [(replica.key, verdict_on(replica, by_gtid=by_gtid)) for replica in replicas]
-        is_exposed = all(verdict.grade is Grade.UNFIT or verdict.has(Flaw.NO_LOG) for _, verdict in verdicts)
+        verdicts = [(replica.key, readiness_of(replica, by_gtid=by_gtid)) for replica in replicas]
+        is_exposed = all(verdict.grade is Grade.UNFIT or verdict.has(FailedCheck.NO_LOG) for _, verdict in verdicts)
         if is_exposed and view.context.judged.get(primary.key) not in _SAY_UNPROTECTED:
             details = "; ".join(f"{key}: {verdict.reasons[0].text}" for key, verdict in verdicts[:3])
             why = details or "no server replicates from it"

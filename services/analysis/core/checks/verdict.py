@@ -11,11 +11,11 @@ from typing import Final
 from services.analysis.core.checks.model import Fault, Impact, Problem, Subject, Undecided, Verdict
 from services.analysis.core.checks.variables import Setting, set_variable, wrong_variable
 from services.shared.mysql.change_source import change_channel
-from services.shared.replication.readiness import Flaw, Reason, text_of
+from services.shared.replication.readiness import FailedCheck, Reason, text_of
 from services.shared.topology.shortfall import Lack
 
 
-def _listing(kind: Flaw | Lack, effect: str, remedy: Callable[[Subject, str], Verdict] | str) -> Problem:
+def _listing(kind: FailedCheck | Lack, effect: str, remedy: Callable[[Subject, str], Verdict] | str) -> Problem:
     def judge(subject: Subject) -> Verdict:
         if not (text := text_of(reason for reason in subject.reasons if reason.kind is kind)):
             return None
@@ -77,17 +77,17 @@ def _value_of_primary(subject: Subject, reason: Reason) -> str:
 
 VERDICT_RULES: Final = (
     _listing(
-        Flaw.SERVER_ID,
+        FailedCheck.SERVER_ID,
         "a replica skips events with its own server id, and a source treats two replicas with the same id as one",
         _change_id,
     ),
-    _listing(Flaw.NO_LOG, "no server could fetch from it what it has replicated", _enable_log),
+    _listing(FailedCheck.NO_LOG, "no server could fetch from it what it has replicated", _enable_log),
     _listing(
-        Flaw.NO_GTID,
+        FailedCheck.NO_GTID,
         "a failover loses it, unless it is promoted or at exactly the position of the new primary",
         _enable_gtids,
     ),
-    _listing(Flaw.PURGED, "it cannot catch up", "rebuild it, unless its relay log has these transactions"),
+    _listing(FailedCheck.PURGED, "it cannot catch up", "rebuild it, unless its relay log has these transactions"),
     _listing(
         Lack.REPLICATION_ACCOUNT,
         "if this server is promoted, the others cannot connect to it as replicas",

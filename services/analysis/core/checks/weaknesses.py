@@ -11,11 +11,11 @@ from collections.abc import Iterator
 from services.analysis.core.replica import is_primary
 from services.analysis.core.view import ClusterView, Seen, names_of
 from services.shared.advice.advice import Advice, ByHand, by_hand
-from services.shared.replication.readiness import Flaw, text_of, verdict_on
+from services.shared.replication.readiness import FailedCheck, readiness_of, text_of
 from services.shared.topology.findings import code_for
 from services.shared.topology.key import InstanceKey
 
-_LEFT_OUT = (Flaw.STOPPED, Flaw.LAGS, Flaw.DRIFT, Flaw.DELAYED)
+_LEFT_OUT = (FailedCheck.STOPPED, FailedCheck.LAGS, FailedCheck.DRIFT, FailedCheck.DELAYED)
 """Reasons that have a finding of their own, or are intended."""
 
 
@@ -47,7 +47,7 @@ def seen_twice(view: ClusterView) -> Iterator[Seen]:
 def unfit(view: ClusterView) -> Iterator[Seen]:
     for primary in view.in_order():
         for replica in view.replicas_of(primary.key) if is_primary(primary) else ():
-            objections = verdict_on(replica).objections
+            objections = readiness_of(replica).objections
             if reasons := [reason for reason in objections if reason.kind not in _LEFT_OUT]:
                 yield Seen(replica.key, text_of(reasons), by_hand("correct that, if it is meant to be promoted"))
 

@@ -286,17 +286,17 @@ class ChangeDetector(Generic[T]):
         return value
 
 
-_MOST_TERMS_AHEAD: Final = 1 << 32
+_MAX_TERMS_AHEAD: Final = 1 << 32
 """A member that campaigns continuously needs 40 years for that many terms. Without a limit one message could bring the
 group to the last term that a store can hold, after which no leader could be elected."""
-_LONGEST_PROMISE_NS: Final = 600 * 1_000_000_000
+_MAX_PROMISE_NS: Final = 600 * 1_000_000_000
 """A promise lasts as long as the shortest election timeout, which is seconds at most. A member does not vote before its
 promise has ended, not even after a restart."""
 
 
 def check_message(message: Message, member: Member) -> None:
     """Raise `MessageRefused` if no working member may have sent this message; nothing has changed then."""
-    if message.term - member.term > _MOST_TERMS_AHEAD:
+    if message.term - member.term > _MAX_TERMS_AHEAD:
         raise MessageRefused("E6", message.sender, f"term {message.term} after {member.term}")
     match message:
         case Heartbeat():
@@ -318,7 +318,7 @@ def _check_leader(message: Heartbeat | AppendRequest, member: Member) -> None:
     if message.term == member.term and (member.role is RaftRole.LEADER or member.leader not in (NO_MEMBER, sender)):
         leader = member.member_id if member.role is RaftRole.LEADER else member.leader
         raise MessageRefused("I1", sender, f"member {leader} leads term {message.term}")
-    if message.promise_ns > _LONGEST_PROMISE_NS:
+    if message.promise_ns > _MAX_PROMISE_NS:
         raise MessageRefused("L1", sender, f"a promise of {message.promise_ns} ns is asked for")
 
 

@@ -25,7 +25,7 @@ _PRICES: Final = {
     Durability.STRICT: "each commit takes a round trip to a replica",
     Durability.STRICT_CROSS_SITE: "each commit takes a round trip to a replica in another site",
 }
-_LONGEST_S: Final = 60.0
+_MAX_S: Final = 60.0
 _POLL_S: Final = 0.5
 
 
@@ -73,7 +73,7 @@ def _statement_lines(step: recovery_pb2.Step) -> list[Line]:
 
 async def await_durability(session: CommandSession[Any], policy: registry_pb2.Policy) -> None:
     """Return when the servers have their settings, and a strict durability is confirmed; or raise `CtlError`."""
-    deadline_s = monotonic_s() + _LONGEST_S
+    deadline_s = monotonic_s() + _MAX_S
     latest = await _latest_recovery(session, policy)
     earlier_id = latest.recovery_id if latest.HasField("end_time") else ""  # Its cause may have been removed since.
     while problem := await _why_pending(session, policy, latest):

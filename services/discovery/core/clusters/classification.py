@@ -54,7 +54,7 @@ class Classification:
     lag: timedelta | None = None
 
 
-_LONGEST_NAME: Final = 255
+_MAX_NAME: Final = 255
 _PRIORITY: Final = re.compile("[0-9]{1,9}")
 _LABEL_COLUMNS: Final = frozenset(field.name for field in fields(Classification)) - {LAG}
 
@@ -112,7 +112,7 @@ class Classifiers:
 
 
 def _label(name: str, value: object) -> Any:
-    text = str(value)[:_LONGEST_NAME]
+    text = str(value)[:_MAX_NAME]
     if name == "promotion_rule":
         return _RULES.get(text.lower(), PromotionRule.NEUTRAL)
     if name == "semi_sync_priority":
@@ -122,7 +122,7 @@ def _label(name: str, value: object) -> Any:
 
 def _single(rows: Rows) -> str:
     value = next(iter(rows[0].values()), None) if rows else None
-    return "" if value is None else str(value)[:_LONGEST_NAME]
+    return "" if value is None else str(value)[:_MAX_NAME]
 
 
 def _seconds(text: str) -> timedelta | None:

@@ -15,8 +15,8 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.process import has_restarted
 from services.shared.topology.value import altered
 
-_MOST_EVENTS: Final = 500
-_LONGEST_FILE: Final = 16 << 20
+_MAX_EVENTS: Final = 500
+_MAX_FILE: Final = 16 << 20
 """In bytes. Commits wait while MariaDB lists events, and a restart starts a new file."""
 
 
@@ -27,14 +27,14 @@ def select_first_events(old: Instance, new: Instance) -> str:
     """
     state, end = new.mariadb_gtid_state, new.binlog_position
     is_known = new.state_before_writes is not None and not has_restarted(old, new)
-    if state is None or end is None or is_known or end.position > _LONGEST_FILE:
+    if state is None or end is None or is_known or end.position > _MAX_FILE:
         return ""
     own = str(new.server_id)
     domains = {domain for domain, writer, _ in MARIADB_GTID.findall(new.binlog_gtid_position) if writer == own}
     has_predecessor = domains and any(
         domain in domains and writer != own for domain, writer, _ in MARIADB_GTID.findall(state.binlog_state)
     )
-    return f"SHOW BINLOG EVENTS IN {literal(end.file)} LIMIT {_MOST_EVENTS}" if has_predecessor else ""
+    return f"SHOW BINLOG EVENTS IN {literal(end.file)} LIMIT {_MAX_EVENTS}" if has_predecessor else ""
 
 
 def with_state_before_writes(old: Instance, new: Instance, events: Rows | None) -> Instance:

@@ -11,7 +11,7 @@ from services.shared.mysql.own_writes import continued_write_time, is_harmless, 
 from services.shared.topology.instance import Instance
 from services.shared.topology.value import altered
 
-_MOST_EVENTS: Final = 100
+_MAX_EVENTS: Final = 100
 
 
 class ReadOnlyWrites:
@@ -31,7 +31,7 @@ class ReadOnlyWrites:
         if start is None or end is None:
             return ""
         offset = f" FROM {start.position:d}" if start.file == end.file else ""  # An older file may be purged.
-        return f"SHOW BINLOG EVENTS IN {literal(end.file)}{offset} LIMIT {_MOST_EVENTS}"
+        return f"SHOW BINLOG EVENTS IN {literal(end.file)}{offset} LIMIT {_MAX_EVENTS}"
 
     def observe(self, instance: Instance, events: Rows, now: datetime) -> Instance:
         """Return a new reading with its `read_only_write_time`; `events` are the rows of `select_events`."""
@@ -40,7 +40,7 @@ class ReadOnlyWrites:
         write_time = None if self._baseline is None else continued_write_time(self._baseline, instance, now)
         own_events = [event for event in events if int(event["Server_id"]) == instance.server_id]
         # On a busy replica, replicated events fill the list. A backup then advances the position once, a client again.
-        unexplained = self._has_advanced(instance) and not 0 < len(events) < _MOST_EVENTS
+        unexplained = self._has_advanced(instance) and not 0 < len(events) < _MAX_EVENTS
         if not all(map(is_harmless, own_events)) or (unexplained and self._unexplained):
             write_time = now
         if write_time != instance.read_only_write_time:

@@ -13,7 +13,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor
 from services.shared.topology.value import altered
 
-MOST_PENDING: Final = 100
+MAX_PENDING: Final = 100
 """The count of waiting sessions can stay too high, as after a reset of MariaDB's binary log during a wait."""
 _COUNTS_ONLY_ACKNOWLEDGED: Final = (10, 11, 7)
 """Earlier releases of MariaDB count a killed commit as acknowledged (MDEV-32551)."""
@@ -54,7 +54,7 @@ class SemiSyncWaits:
         # The status is not read atomically, but by name: a commit that completes in between is counted twice.
         needed = acknowledged + waiting
         # An earlier probe that needs as many is superseded. That also covers a reset of the counter.
-        self._pending = [(count, time) for count, time in self._pending[1 - MOST_PENDING :] if count < needed]
+        self._pending = [(count, time) for count, time in self._pending[1 - MAX_PENDING :] if count < needed]
         self._pending.append((needed, probe_start_time))
         while self._pending and self._pending[0][0] <= acknowledged:
             _, self._wait_start_time = self._pending.pop(0)

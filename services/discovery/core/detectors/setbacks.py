@@ -24,7 +24,7 @@ from services.shared.topology.process import has_restarted
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
-_LONGEST_SET: Final = 100_000
+_MAX_SET: Final = 100_000
 """The head of a binary log is not read for a longer GTID set, because the size of a reading is limited."""
 
 
@@ -47,7 +47,7 @@ def truncated_log_end(old: Instance, logs: Rows) -> BinlogPosition | None:
 def select_log_head(restarted: Instance) -> str:
     """Return the statement for the head of the binary log of a server that has restarted; empty = none is needed."""
     start = _log_start(restarted)
-    if start is None or len(restarted.executed_gtid_set) > _LONGEST_SET:
+    if start is None or len(restarted.executed_gtid_set) > _MAX_SET:
         return ""
     count = 4 if restarted.flavor is Flavor.MARIADB else 3  # MariaDB: with the GTID of the first transaction.
     return f"SHOW BINLOG EVENTS IN {literal(start.file)} LIMIT {count}"

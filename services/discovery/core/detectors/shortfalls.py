@@ -23,7 +23,7 @@ _RENEW_WITHIN: Final = timedelta(days=14)
 _MOST: Final = 20
 _MAX_REPORTED: Final = 100
 _OF_BACKUPS: Final = frozenset({("SELECT", EVERYWHERE), ("LOCK TABLES", EVERYWHERE)})
-_LONGEST_TEXT: Final = 500
+_MAX_TEXT: Final = 500
 _Difference = tuple[Lack, str]
 
 
@@ -187,7 +187,7 @@ def _id(shortfall: Shortfall) -> _Difference:
 def _bounded(shortfalls: Iterable[Shortfall], count: int = _MOST) -> tuple[Shortfall, ...]:
     """Return as much as an instance can carry: a server can report any number of names, of any length."""
     first = sorted(shortfalls, key=lambda shortfall: shortfall.lack is Lack.NOTE)[:count]
-    return tuple(Shortfall(one.lack, one.text[:_LONGEST_TEXT], one.subject[:_LONGEST_TEXT]) for one in first)
+    return tuple(Shortfall(one.lack, one.text[:_MAX_TEXT], one.subject[:_MAX_TEXT]) for one in first)
 
 
 def _not_checked(server: Instance, error: str) -> Shortfall:

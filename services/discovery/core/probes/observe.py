@@ -239,7 +239,7 @@ def _others(status: Mapping[str, str]) -> Iterator[GroupMember]:
 
 _UUID_LENGTH: Final = 36
 _MAX_TRACE_LENGTH: Final = 32
-_LONGEST_NAME: Final = 255
+_MAX_NAME: Final = 255
 
 
 class ProbeRows(Value, frozen=True):
@@ -449,7 +449,7 @@ def server_uuid(key: InstanceKey, row: Row) -> str:
 
 def _short(value: object) -> str:
     """Return a text from a server, shortened: the history stores each change of it."""
-    return str(value)[:_LONGEST_NAME]
+    return str(value)[:_MAX_NAME]
 
 
 def _static(key: InstanceKey, row: Row) -> dict[str, Any]:

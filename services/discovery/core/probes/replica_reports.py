@@ -13,20 +13,20 @@ from services.shared.topology.key import DEFAULT_PORT, InstanceKey
 Row = Mapping[str, Any]
 Rows = Sequence[Row]
 
-_LARGEST_PORT: Final = 65535
-MOST_REPLICAS: Final = 200
+_MAX_PORT: Final = 65535
+MAX_REPLICAS: Final = 200
 """Maximum number of replicas that are read from one server. Each connection with `REPLICATION SLAVE` can register a
 replica, and a hostile server can report any number."""
-MOST_IDLE: Final = 8
+MAX_IDLE: Final = 8
 """Maximum number of registered replicas that are reported although they do not read the binary log."""
-_MOST_READERS: Final = 50
-_LONGEST_READER: Final = 100
+_MAX_READERS: Final = 50
+_MAX_READER: Final = 100
 
 
 def log_readers(dump_threads: Rows) -> tuple[str, ...]:
     """Return `user@host` for each client of the binary log. Most clients that are not replicas do not register."""
     readers = (f"{row.get('user') or ''}@{str(row['client']).rsplit(':', 1)[0]}" for row in dump_threads)
-    return tuple(sorted(reader[:_LONGEST_READER] for reader in readers)[:_MOST_READERS])
+    return tuple(sorted(reader[:_MAX_READER] for reader in readers)[:_MAX_READERS])
 
 
 def reported_replicas(
@@ -35,7 +35,7 @@ def reported_replicas(
     """Return the replicas that an instance reports, by endpoint.
 
     For a replica without `report_host`, only the port is known. It is then combined with the host of every dump thread.
-    Such a guess may lead to any server, so the caller must check the identity of the server. At most `MOST_REPLICAS` of
+    Such a guess may lead to any server, so the caller must check the identity of the server. At most `MAX_REPLICAS` of
     each kind are returned.
 
     Args:
@@ -46,11 +46,11 @@ def reported_replicas(
     idle: list[Row] = []
     if dump_uuids:
         replicas, idle = _distinguished(replicas, Counter(str(row["uuid"] or "") for row in dump_uuids))
-    rows = [row for row in replicas if row["Host"]][:MOST_REPLICAS]
+    rows = [row for row in replicas if row["Host"]][:MAX_REPLICAS]
     named = {_report(row, str(row["Host"]), guessed=False) for row in rows}
     hosts = sorted({str(row["client"]).rpartition(":")[0] for row in dump_threads if row["client"]} - {""})
     nameless = [row for row in replicas if not row["Host"]]
-    guessed = {_report(row, host, guessed=True) for row, host in islice(product(nameless, hosts), MOST_REPLICAS)}
+    guessed = {_report(row, host, guessed=True) for row, host in islice(product(nameless, hosts), MAX_REPLICAS)}
     registered = {_report(row, str(row["Host"]), guessed=False, idle=True) for row in idle if row["Host"]}
     reports = (report for report in named | guessed | registered if report.key != key)
     return tuple(
@@ -73,7 +73,7 @@ def _distinguished(replicas: Rows, served: Counter[str]) -> tuple[list[Row], lis
     registered = Counter(map(_uuid, replicas))
     reading = [row for row in replicas if registered[_uuid(row)] <= served[_uuid(row)]]
     idle = [row for row in replicas if registered[_uuid(row)] > served[_uuid(row)]]
-    return reading, sorted(idle, key=lambda row: int(row["Port"] or 0))[:MOST_IDLE]
+    return reading, sorted(idle, key=lambda row: int(row["Port"] or 0))[:MAX_IDLE]
 
 
 def _uuid(row: Row) -> str:
@@ -93,7 +93,7 @@ def unnamed_replicas(replicas: Iterable[Row] | None) -> bool:
 
 def _port(row: Row) -> int:
     port = int(row["Port"] or 0)
-    if port > _LARGEST_PORT:
+    if port > _MAX_PORT:
         raise ValueError(f"{port} is not a port")
     return port or DEFAULT_PORT
 

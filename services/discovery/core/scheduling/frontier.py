@@ -181,10 +181,10 @@ def _is_within(host: str, allowed: Network | str) -> bool:
     return address.version == allowed.version and address in allowed
 
 
-MOST_REFUSED: Final = 1_000
+MAX_REFUSED: Final = 1_000
 """Maximum number of endpoints that are listed and logged as ignored: a hostile server can report new ones in each
 probe."""
-MOST_OF_CLUSTER: Final = 200
+MAX_OF_CLUSTER: Final = 200
 """Maximum number of endpoints that are added because servers of one cluster report them. A hostile host can answer
 at any number of addresses, and report hundreds more at each."""
 AT_ONCE: Final = 50
@@ -343,10 +343,10 @@ class Frontier:
             return []
         unknown = [key for key in unfollowed if not self._refuse(key, self._why_not_followed(key, instance))]
         allowed = self._forgotten.allowed(unknown, now_ns)
-        room = max(MOST_OF_CLUSTER - self._brought_in[instance.cluster_id], 0)
+        room = max(MAX_OF_CLUSTER - self._brought_in[instance.cluster_id], 0)
         for key in allowed[room:]:
             self._refuse(
-                key, f"servers of this cluster report more than {MOST_OF_CLUSTER}: run `primacy discover {key}`"
+                key, f"servers of this cluster report more than {MAX_OF_CLUSTER}: run `primacy discover {key}`"
             )
         by_now = AT_ONCE + (now_ns - begun_ns) * PER_SECOND // 1_000_000_000
         room = min(room, max(by_now - self._brought_in[instance.cluster_id], 0))  # The others wait for the next probe.
@@ -406,7 +406,7 @@ class Frontier:
 
     def _refuse(self, key: InstanceKey, reason: str) -> bool:
         """Record that an endpoint is ignored, if there is a reason; return whether there is."""
-        if reason and key not in self._refused and len(self._refused) < MOST_REFUSED:
+        if reason and key not in self._refused and len(self._refused) < MAX_REFUSED:
             self._refused[key] = reason
             self._on_refused(key, reason)
         return bool(reason)

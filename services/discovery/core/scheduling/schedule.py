@@ -33,7 +33,7 @@ _NS: Final = 1_000_000_000
 DEAD_POLL_FIRST_NS: Final = _NS
 """First interval after a failed probe: short, to detect a restarted server or a returned former primary soon."""
 _GROWTH: Final = 1.5
-LONGEST_STRETCH: Final = 4.0
+MAX_STRETCH: Final = 4.0
 """Maximum factor by which the intervals of healthy replicas grow."""
 _LATE_SHARE: Final = 0.1
 """A probe is late if it starts more than this share of a poll interval after its due time."""
@@ -44,10 +44,10 @@ _AT_EASE: Final = 2.0
 is then over. With `_FASTER` alone, readings stayed old for a minute."""
 _MANY: Final = 1000
 """A fleet of at least this size needs longer than an interval to start."""
-MOST_PRIMARIES_PER_S: Final = 300
+MAX_PRIMARIES_PER_S: Final = 300
 """Maximum number of routine probes of healthy primaries per second; with more primaries, their interval grows. A killed
 primary is detected by its closed connections, so this delays only the detection of one that hangs."""
-MOST_AWAITED_PER_S: Final = 50
+MAX_AWAITED_PER_S: Final = 50
 """Members that do not respond are probed without backoff, because one that starts writable is a second writer until it
 is read. They share this number of probes per second; with more of them, their interval grows up to the backoff."""
 _BATCH, _EARLY_NS, _BATCHED_FLEET = 32, 60_000_000, 200
@@ -108,7 +108,7 @@ class Schedule:
         self._starting = False
         for key, due_ns in list(self._due_ns.items()):
             if due_ns - now_ns > self._pace.poll_ns:
-                self.at(key, now_ns + int((due_ns - now_ns) / LONGEST_STRETCH))
+                self.at(key, now_ns + int((due_ns - now_ns) / MAX_STRETCH))
 
     def note_begin(self, key: InstanceKey, begin_ns: int, *, is_overloaded: bool = False) -> None:
         """Record the start of a probe of a healthy replica, before `after_probe`; late ones increase `stretch`.
@@ -124,7 +124,7 @@ class Schedule:
         self._on_time = 0 if late else self._on_time + 1
         fleet = max(len(self._due_ns), _FEW)
         faster = _AT_EASE if self._on_time > fleet // 10 else _FASTER
-        self.stretch = min(max(self.stretch * (1 + (_SLOWER if late else -faster) / fleet), 1.0), LONGEST_STRETCH)
+        self.stretch = min(max(self.stretch * (1 + (_SLOWER if late else -faster) / fleet), 1.0), MAX_STRETCH)
 
     def at(self, key: InstanceKey, due_ns: int) -> None:
         """Set the due time of an instance."""
@@ -158,12 +158,12 @@ class Schedule:
         (self._awaited.add if awaited else self._awaited.discard)(key)
         wait_ns = self._wait_ns(failures)
         if awaited:
-            wait_ns = min(wait_ns, max(self._wait_ns(1), len(self._awaited) * _NS // MOST_AWAITED_PER_S))
+            wait_ns = min(wait_ns, max(self._wait_ns(1), len(self._awaited) * _NS // MAX_AWAITED_PER_S))
         if primary:
-            shared_ns = len(self._primaries) * _NS // MOST_PRIMARIES_PER_S
+            shared_ns = len(self._primaries) * _NS // MAX_PRIMARIES_PER_S
             wait_ns = min(wait_ns, max(self._primary_poll_ns(failure_timeout if answered else None), shared_ns))
         if answered and self._starting and len(self._due_ns) > _MANY:
-            wait_ns *= LONGEST_STRETCH
+            wait_ns *= MAX_STRETCH
         self._pause_ns[key] = int(wait_ns * (1 + self._pace.jitter * (2 * chance - 1)))
         self.at(key, now_ns + self._pause_ns[key])
 
@@ -251,7 +251,7 @@ LONG_S: Final = 0.1
 PLACES_ASIDE: Final = 64
 """Maximum number of probes outside the pools: enough for 40 servers per second that start to hang, with a reserve."""
 
-LONGEST_WAIT_S: Final[Mapping[Pool, float]] = {
+MAX_WAIT_S: Final[Mapping[Pool, float]] = {
     Pool.BURST: 0.5,
     Pool.PRIMARY: 5.0,
     Pool.ROUTINE: 60.0,

@@ -17,9 +17,9 @@ from services.shared.topology.process import has_restarted
 from services.shared.topology.reading import Reading
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
-_LONGEST_TEXT: Final = 1024
+_MAX_TEXT: Final = 1024
 _PERIOD: Final = timedelta(minutes=10)
-_MOST_IN_PERIOD: Final = 100
+_MAX_IN_PERIOD: Final = 100
 """Maximum number of events of one instance in a period."""
 
 
@@ -124,7 +124,7 @@ class Chronicle:
         if now - since >= _PERIOD:
             since, before = now, 0
         self._counted[key] = since, before + count
-        return before < _MOST_IN_PERIOD
+        return before < _MAX_IN_PERIOD
 
 
 def _events(old: Instance | None, new: Instance, now: datetime) -> Iterator[HistoryEvent]:
@@ -136,10 +136,10 @@ def _events(old: Instance | None, new: Instance, now: datetime) -> Iterator[Hist
             kind,
             now,
             new.cluster_id,
-            text[:_LONGEST_TEXT],
+            text[:_MAX_TEXT],
             from_source=before[0] if moved and before else None,
             to_source=after[0] if moved and after else None,
-            state=lasting(new),
+            state=stable_part(new),
         )
 
 
@@ -177,7 +177,7 @@ def _changed_sources(old: Instance, new: Instance) -> tuple[HistoryKind, str]:
     return HistoryKind.REPOINTED, f"it replicates from {after}; it replicated from {before}"
 
 
-def lasting(instance: Instance) -> Instance:
+def stable_part(instance: Instance) -> Instance:
     """Return an instance without values that change continuously; identity, role, location and sources stay."""
     return Instance(
         instance.key,

@@ -55,7 +55,7 @@ from services.shared.topology.shortfall import Lack, Shortfall
 from services.shared.topology.snapshot import Cluster
 from services.shared.topology.value import altered
 
-MOST_EXPIRED: Final = 1000
+MAX_EXPIRED: Final = 1000
 """Maximum number of readings that are invalidated at once. After a pause of the process, such as a suspended machine,
 all are outdated, but new probes finish before that many changes could be sent."""
 _NEVER: Final = datetime.min.replace(tzinfo=UTC)
@@ -324,7 +324,7 @@ class Topology:
             if key not in unread:
                 self._valid_until[key] = time + pause(key) + grace
         changes = Gathered()
-        for key in [key for key, time in self._valid_until.items() if time < now][:MOST_EXPIRED]:
+        for key in [key for key, time in self._valid_until.items() if time < now][:MAX_EXPIRED]:
             del self._valid_until[key]
             if (instance := self.instances.get(key)) is not None and instance.reading.last_check_valid:
                 changes.add(self._expire(instance, now))

@@ -15,7 +15,7 @@ import { layout } from './tree.js';
 import { answerTo, update } from './updates.js';
 
 const RECENT = 5;
-const MOST_ADVISED = 100;
+const MAX_ADVISED = 100;
 const DRAG_FROM = 6;
 const COLOURS = 6;
 /** Size of the font, in pixels, for which the picture was drawn. */
@@ -84,7 +84,7 @@ const ORDER = ['critical', 'warning', 'info'];
 /** Return the advice of recovery for findings, in their order, once it has arrived. Analysis advises only work by hand. */
 function adviceFor(id, rows) {
   if (rows.length === 0) return null;
-  const asked = rows.slice(0, MOST_ADVISED).map(({ name, kind, channel, advice }) => ({ cluster_id: id, instance: name, kind: `FINDING_KIND_${kind.toUpperCase()}`, channel, advice }));
+  const asked = rows.slice(0, MAX_ADVISED).map(({ name, kind, channel, advice }) => ({ cluster_id: id, instance: name, kind: `FINDING_KIND_${kind.toUpperCase()}`, channel, advice }));
   const subject = JSON.stringify(asked);
   const ask = async () => ({ subject, ...(await call('HealthService/Advise', { findings: asked })) });
   const { value } = answerTo(`advice ${id}`, subject + Math.floor(Date.now() / 5_000), ask);

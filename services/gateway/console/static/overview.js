@@ -8,7 +8,7 @@ import { href, longName, mark, plural, prose, span, STATES } from './show.js';
 import { update } from './updates.js';
 
 const SPARE = 8;
-const MOST_SHAPES = 5;
+const MAX_SHAPES = 5;
 /** Width of a screen that has place for two clusters side by side. */
 const WALL = 1_920;
 const filter = { text: '', state: '' };
@@ -138,6 +138,6 @@ function replicas({ replicas: states, liveReplicas }) {
   const bad = states.filter((state) => state !== 'good');
   return [
     h('span', { class: 'count' }, liveReplicas),
-    bad.length > 0 && h('span', { class: 'dots', role: 'img', 'aria-label': `${bad.length} not healthy` }, bad.slice(0, MOST_SHAPES).map((state) => mark(state, ''))),
+    bad.length > 0 && h('span', { class: 'dots', role: 'img', 'aria-label': `${bad.length} not healthy` }, bad.slice(0, MAX_SHAPES).map((state) => mark(state, ''))),
   ];
 }

@@ -181,7 +181,7 @@ def writes(known: DecisionInput, primary: InstanceKey) -> Advice:
 
 def failover(known: DecisionInput, primary: InstanceKey) -> Advice:
     """Return a forced failover; nothing if it would be refused."""
-    plan = known.rehearse(RecoveryKind.FORCED_FAILOVER, primary)
+    plan = known.dry_run(RecoveryKind.FORCED_FAILOVER, primary)
     if plan.successor is None:
         return NO_ADVICE
     loss = "" if plan.loss.state is LossState.PROVEN_NONE else "what no replica has"
@@ -190,14 +190,14 @@ def failover(known: DecisionInput, primary: InstanceKey) -> Advice:
 
 def recovery(known: DecisionInput, finding: Finding, request: Request) -> Advice:
     """Return the request that starts the recovery of a finding; nothing if it would be refused."""
-    if finding.recovery is None or known.rehearse(finding.recovery, finding.instance).successor is None:
+    if finding.recovery is None or known.dry_run(finding.recovery, finding.instance).successor is None:
         return NO_ADVICE
     return allowed(known, finding.instance, Advice.of(request))
 
 
 def switchover(known: DecisionInput, primary: InstanceKey) -> Advice:
     """Return a switchover to the best replica; nothing if it would be refused."""
-    if known.rehearse(RecoveryKind.SWITCHOVER, primary).successor is None:
+    if known.dry_run(RecoveryKind.SWITCHOVER, primary).successor is None:
         return NO_ADVICE
     return allowed(known, primary, Advice.of(advised.switchover(primary).that("replaces it while it still responds")))
 

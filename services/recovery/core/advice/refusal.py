@@ -96,7 +96,7 @@ def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFind
 def without_refused_bypass(known: DecisionInput, action: Action, advice: Advice) -> Advice:
     """Return the advice of a closed gate, without the request that bypasses it if its dry run is refused."""
     bypass = request_for(action.finding)
-    if bypass is None or action.kind is None or known.rehearse(action.kind, action.server, action.target).successor:
+    if bypass is None or action.kind is None or known.dry_run(action.kind, action.server, action.target).successor:
         return advice
 
     def is_bypass(step: AdviceStep) -> bool:
@@ -105,7 +105,7 @@ def without_refused_bypass(known: DecisionInput, action: Action, advice: Advice)
     return Advice(tuple(option for option in advice.options if not any(map(is_bypass, option.steps))))
 
 
-def of_rehearsal(situation: Situation, plan: Plan) -> Advice:
+def of_dry_run(situation: Situation, plan: Plan) -> Advice:
     """Return the advice for a failover that would be refused, while the primary still works."""
     if _has_only_standbys(plan):
         return by_hand("start or add a replica outside the standby")
@@ -210,7 +210,7 @@ def _of_stopped_replica(known: DecisionInput, action: Action, plan: Plan) -> Adv
     for key in stopped:
         request = advised.failover_to(action.server, key)
         promotion = request.that("applies its relay log, and promotes it", gives_up=f"the stop of {key}")
-        requested = known.rehearse(RecoveryKind.FORCED_TAKEOVER, action.server, key)
+        requested = known.dry_run(RecoveryKind.FORCED_TAKEOVER, action.server, key)
         if requested.successor == key:
             return start | Advice.of(promotion) | others
         if _why_loss_refused(requested) and not (others or with_loss):
@@ -227,7 +227,7 @@ def _of_standby(known: DecisionInput, action: Action, plan: Plan) -> Advice:
         return NO_ADVICE
     request = advised.failover(action.server, successor.record.subcluster)
     promotion = Advice.of(request.that("promotes the standby, and states the loss"))
-    requested = known.rehearse(RecoveryKind.FORCED_FAILOVER, action.server, successor.key)
+    requested = known.dry_run(RecoveryKind.FORCED_FAILOVER, action.server, successor.key)
     if requested.successor is None:
         acceptance = _acceptance_of_loss(known, action.server, *promotion.steps)
         promotion = Advice.of(*acceptance) if acceptance else NO_ADVICE

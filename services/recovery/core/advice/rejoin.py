@@ -69,7 +69,7 @@ def attachment(known: DecisionInput, key: InstanceKey) -> Advice:
     if difference is not None or (record is not None and record.needs_rebuild):
         return rebuild(known, key)
 
-    plan = known.rehearse(RecoveryKind.REJOIN, key, primary.key)
+    plan = known.dry_run(RecoveryKind.REJOIN, key, primary.key)
     steps = _preparations(known, server, primary, plan)
     if steps is None:
         return _instead(known, server, primary, plan)
@@ -94,7 +94,7 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
     if may_lose_rows:
         advice = Advice.of(advised.rebuild(key).that("replaces its data", gives_up="the rows that differ"))
 
-    plan = known.rehearse(RecoveryKind.REBUILD, key, primary.key)
+    plan = known.dry_run(RecoveryKind.REBUILD, key, primary.key)
     is_delayed_by_commits = plan.successor is None and commits_prevent_copy(server, primary, known.situation(key))
     if is_delayed_by_commits:
         durability = dry_runs.present_durability(known)

@@ -37,7 +37,7 @@ from services.recovery.core.servers.positions import (
 )
 from services.recovery.core.servers.replicate_from import binlog_format_rank, configured_delay
 from services.shared.mysql.gtid import GtidSet
-from services.shared.replication.readiness import Harm, text_of, verdict_on
+from services.shared.replication.readiness import MismatchSeverity, readiness_of, text_of
 from services.shared.topology.drift import Use, drift_text, handling_of
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -68,7 +68,7 @@ class _Cost(NamedTuple):
     commits_wait: bool
     is_alone: bool
     has_drift: bool
-    harm: Harm
+    harm: MismatchSeverity
     is_in_backup: bool
     rule: tuple[int, bool]
     is_indirect: bool
@@ -194,9 +194,9 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
     failed, rule, delay = replica_set.failed, replica.promotion_rule, configured_delay(replica)
     holding, is_slow = replica_set.holdings.get(replica.key), replica_set.is_slow(replica)
     is_delayed = delay > (replica_set.policy.reasonable_maintenance_lag if rule in PREFERRED else timedelta())
-    harm = verdict_on(replica).harm
+    harm = readiness_of(replica).harm
     if is_delayed or replica.key in replica_set.cluster.drained:
-        harm = max(harm, Harm.OTHER_BEHAVIOUR)  # A mere setting of another replica does not outweigh that.
+        harm = max(harm, MismatchSeverity.OTHER_BEHAVIOUR)  # A mere setting of another replica does not outweigh that.
         rule = PromotionRule.MUST_NOT  # Worse than every rule that a candidate can have.
     elif is_slow and rule in PREFERRED:
         rule = PromotionRule.NEUTRAL  # A preference is not worth a long outage.
@@ -343,7 +343,7 @@ def _describe(replica_set: ReplicaSet, replica: Instance, lacking: _Lacking) -> 
         facts.append(drift)
     if no_source := why_no_source(replica):
         facts.append(no_source[1])
-    if harms := verdict_on(replica).harms:
+    if harms := readiness_of(replica).harms:
         facts.append(text_of(harms))
     return "; ".join(facts)
 

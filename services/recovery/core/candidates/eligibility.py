@@ -13,7 +13,13 @@ from services.recovery.core.cluster.situation import silence
 from services.recovery.core.model.plan import Loss, LossState, Refusal
 from services.recovery.core.servers.positions import applied_all, channel_from, lag_at_failure
 from services.shared.registry.policy import LossRule, Policy
-from services.shared.replication.readiness import Flaw, applier_failure, verdict_on, why_without_gtids, why_without_log
+from services.shared.replication.readiness import (
+    FailedCheck,
+    applier_failure,
+    readiness_of,
+    why_without_gtids,
+    why_without_log,
+)
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
@@ -22,10 +28,10 @@ from services.shared.topology.shortfall import Lack
 RefusedCandidate = tuple[Refusal, str]
 """The code of a refusal, and its reason as a sentence."""
 
-_BROKEN: Final[Mapping[Flaw | Lack, Refusal]] = {
-    Flaw.NO_GTID: Refusal.NO_GTID,
-    Flaw.APPLIER_FAILED: Refusal.APPLIER_FAILED,
-    Flaw.MULTI_SOURCE: Refusal.MULTI_SOURCE,
+_BROKEN: Final[Mapping[FailedCheck | Lack, Refusal]] = {
+    FailedCheck.NO_GTID: Refusal.NO_GTID,
+    FailedCheck.APPLIER_FAILED: Refusal.APPLIER_FAILED,
+    FailedCheck.MULTI_SOURCE: Refusal.MULTI_SOURCE,
 }
 
 
@@ -47,7 +53,7 @@ def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) ->
     if silent := silence(replica):
         return Refusal.UNREACHABLE, f"it {silent}"
     channel = channel_from(replica, source)
-    reasons = verdict_on(replica, by_gtid=flavor is not None, flavor=flavor, channel=channel).reasons
+    reasons = readiness_of(replica, by_gtid=flavor is not None, flavor=flavor, channel=channel).reasons
     return next(((_BROKEN[reason.kind], reason.text) for reason in reasons if reason.kind in _BROKEN), None)
 
 

@@ -34,7 +34,7 @@ _LOSS_OF_MANY: Final = Loss(LossState.BOUNDED, transaction_count=sys.maxsize)
 """Nothing limits how far one replica can be ahead of the others, so its last writes can exceed any bound."""
 
 
-class Harm(enum.Enum):
+class WeaknessKind(enum.Enum):
     """The kinds of weaknesses."""
 
     REFUSED = enum.auto()
@@ -46,14 +46,14 @@ class Harm(enum.Enum):
 class Weakness(NamedTuple):
     """One way in which a single failure would end badly; `server` is the one to change."""
 
-    harm: Harm
+    harm: WeaknessKind
     server: InstanceKey
     text: str
 
 
 def weaknesses(replica_set: ReplicaSet) -> list[Weakness]:
     """Return the first weakness of each kind and server, for replicas whose positions are `levelled`."""
-    first: dict[tuple[Harm, InstanceKey], Weakness] = {}
+    first: dict[tuple[WeaknessKind, InstanceKey], Weakness] = {}
     for weakness in _weaknesses(replica_set):
         first.setdefault((weakness.harm, weakness.server), weakness)
     return list(first.values())
@@ -62,7 +62,9 @@ def weaknesses(replica_set: ReplicaSet) -> list[Weakness]:
 def _weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
     primary, policy, usual = replica_set.failed, replica_set.policy, choose(replica_set).best
     if usual is None:
-        yield Weakness(Harm.REFUSED, primary.key, "a failover would be refused, because no replica may be promoted")
+        yield Weakness(
+            WeaknessKind.REFUSED, primary.key, "a failover would be refused, because no replica may be promoted"
+        )
         return
     yield from _of_outcome(replica_set, usual, None)
 
@@ -79,13 +81,15 @@ def _weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
             case = f"if only {replica.key} has the last write"
             if replica_set.is_worth_waiting_for(replica) and loss_refusal(_LOSS_OF_MANY, policy):
                 text = f"{case}, a failover would be refused, because it can be neither promoted nor a donor"
-                yield Weakness(Harm.REFUSED, replica.key, text)
+                yield Weakness(WeaknessKind.REFUSED, replica.key, text)
             elif may_acknowledge(replica):
-                yield Weakness(Harm.WRITE_LOST, replica.key, f"{case}, that is lost, although it has acknowledged it")
+                yield Weakness(
+                    WeaknessKind.WRITE_LOST, replica.key, f"{case}, that is lost, although it has acknowledged it"
+                )
 
     if _has_no_spare_acknowledger(replica_set, receiving) and not policy.may_degrade:
         text = f"no commit on {primary.key} would complete after the failure of one acknowledging replica"
-        yield Weakness(Harm.COMMITS_WAIT, primary.key, text)
+        yield Weakness(WeaknessKind.COMMITS_WAIT, primary.key, text)
 
 
 def _stays_delayed(candidate: Instance) -> bool:
@@ -109,12 +113,12 @@ def _of_outcome(replica_set: ReplicaSet, result: Outcome, ahead: Instance | None
     failover = f"{case}a failover to {result.candidate.key}"
     if result.why_commits_wait:
         text = f"{failover} would end with commits that wait, because {result.why_commits_wait}"
-        yield Weakness(Harm.COMMITS_WAIT, replica_set.failed.key, text)
+        yield Weakness(WeaknessKind.COMMITS_WAIT, replica_set.failed.key, text)
     for replica in replica_set.reachable:
         is_excused = replica is ahead or replica.downtime or not replica.replicating
         if replica.key in result.lost and not is_excused:
             text = f"{failover} would leave {replica.key} without a source ({result.lost[replica.key]})"
-            yield Weakness(Harm.REPLICA_LOST, replica.key, text)
+            yield Weakness(WeaknessKind.REPLICA_LOST, replica.key, text)
 
 
 def _receives(replica: Instance, primary: InstanceKey) -> bool:

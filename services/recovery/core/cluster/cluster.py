@@ -28,7 +28,7 @@ from services.recovery.core.servers.record import ClusterRecord, EffectKind, Mem
 from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.group_version import MAX_GROUP_VERSION, GroupVersion
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
-from services.shared.replication.readiness import Peers, Verdict, verdict_on
+from services.shared.replication.readiness import Peers, Readiness, readiness_of
 from services.shared.topology.channel import ReplicationChannel, Upstream
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.drift import Cause, Drift, Drifts, Handling, Use, drift_text, handling_of, merged
@@ -354,13 +354,13 @@ class Cluster:
         item = self.policy.ignores(instance.key)
         return f"promotion_ignore_hosts excludes it by {item!r}" if item else ""
 
-    def verdict_on(self, replica: Instance, primary: Instance, *, by_gtid: bool) -> Verdict:
+    def readiness_of(self, replica: Instance, primary: Instance, *, by_gtid: bool) -> Readiness:
         """Return the verdict on a replica, with what the record and the policy add to its reading."""
         drifts, ban = self.drift_of(replica), self.banned(replica)
         record = self._record_of(replica)
         if record is not None and has_stop_order(record, replica):
             ban = ban or STOPPED
-        return verdict_on(
+        return readiness_of(
             replica, by_gtid=by_gtid, flavor=primary.flavor, drifts=drifts, ban=ban, peers=self._peers, primary=primary
         )
 

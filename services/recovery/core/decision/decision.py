@@ -248,7 +248,7 @@ class DecisionInput:
         finding = Finding(record.cluster_id, record.alias, server, _FINDINGS[kind], True, uuid, reason)
         return Action(row, replace(finding, procedure=kind), target)
 
-    def rehearse(self, kind: RecoveryKind, server: InstanceKey, target: InstanceKey | None = None) -> Plan:
+    def dry_run(self, kind: RecoveryKind, server: InstanceKey, target: InstanceKey | None = None) -> Plan:
         """Return the dry run of a procedure that an operator would request."""
         finding = Finding(self.cluster.cluster_id, "", server, FindingKind.UNKNOWN, actionable=True, procedure=kind)
         return self.plan(Action(Row.OTHER_FINDING, finding, target, is_requested=True))

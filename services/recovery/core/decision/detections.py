@@ -26,7 +26,7 @@ from services.recovery.core.model.step import RecoveryKind
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 
-_FIRST_PAUSE, _LONGEST_PAUSE = timedelta(seconds=5), timedelta(minutes=10)
+_FIRST_PAUSE, _MAX_PAUSE = timedelta(seconds=5), timedelta(minutes=10)
 """A hook that has vetoed a recovery is called again after pauses that double."""
 _CALLED_BY_LEADER: Final = timedelta(seconds=2)
 """Another leader is assumed to have called the hooks if it led for this long after a detection."""
@@ -115,7 +115,7 @@ class Detections:
             return
         failures = known.failures + 1
         again_at = (
-            None if refused_at is None else refused_at + min(_LONGEST_PAUSE, _FIRST_PAUSE * 2 ** min(failures - 1, 10))
+            None if refused_at is None else refused_at + min(_MAX_PAUSE, _FIRST_PAUSE * 2 ** min(failures - 1, 10))
         )
         failed = HookProgress.FAILED
         self._known[key] = replace(known, progress=failed, problem=problem, failures=failures, again_at=again_at)

@@ -27,7 +27,7 @@ from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.registry.items import moment
 from services.shared.registry.policy import value_text
 
-RELEASE_OF_BRAKE: Final = by_hand("check them").then(advised.acknowledge_all().that("ends the pause"))
+CIRCUIT_BREAKER_RESET: Final = by_hand("check them").then(advised.acknowledge_all().that("ends the pause"))
 
 
 def flapping(finding: Finding, context: GateContext) -> Closed | None:
@@ -108,7 +108,7 @@ def brake(finding: Finding, context: GateContext) -> Closed | None:
         BlockerKind.BRAKE,
         f"{context.brake.count} automatic recoveries started within {value_text(context.brake.period)}: "
         f"further ones are paused until {moment(until)}, so that an operator can check first",
-        RELEASE_OF_BRAKE,
+        CIRCUIT_BREAKER_RESET,
         until,
     )
 

@@ -21,7 +21,7 @@ from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.shared.topology.role import Role
 
 HEALTHY_FOR: Final = timedelta(minutes=1)
-MOST_PER_HOUR: Final = 3
+MAX_PER_HOUR: Final = 3
 """Automatic promotions. A cluster that needs more has a problem that failovers do not solve."""
 HEALED_REASON: Final = "nothing was lost, every member is back, and the cluster has been healthy for a minute"
 
@@ -64,7 +64,7 @@ def healable_promotions(
     promotions = [(age, recovery) for age, recovery in ended if recovery.starts_cooldown]
     blocking = [recovery for age, recovery in promotions if age < block_period and recovery.acknowledgement is None]
     automatic = sum(age < timedelta(hours=1) for age, _ in promotions)
-    is_harmless = automatic < MOST_PER_HOUR and all(lost_nothing(recovery, history) for recovery in blocking)
+    is_harmless = automatic < MAX_PER_HOUR and all(lost_nothing(recovery, history) for recovery in blocking)
     return blocking if is_harmless else []
 
 

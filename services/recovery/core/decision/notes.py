@@ -216,7 +216,7 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
     if record is None:
         return []
     of_steps = notes_of_steps(run, run.recovery.steps) if run.recovery.kind.attaches else []
-    at_end = *_roles_at_end(record, run), *_owed_after_suspension(record, run)
+    at_end = *_roles_at_end(record, run), *_pending_after_suspension(record, run)
     notes = {member.server_uuid: member for member in (*of_steps, *at_end) if member.server_uuid}
     if (former := record.member(run.recovery.failed_server_uuid)) is not None and former.role is not Role.PRIMARY:
         former = notes.get(former.server_uuid, former)
@@ -286,7 +286,7 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
         elif run.is_done(StepKind.MAKE_WRITABLE) and recovery.last_step(StepKind.VERIFY) and server.writable:
             yield replace(subject, owes_writes=False)  # A repetition would cancel the repair that its commits wait for.
         elif recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER:
-            yield from _owed_after_rollback(record, run)
+            yield from _pending_after_rollback(record, run)
         elif recovery.change and recovery.change.kind is ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE):
             yield replace(subject, owes_writes=False)
     elif recovery.kind.attaches and recovery.state.succeeded:
@@ -315,7 +315,7 @@ def _has_fenced(run: Run) -> bool:
     return run.fence is not None and run.is_done(StepKind.FENCE, run.recovery.failed)
 
 
-def _owed_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
+def _pending_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
     """Yield the members that a recovery has changed and not restored, so that `decide` finishes its rollback."""
     for restore in restore_steps(run.recovery.steps):
         assert restore.instance is not None
@@ -328,7 +328,7 @@ def _owed_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberReco
             yield replace(member.with_drift(*run.cluster.drift_of(run.server(restore.instance))), role=Role.LEFT)
 
 
-def _owed_after_suspension(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
+def _pending_after_suspension(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
     """Yield a primary that a rejoin or a rebuild has made read-only and not reopened, so that `decide` does."""
     primary = run.recovery.suspended
     member = None if primary is None else record.member_at(run.snapshot, primary)

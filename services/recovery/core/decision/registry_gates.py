@@ -44,7 +44,7 @@ _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 @dataclass(frozen=True, slots=True)
-class Brake:
+class CircuitBreaker:
     """The maximum number of recoveries in a period; a count of 0 means that there is no brake."""
 
     count: int = LEAST
@@ -88,7 +88,7 @@ def _counted(records: Iterable[JournalRecord]) -> Iterator[datetime]:
     yield from failed.values()
 
 
-def brake_of(settings: Mapping[str, pb.Setting], clusters: int) -> Brake:
+def circuit_breaker_of(settings: Mapping[str, pb.Setting], clusters: int) -> CircuitBreaker:
     """Return the brake from the settings; invalid values count as missing.
 
     Args:
@@ -99,7 +99,7 @@ def brake_of(settings: Mapping[str, pb.Setting], clusters: int) -> Brake:
     set_count = None if count is None else _count(count.value, clusters)
     default = _count(_SHARE, clusters)
     assert default is not None
-    return Brake(default if set_count is None else set_count, span or Brake().period)
+    return CircuitBreaker(default if set_count is None else set_count, span or CircuitBreaker().period)
 
 
 def _count(text: str, clusters: int) -> int | None:
@@ -137,7 +137,7 @@ class GateContext:
     now: datetime
     forbidden: RecoveryForbidden | None = None
     registry: Registry = field(default_factory=Registry)
-    brake: Brake = field(default_factory=Brake)
+    brake: CircuitBreaker = field(default_factory=CircuitBreaker)
     paused_until: datetime | None = None
     hook_refusal: str = ""
     unrecorded: MemberRecord | None = None

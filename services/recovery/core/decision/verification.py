@@ -16,7 +16,7 @@ from services.recovery.core.cluster.member import Member
 from services.recovery.core.decision.declarations import why_drift_returns
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.verification import (
-    MOST_KEYS,
+    MAX_KEYS,
     Chunk,
     TableCursor,
     TableResult,
@@ -39,8 +39,8 @@ Verifications = Mapping[InstanceKey, Verification]
 _AGAIN: Final = timedelta(hours=1)
 """The pause before an automatic verification replaces one that was narrowed, cancelled or given up."""
 _DAY: Final = timedelta(days=1)
-_MOST_RESULTS: Final = 20
-_MOST_RESULTS_WITH_KEYS: Final = 5
+_MAX_RESULTS: Final = 20
+_MAX_RESULTS_WITH_KEYS: Final = 5
 _MAX_KEY_CHARACTERS: Final = 1500
 """These limit the size of the record, which every node watches."""
 _DIFFERENT_ROWS: Final = Drift(Cause.DIFFERENT_ROWS)
@@ -280,10 +280,10 @@ def after_chunk(verification: Verification, chunk: Chunk, following: Table | Non
     if result is None:
         return _at_table(replace(verification, equal_table_count=verification.equal_table_count + 1), following, now)
     alike_count = sum(other.differs is result.differs for other in others)
-    kept = _bounded(result) if alike_count < _MOST_RESULTS_WITH_KEYS else replace(result, keys=())
+    kept = _bounded(result) if alike_count < _MAX_RESULTS_WITH_KEYS else replace(result, keys=())
     verification = replace(
         verification,
-        results=(*others, kept) if alike_count < _MOST_RESULTS else others,
+        results=(*others, kept) if alike_count < _MAX_RESULTS else others,
         different_table_count=verification.different_table_count + result.differs,
         uncompared_table_count=verification.uncompared_table_count + (not result.differs),
     )
@@ -292,7 +292,7 @@ def after_chunk(verification: Verification, chunk: Chunk, following: Table | Non
 
 def lists_all_keys(result: TableResult) -> bool:
     """Return whether a result has room for another key. If not, the rest of its table is not compared."""
-    return len(result.keys) < MOST_KEYS and sum(map(len, result.keys)) < _MAX_KEY_CHARACTERS
+    return len(result.keys) < MAX_KEYS and sum(map(len, result.keys)) < _MAX_KEY_CHARACTERS
 
 
 def _bounded(result: TableResult) -> TableResult:
@@ -307,7 +307,7 @@ def _combined(earlier: TableResult | None, later: TableResult | None) -> TableRe
         return earlier or later
     if earlier.differs is not later.differs:
         return earlier if earlier.differs else later
-    return replace(earlier, keys=(*earlier.keys, *later.keys)[:MOST_KEYS])
+    return replace(earlier, keys=(*earlier.keys, *later.keys)[:MAX_KEYS])
 
 
 def _at_table(verification: Verification, table: Table | None, now: datetime) -> Verification:
@@ -339,7 +339,7 @@ def _unresolved(verification: Verification, *, is_complete: bool) -> tuple[str, 
         database, _, table = name.partition(".")
         if name in listed or not (is_complete and matches_table(database, table, verification.tables or ["*"])):
             tables.add(name)
-    return tuple(sorted(tables)) if len(tables) <= 2 * _MOST_RESULTS else None
+    return tuple(sorted(tables)) if len(tables) <= 2 * _MAX_RESULTS else None
 
 
 def _ends_drift(verification: Verification) -> bool:

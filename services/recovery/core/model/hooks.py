@@ -30,13 +30,13 @@ from services.shared.topology.key import InstanceKey
 
 LONGEST: Final = timedelta(days=1)
 """Longest timeout of an attempt."""
-_LONGEST_HOLD: Final = timedelta(seconds=30)
+_MAX_HOLD: Final = timedelta(seconds=30)
 """The limit of consensus. A hook may outlast its hold: unlike a statement, it is stopped when the lease is lost."""
 DEFAULT_TIMEOUT: Final = timedelta(seconds=10)
 DEFAULT_ATTEMPTS: Final = 3
-MOST_ATTEMPTS: Final = 10
+MAX_ATTEMPTS: Final = 10
 _PAUSE: Final = timedelta(seconds=1)
-_LONGEST_PAUSE: Final = timedelta(seconds=3)
+_MAX_PAUSE: Final = timedelta(seconds=3)
 _SPARE: Final = timedelta(seconds=1)
 
 
@@ -119,7 +119,7 @@ class Hook:
         return f"{self.point.value}/{self.name}"
 
     @property
-    def most_attempts(self) -> int:
+    def max_attempts(self) -> int:
         """Maximum number of attempts until its failure counts."""
         return self.attempts if self.on_failure is OnFailure.RETRY else 1
 
@@ -131,11 +131,11 @@ class Hook:
 
     def pause_before(self, attempt: int) -> timedelta:
         """Return the pause before an attempt, 1-based."""
-        return min(_PAUSE * (attempt - 1), _LONGEST_PAUSE)
+        return min(_PAUSE * (attempt - 1), _MAX_PAUSE)
 
     def hold(self, attempt: int) -> timedelta:
         """Return the hold of an attempt: its pause, its timeout and a margin, as far as consensus allows."""
-        return min(self.pause_before(attempt) + self.timeout + _SPARE, _LONGEST_HOLD)
+        return min(self.pause_before(attempt) + self.timeout + _SPARE, _MAX_HOLD)
 
     def idempotency_key(self, recovery_id: str) -> str:
         """Return a UUID that is the same for all attempts in one recovery, even under different leaders."""
@@ -176,7 +176,7 @@ _TYPES: Final = {
     RecoveryKind.DEAD_GROUP_MEMBER: "group-member",
 }
 _PRIMARY: Final = "master"
-_LONGEST_VALUE: Final = 100_000
+_MAX_VALUE: Final = 100_000
 """Maximum length of a variable: Linux starts no program with a variable of more than 128 KB."""
 
 
@@ -307,7 +307,7 @@ def environment_of(facts: HookFacts) -> dict[str, str]:
     for fact in _FACTS:
         value = fact.text(facts)
         if value is not None:
-            value = abbreviated(value, _LONGEST_VALUE)
+            value = abbreviated(value, _MAX_VALUE)
             variables[f"PRIMACY_{fact.name}"] = value
             if fact.orchestrator:
                 variables[f"ORC_{fact.orchestrator}"] = value
@@ -425,9 +425,9 @@ def due(hooks: Iterable[Hook], steps: Iterable[Step]) -> tuple[Due, ...]:
     for hook in hooks:
         own = [step.state for step in history if step.subject == hook.subject]
         failures = own.count(StepState.FAILED)
-        if failures >= hook.most_attempts and hook.aborts:
+        if failures >= hook.max_attempts and hook.aborts:
             aborted.add(hook.point)
-        over = StepState.DONE in own or failures >= hook.most_attempts
+        over = StepState.DONE in own or failures >= hook.max_attempts
         if not over and StepState.RUNNING not in own and hook.point not in aborted:
             due_hooks.append(Due(hook, failures + 1))
     return tuple(due_hooks)
@@ -438,6 +438,6 @@ def aborted_by(hooks: Iterable[Hook], steps: Iterable[Step]) -> Step | None:
     history = [step for step in steps if step.kind is StepKind.HOOK and step.state is StepState.FAILED]
     for hook in hooks:
         failures = [step for step in history if step.subject == hook.subject]
-        if hook.aborts and len(failures) >= hook.most_attempts:
+        if hook.aborts and len(failures) >= hook.max_attempts:
             return failures[-1]
     return None

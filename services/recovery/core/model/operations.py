@@ -317,7 +317,7 @@ class PersistVariable(Operation, frozen=True, tag="PersistVariable"):
     value: str
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
-        return (dialect.set_lasting(self.name, self.value),)
+        return (dialect.set_persistent(self.name, self.value),)
 
 
 class RelaxFlushing(Operation, frozen=True, tag="RelaxFlushing"):
@@ -352,7 +352,7 @@ class SetGtidConsistency(Operation, frozen=True, tag="SetGtidConsistency"):
     level: str
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
-        return (dialect.set_lasting("enforce_gtid_consistency", self.level),)
+        return (dialect.set_persistent("enforce_gtid_consistency", self.level),)
 
 
 class SetGtidMode(Operation, frozen=True, tag="SetGtidMode"):
@@ -361,7 +361,7 @@ class SetGtidMode(Operation, frozen=True, tag="SetGtidMode"):
     mode: str
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
-        return (dialect.set_lasting("gtid_mode", self.mode),)
+        return (dialect.set_persistent("gtid_mode", self.mode),)
 
     def apply(self, instance: Instance) -> Instance:
         return altered(instance, gtid_mode=self.mode)

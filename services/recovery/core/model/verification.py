@@ -10,7 +10,7 @@ from typing import Final
 from services.shared.topology.drift import Drift
 from services.shared.topology.key import InstanceKey
 
-MOST_KEYS: Final = 10
+MAX_KEYS: Final = 10
 """The comparison of a table ends when this many of its rows differ."""
 
 

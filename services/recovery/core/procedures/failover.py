@@ -212,9 +212,11 @@ def _rescue(run: Run, failures: Failures) -> Procedure[None]:
                 _note_unapplied(run, failures, replica.key, applied)
                 continue
         # If policy allows no promotion without these transactions, the rescue continues while it makes progress.
-        step, lasting = rescue_step(run.server(replica.key), failed), not _can_promote(run, failures)
+        step, resets_on_progress = rescue_step(run.server(replica.key), failed), not _can_promote(run, failures)
         yield from execute(
-            RescueCommand(step, primary=run.old_primary, timeout=run.policy.rescue_timeout, lasting=lasting)
+            RescueCommand(
+                step, primary=run.old_primary, timeout=run.policy.rescue_timeout, resets_on_progress=resets_on_progress
+            )
         )
         yield from _end_rescues(run, failures)
         if run.server(replica.key).reading.last_check_valid:

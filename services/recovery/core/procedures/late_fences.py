@@ -20,7 +20,7 @@ from services.recovery.core.steps.fence import FenceCommand, FenceResult, fence_
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
-_MOST_FENCES: Final = 5
+_MAX_FENCES: Final = 5
 """Maximum number of attempts of one recovery to fence a server; later ones are separate recoveries."""
 _FENCE_PAUSE: Final = timedelta(seconds=1)
 """After a server disappears again, its last reading is up to one poll interval old."""
@@ -49,7 +49,7 @@ class LateFences:
         fences = [step for step in recovery.steps if (step.kind, step.instance) == (StepKind.FENCE, server.key)]
         is_settled = bool(fences) and self._is_in_force(fences[-1], server.key)
         is_too_soon = server.key in self._start_times and run.now < self._start_times[server.key] + _FENCE_PAUSE
-        if is_settled or is_too_soon or len(fences) >= _MOST_FENCES or not self._must_fence(server, fences):
+        if is_settled or is_too_soon or len(fences) >= _MAX_FENCES or not self._must_fence(server, fences):
             return None
         self._start_times[server.key] = run.now
         if former is None:

@@ -52,13 +52,15 @@ def plan_writable(situation: Situation) -> Plan:
     """Plan to make a read-only primary writable, and to remove a channel that a restart or a switchover has left."""
     primary, restarted = situation.primary, situation.kind is RecoveryKind.RESTARTED_PRIMARY
     record = situation.cluster.record_at(primary.key)
-    is_owed = not restarted and record is not None and record.owes_writes
+    is_rollback_pending = not restarted and record is not None and record.owes_writes
     setting = "reopen_restarted_primary" if restarted else "recover_read_only_primary"
-    if not (is_owed or getattr(situation.policy, setting)):
+    if not (is_rollback_pending or getattr(situation.policy, setting)):
         return refused(situation, (), PlanRefusal.NOT_ENABLED, f"{setting} is off")
     if silent := silence(primary):
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} {silent}")
-    needs_cleanup = primary.writable and (is_owed or (restarted and (primary.channels or primary.is_partly_fenced)))
+    needs_cleanup = primary.writable and (
+        is_rollback_pending or (restarted and (primary.channels or primary.is_partly_fenced))
+    )
     if primary.read_only is not True and not needs_cleanup:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"{primary.key} is not read-only")
     if primary.group is not None:
@@ -66,8 +68,8 @@ def plan_writable(situation: Situation) -> Plan:
         return refused(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, reason)
     sources = [instance_of(situation.snapshot, source) for source in primary.sources]
     partners = (source.key for source in sources if source.server_uuid == situation.cluster.partner != "")
-    partner = next(partners, None) if restarted or is_owed else None
-    is_demoted = is_owed and all(channel.io_state is ThreadState.OFF for channel in primary.channels)
+    partner = next(partners, None) if restarted or is_rollback_pending else None
+    is_demoted = is_rollback_pending and all(channel.io_state is ThreadState.OFF for channel in primary.channels)
     for source in sources:
         # A silent replica may have been promoted by hand; that matters only while this server takes no writes.
         is_harmless = source.key in situation.cluster.replaced or not silence(source) or primary.writable
@@ -78,12 +80,12 @@ def plan_writable(situation: Situation) -> Plan:
     steps = (
         [] if situation.cluster.is_closed else [step_on(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
     )
-    if (sources or ((restarted or is_owed) and primary.channels_left_over)) and partner is None:
+    if (sources or ((restarted or is_rollback_pending) and primary.channels_left_over)) and partner is None:
         steps[:0] = _removal_of_channels(primary)
     if not steps:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"the writes of {primary.key} are closed")
     steps[:0] = _reconnections(situation) if restarted else []
-    steps += upstream_steps(primary, situation.cluster, is_primary=True, starts=restarted or is_owed)
+    steps += upstream_steps(primary, situation.cluster, is_primary=True, starts=restarted or is_rollback_pending)
     return situation.plan(
         primary.key, steps, _loss(primary).with_doubt(_doubt(situation)) if restarted else NO_PROMOTION
     )

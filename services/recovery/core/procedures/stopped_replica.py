@@ -11,7 +11,7 @@ from services.recovery.core.model.step import RecoveryState, Step, StepKind, Ste
 from services.recovery.core.procedures.fence import require
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.procedures.run import Procedure, Run
-from services.recovery.core.servers.record import PASSING_CAUSES, MemberRecord
+from services.recovery.core.servers.record import TRANSIENT_CAUSES, MemberRecord
 from services.recovery.core.steps.change import change_step
 from services.recovery.core.steps.reconnect import reconnect_step
 from services.shared.topology.instance import Instance
@@ -38,7 +38,7 @@ def plan_stopped_replica(situation: Situation) -> Plan:
     cause = stop_cause(record, replica)
     if cause is None or not replica.channels:
         return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"no replication thread of {replica.key} is stopped")
-    if cause not in PASSING_CAUSES:
+    if cause not in TRANSIENT_CAUSES:
         reason = f"the replication of {replica.key} was stopped by an operator, or by an error that does not pass"
         return refused(situation, (), PlanRefusal.VETO, reason)
     (channel,) = replica.channels

@@ -67,7 +67,7 @@ from services.recovery.core.steps.demote import demote_step
 from services.recovery.core.steps.preflight import PreflightResult, preflight_steps
 from services.recovery.core.steps.promote import PromoteResult
 from services.shared.mysql.gtid import GtidSet, parse_gtid_set
-from services.shared.replication.readiness import Flaw, text_of
+from services.shared.replication.readiness import FailedCheck, text_of
 from services.shared.topology.drift import drift_text, why_loss_hidden
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -77,7 +77,7 @@ NO_LOSS = Loss(
     "",
     "the primary is made read-only first, and is replaced only by a replica with all its transactions",
 )
-_LIMITED_BY_POLICY: Final = frozenset({Flaw.LAGS, Flaw.DELAYED, Flaw.DRIFT})
+_LIMITED_BY_POLICY: Final = frozenset({FailedCheck.LAGS, FailedCheck.DELAYED, FailedCheck.DRIFT})
 """Reasons of the verdict that a target may have, as far as the policy or the request allows."""
 _HELD_AFTER_DRAIN: Final = timedelta(seconds=5)
 """How much longer clients wait for the new primary. It covers an election, and the default of `write_block`."""
@@ -328,11 +328,11 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Refus
         return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} is drained"
     errant = None if positions else _surplus(situation, choice, target)  # Discovery's comparison may be older.
     as_read = replace(target, reading=replace(target.reading, outdated=False), errant_gtid_set=str(errant or ""))
-    verdict = cluster.verdict_on(as_read, situation.primary, by_gtid=not positions)
-    accepted = _LIMITED_BY_POLICY | (set() if positions or len(situation.replicas) > 1 else {Flaw.NO_LOG})
-    if flaws := [reason for reason in verdict.objections if reason.kind in set(Flaw) - accepted]:
+    verdict = cluster.readiness_of(as_read, situation.primary, by_gtid=not positions)
+    accepted = _LIMITED_BY_POLICY | (set() if positions or len(situation.replicas) > 1 else {FailedCheck.NO_LOG})
+    if failed_checks := [reason for reason in verdict.objections if reason.kind in set(FailedCheck) - accepted]:
         refusal = PlanRefusal.SUCCESSOR_BANNED if cluster.banned(target) else PlanRefusal.SUCCESSOR_NOT_PROMOTABLE
-        reason = f"it {silence(target)}" if verdict.has(Flaw.UNREACHABLE) else text_of(flaws)
+        reason = f"it {silence(target)}" if verdict.has(FailedCheck.UNREACHABLE) else text_of(failed_checks)
         return refusal, f"{target.key} cannot be promoted: {reason}"
     if mismatch := _why_other_source(situation, target):
         return PlanRefusal.SUCCESSOR_SOURCE_MISMATCH, mismatch

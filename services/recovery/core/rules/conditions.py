@@ -19,7 +19,7 @@ from services.recovery.core.safety.durability import before_writes
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
 from services.recovery.core.servers.positions import own_transactions
-from services.recovery.core.servers.record import PASSING_CAUSES
+from services.recovery.core.servers.record import TRANSIENT_CAUSES
 from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
 from services.shared.mysql.extra_transactions import Has, Same, Unknown, compare
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back
@@ -30,7 +30,7 @@ from services.shared.topology.process import ProcessMatch, match_process, starte
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import Flavor
 
-_LONGEST_REBOOT: Final = timedelta(hours=1)
+_MAX_REBOOT: Final = timedelta(hours=1)
 """A replica that starts below a former primary later than this after the promotion was put there on purpose."""
 
 # Any member.
@@ -221,7 +221,7 @@ def has_earlier_channel(member: Member, known: DecisionInput) -> bool:
         return False
     if not reading.channels:
         return True
-    is_soon = record.publish_time is not None and not started_after(reading, record.publish_time + _LONGEST_REBOOT)
+    is_soon = record.publish_time is not None and not started_after(reading, record.publish_time + _MAX_REBOOT)
     return is_soon and not may_keep_source(member, known)
 
 
@@ -236,7 +236,7 @@ def has_intermediate_source(member: Member, known: DecisionInput) -> bool:
     return is_free and _role_of_source(member, known) is Role.REPLICA
 
 
-def is_unserved(member: Member, _: DecisionInput) -> bool:
+def source_lacks_binlogs(member: Member, _: DecisionInput) -> bool:
     """Its source has refused it, because it does not know its position, or has purged what it needs."""
     assert member.reading is not None
     return any(channel.io_errno in BINLOG_UNAVAILABLE for channel in member.reading.channels)
@@ -353,9 +353,9 @@ def may_discard_those(member: Member, known: DecisionInput) -> bool:
     return policy.rejoin_automatically and policy.rebuild_unacknowledged and not known.primary.has_restarted
 
 
-def has_passing_stop(member: Member, _: DecisionInput) -> bool:
+def has_transient_stop(member: Member, _: DecisionInput) -> bool:
     """A restart, a lock or the last connection attempt has stopped its replication, and no operator has."""
-    return member.record.stop_cause in PASSING_CAUSES
+    return member.record.stop_cause in TRANSIENT_CAUSES
 
 
 def has_missed_return(member: Member, known: DecisionInput) -> bool:
@@ -475,12 +475,12 @@ def is_closed(_: Member, known: DecisionInput) -> bool:
 
 def is_ready(primary: Member, known: DecisionInput) -> bool:
     """It is writable and has its strict wait, or is read-only if writes are closed, and needs no reopening."""
-    is_open = is_writable(primary, known) and not has_lost_wait(primary, known)
+    is_open = is_writable(primary, known) and not has_lost_semi_sync(primary, known)
     is_as_intended = primary.is_read_only if known.cluster.is_closed else is_open
     return is_as_intended and not needs_reopening(primary, known)
 
 
-def has_lost_wait(primary: Member, known: DecisionInput) -> bool:
+def has_lost_semi_sync(primary: Member, known: DecisionInput) -> bool:
     """It has restarted without the wait of strict durability, and primacy may reopen it with that wait."""
     assert primary.reading is not None
     if not primary.has_restarted or is_only_watched(primary, known):
@@ -506,7 +506,7 @@ def must_degrade(primary: Member, known: DecisionInput) -> bool:
     return known.cluster.policy.may_degrade and bool(why_degrade(known.situation(primary.key)))
 
 
-def is_owed_writes(primary: Member, _: DecisionInput) -> bool:
+def has_pending_rollback(primary: Member, _: DecisionInput) -> bool:
     """An operator has opened the cluster, or a recovery has demoted or blocked it and could not roll back."""
     return primary.record.owes_writes
 

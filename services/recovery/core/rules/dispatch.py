@@ -25,7 +25,12 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.durability import awaited_servers, has_other_acknowledger
 from services.shared.registry.policy import Mode
 
-_LASTING: Final = (BlockerKind.ANTI_FLAPPING, BlockerKind.PAUSED, BlockerKind.DOWNTIME, BlockerKind.RECOVERIES_DISABLED)
+_LONG_TERM_BLOCKERS: Final = (
+    BlockerKind.ANTI_FLAPPING,
+    BlockerKind.PAUSED,
+    BlockerKind.DOWNTIME,
+    BlockerKind.RECOVERIES_DISABLED,
+)
 """Gates that stay closed for minutes, so that a dry run for their advice delays no failover."""
 
 
@@ -73,7 +78,7 @@ def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> Bloc
     """Return the first closed gate of a call, apart from the one with this name."""
     gates = [gate for gate in gates_of(action) if gate.name != despite]
     blocked = first_blocker(action.finding, known.gate_context(action.finding), gates)
-    if blocked is not None and blocked.blocker in _LASTING:
+    if blocked is not None and blocked.blocker in _LONG_TERM_BLOCKERS:
         return replace(blocked, advice=refusal.without_refused_bypass(known, action, blocked.advice))
     if blocked is None or blocked.blocker is not BlockerKind.LAST_ATTEMPT_FAILED:
         return blocked

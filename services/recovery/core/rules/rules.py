@@ -117,16 +117,16 @@ OF_PRIMARY: Final = Table[Call](
          PRIMARY, NEW_PROCESS, [it.follows_other_cluster, it.is_out], do.advise_detachment),
     Rule(Row.RESTART_WITHOUT_SEMI_SYNC,
          "It has started writable without the wait of strict durability, so it is fenced, and then reopened with it.",
-         PRIMARY, NEW_PROCESS, [it.is_writable, it.has_lost_wait], do.fence),
+         PRIMARY, NEW_PROCESS, [it.is_writable, it.has_lost_semi_sync], do.fence),
     Rule(Row.WRITES_ARE_CLOSED,
          "It takes writes although you have closed them, so it is made read-only.",
          PRIMARY, RESPONDS, [it.is_closed, it.takes_writes], do.fence),
     Rule(Row.UNFINISHED_ROLLBACK,
          "A failed switchover or failover has left it read-only or with a channel, so that is undone.",
-         PRIMARY, SAME + UNCONFIRMED, [it.is_owed_writes, it.needs_reopening], do.reopen),
+         PRIMARY, SAME + UNCONFIRMED, [it.has_pending_rollback, it.needs_reopening], do.reopen),
     Rule(Row.FENCE_IN_FLIGHT,
          "It works, but a delayed statement of a failed recovery could still fence it, so that session is killed.",
-         PRIMARY, SAME, [it.is_owed_writes, it.is_ready], do.reopen),
+         PRIMARY, SAME, [it.has_pending_rollback, it.is_ready], do.reopen),
     Rule(Row.NO_REPLICA_ACKNOWLEDGES,
          "With `--degrade-after`, it commits without a replica once none has acknowledged for that long, or the last"
          " one is drained.",
@@ -177,7 +177,7 @@ REPAIRS: Final = Table[Call](
     Rule(Row.STOPPED_REPLICA,
          "It is started again after a restart, a lock wait timeout, a deadlock or its last connection attempt; not"
          " after another error, such as a duplicate key, or after you have stopped it.",
-         REPLICA, SAME, [it.has_passing_stop, it.may_be_started, it.can_resume], do.start_replication),
+         REPLICA, SAME, [it.has_transient_stop, it.may_be_started, it.can_resume], do.start_replication),
     Rule(Row.SOURCE_IS_BACK,
          "A replica would pause for long although its source has restarted, so its IO thread is restarted.",
          REPLICA, SAME, [it.has_missed_return, it.may_be_started, it.can_resume], do.reconnect),
@@ -285,7 +285,7 @@ NOTES: Final = Table[Note](
          REPLICA, RESPONDS, [it.has_replaced_source], Role.LEFT),
     Rule(Row.SOURCE_LACKS_LOGS,
          "An intermediate primary lacks the logs that a replica needs, so the replica is `left`.",
-         REPLICA, RESPONDS, [it.is_unserved, it.has_intermediate_source], Role.LEFT),
+         REPLICA, RESPONDS, [it.source_lacks_binlogs, it.has_intermediate_source], Role.LEFT),
     Rule(Row.REPLICA_IS_READ,
          "The record keeps the start time of a replica, and why its replication has stopped.",
          REPLICAS, RESPONDS, [], do.confirm),
@@ -300,7 +300,7 @@ NOTES: Final = Table[Note](
          PRIMARY, SAME, [it.has_outdated_record, it.is_ready], do.confirm),
     Rule(Row.ROLLBACK_IS_NEEDLESS,
          "A primary works although its rollback has failed, and primacy may not repeat that, so it is dropped.",
-         PRIMARY, SAME, [it.is_owed_writes, it.is_ready, it.cannot_be_reopened], do.confirm),
+         PRIMARY, SAME, [it.has_pending_rollback, it.is_ready, it.cannot_be_reopened], do.confirm),
 )
 """What the record learns from the readings. The other tables see these changes."""
 # fmt: on

@@ -13,7 +13,7 @@ from typing import Final
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.core.candidates.outcome import ReplicaSet, why_no_acknowledger
-from services.recovery.core.candidates.worst_case import Harm, levelled, weaknesses
+from services.recovery.core.candidates.worst_case import WeaknessKind, levelled, weaknesses
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.operations import Degrade, SetSemiSync
@@ -109,7 +109,7 @@ def failover_warnings(situation: Situation) -> tuple[str, ...]:
         altered(replica, semi_sync=SemiSync(priority=replica.semi_sync.priority)) for replica in replica_set.replicas
     ]
     harms = weaknesses(replace(replica_set, replicas=unset))
-    remedy = [_RECOMMENDATION] if any(weakness.harm is Harm.COMMITS_WAIT for weakness in harms) else []
+    remedy = [_RECOMMENDATION] if any(weakness.harm is WeaknessKind.COMMITS_WAIT for weakness in harms) else []
     return (*untested, *(weakness.text for weakness in harms), *remedy)
 
 

@@ -22,7 +22,7 @@ from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
 _GTIDS_IN_INNODB: Final = (8, 0, 17)
-_LONGEST_SET: Final = 200
+_MAX_SET: Final = 200
 """The last transactions of one server are consecutive."""
 
 
@@ -99,7 +99,7 @@ def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
     assert member.instance is not None
     assert cluster.primary is not None
     tail, kept = (parsed(member.instance.flavor, text) for text in (gtid_set, search.gtid_set))
-    if len(gtid_set) > _LONGEST_SET or not tail or kept is None or common(tail, kept):
+    if len(gtid_set) > _MAX_SET or not tail or kept is None or common(tail, kept):
         return "its agent has not named transactions that only it has"
     if member.instance.flavor is Flavor.MYSQL and _may_have(member.instance, gtid_set):  # MariaDB shows waiting ones.
         return f"it was seen to have committed some of {gtid_set}"

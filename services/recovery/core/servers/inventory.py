@@ -19,7 +19,7 @@ _WITHOUT_OWN_ROWS: Final = frozenset(
 """Engines that store nothing, or show the rows of other tables, files or servers."""
 _VOLATILE: Final = "MEMORY"
 """Every start empties its tables. The next access logs that, which on a replica is an errant transaction."""
-_MOST_NAMES: Final = 10
+_MAX_NAMES: Final = 10
 
 
 class Table(NamedTuple):
@@ -106,8 +106,8 @@ def why_not_cloned(engines: Mapping[Table, str]) -> str:
 
 
 def listed(names: Sequence[str]) -> str:
-    further = len(names) - _MOST_NAMES
-    return ", ".join(names[:_MOST_NAMES]) + (f" and {further} more" if further > 0 else "")
+    further = len(names) - _MAX_NAMES
+    return ", ".join(names[:_MAX_NAMES]) + (f" and {further} more" if further > 0 else "")
 
 
 def differences(copy: Inventory, donor: Inventory) -> list[Difference]:

@@ -16,7 +16,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
 
-LONGEST_POSITION: Final = 16_000
+MAX_POSITION: Final = 16_000
 """The most characters that consensus stores of a position in the record of a cluster."""
 
 
@@ -37,7 +37,7 @@ class StopCause(enum.Enum):
     """It has no channel or another error, an operator has stopped only its IO thread, or the cause is not known."""
 
 
-PASSING_CAUSES: Final = (StopCause.RESTART, StopCause.PASSING_ERROR)
+TRANSIENT_CAUSES: Final = (StopCause.RESTART, StopCause.PASSING_ERROR)
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,7 +22,7 @@ class ApplierCommand(Command):
     Attributes:
         target: The GTID set that it must have executed; empty: what the holder had received at the choice.
         keeps_up: The source is writable, and the replica must keep up with it.
-        lasting: The timeout restarts whenever a change was applied.
+        resets_on_progress: The timeout restarts whenever a change was applied.
         longest: Longest time to wait in any case; None = no limit.
         reports_slowness: The wait ends early, with a `SlowApplierResult`, if fewer flushes could shorten it.
     """
@@ -32,7 +32,7 @@ class ApplierCommand(Command):
     target: str = ""
     keeps_up: bool = False
     timeout: timedelta = timedelta(seconds=10)
-    lasting: bool = False
+    resets_on_progress: bool = False
     longest: timedelta | None = None
     reports_slowness: bool = False
 
@@ -47,8 +47,13 @@ class ApplierCommand(Command):
             candidate.received_gtid_set for candidate in recovery.candidates if candidate.instance == self.holder
         )
         # A failover waits as long as the applier makes progress; a healthy primary can just continue.
-        lasting = options.catch_up_timeout is None and recovery.kind is not RecoveryKind.SWITCHOVER
-        return replace(self, target=self.target or next(received, ""), timeout=context.apply_timeout, lasting=lasting)
+        resets_on_progress = options.catch_up_timeout is None and recovery.kind is not RecoveryKind.SWITCHOVER
+        return replace(
+            self,
+            target=self.target or next(received, ""),
+            timeout=context.apply_timeout,
+            resets_on_progress=resets_on_progress,
+        )
 
     def assume_applied(self, server: Instance, dry_run: DryRun) -> StepResult:
         """Return the result of a dry run in which the replica reaches its target."""

@@ -22,7 +22,7 @@ class RescueCommand(Command):
     """Let a replica fetch what only the files of the dead primary have, through a temporary channel.
 
     Attributes:
-        lasting: The timeout restarts whenever the replica has received or applied a change.
+        resets_on_progress: The timeout restarts whenever the replica has received or applied a change.
         offer: The response of the agent.
     """
 
@@ -33,7 +33,7 @@ class RescueCommand(Command):
 
     primary: Instance
     timeout: timedelta
-    lasting: bool = False
+    resets_on_progress: bool = False
     offer: LogOffer | None = None
 
     def ended(self, result: StepResult, now: datetime) -> Step:

@@ -367,7 +367,7 @@ def privileged_accounts(session: SqlSession) -> set[str]:
     return {str(row["account"]) for row in session.query(select)[0]}
 
 
-_MOST_EVENTS: Final = 1000
+_MAX_EVENTS: Final = 1000
 """More events than this mean that the server was writable, or would take too long to check."""
 _ENDS: Final = ("Rotate", "Stop")
 """The last event of a closed log."""
@@ -400,7 +400,7 @@ def changes_data(session: SqlSession, since: BinlogPosition, until: BinlogPositi
 
 def _events(session: SqlSession, file: str, since: BinlogPosition) -> Sequence[Row]:
     begin = f" FROM {since.position:d}" if file == since.file else ""
-    return session.query(f"SHOW BINLOG EVENTS IN {literal(file)}{begin} LIMIT {_MOST_EVENTS}")[0]
+    return session.query(f"SHOW BINLOG EVENTS IN {literal(file)}{begin} LIMIT {_MAX_EVENTS}")[0]
 
 
 def shows_change(events: Sequence[Row], upto: int | None = None) -> bool:
@@ -411,7 +411,7 @@ def shows_change(events: Sequence[Row], upto: int | None = None) -> bool:
         upto: Offset at which the check ends; None: the end of a closed log.
     """
     affected = [row for row in events if upto is None or int(row["Pos"]) < upto]
-    if len(affected) >= _MOST_EVENTS or not all(is_harmless(row) for row in affected):
+    if len(affected) >= _MAX_EVENTS or not all(is_harmless(row) for row in affected):
         return True
     if upto is None:
         return not affected or affected[-1]["Event_type"] not in _ENDS
@@ -533,7 +533,7 @@ _LOCK_PROBE: Final = "SET STATEMENT lock_wait_timeout = 0 FOR SELECT 1 FROM {tab
 the table and, if the table is not transactional, under `BACKUP STAGE BLOCK_COMMIT`."""
 _NOT_TRANSACTIONAL: Final = "mysql.help_topic"
 _TABLES_IN_USE: Final = "SHOW OPEN TABLES WHERE In_use > 0"
-_MOST_TABLES: Final = 100
+_MAX_TABLES: Final = 100
 """A dump locks all tables of a database, so a part of those in use shows it."""
 _EVENTS: Final = (
     "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS definer FROM information_schema.EVENTS"
@@ -650,7 +650,7 @@ def wrote_since_start(session: SqlSession) -> bool | None:
     return any(counts) if len(counts) == len(_CACHE_COUNTERS) else None
 
 
-_MOST_FILES: Final = 10
+_MAX_FILES: Final = 10
 """Each start and each rotation adds a file, and each file takes up to three round trips."""
 _STOP_EVENT_BYTES: Final = (23, 19)
 """With a checksum, and without one."""
@@ -667,7 +667,7 @@ def was_shut_down(session: SqlSession, server: Instance) -> bool | None:
     own = MysqlGtidSet.parse(server.executed_gtid_set).only_uuids([server.server_uuid])
     try:
         files = session.query("SHOW BINARY LOGS")[0] if own else ()
-        for file in reversed(files[-_MOST_FILES:]):
+        for file in reversed(files[-_MAX_FILES:]):
             if file is not files[-1] and _ends_with_stop(session, file):
                 return True
             head = session.query(f"SHOW BINLOG EVENTS IN {literal(str(file['Log_name']))} LIMIT 3")[0]
@@ -718,7 +718,7 @@ def is_locked(session: SqlSession, *, tables: bool = False) -> bool:
         with suppress(ValueError):
             probed.append(f"{identifier(str(row['Database']))}.{identifier(str(row['Table']))}")
     try:
-        session.query(*(_LOCK_PROBE.format(table=table) for table in probed[:_MOST_TABLES]))
+        session.query(*(_LOCK_PROBE.format(table=table) for table in probed[:_MAX_TABLES]))
     except (PrivilegeMissing, StatementFailed) as error:
         return error.number == LOCK_WAIT_TIMEOUT
     return False

@@ -11,7 +11,7 @@ from services.recovery.core.servers.inventory import Table
 from services.recovery.execute.mysql.connection import SqlSession
 from services.shared.mysql.dialect import SYSTEM_DATABASES, identifier, literal
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
-from services.shared.mysql.results import MOST_ROWS, Row
+from services.shared.mysql.results import MAX_ROWS, Row
 
 _TIMEOUT: Final = timedelta(minutes=1)
 _TABLES: Final = (
@@ -31,10 +31,10 @@ def table_engines(session: SqlSession, *, with_innodb: bool = True) -> dict[Tabl
 def _rows(session: SqlSession, condition: str) -> Iterator[Row]:
     after = ""
     while True:
-        select = _TABLES.format(condition=condition, after=literal(after), limit=MOST_ROWS)
+        select = _TABLES.format(condition=condition, after=literal(after), limit=MAX_ROWS)
         (page,) = session.query(select, within=_TIMEOUT)
         yield from page
-        if len(page) < MOST_ROWS or str(page[-1]["place"]) <= after:
+        if len(page) < MAX_ROWS or str(page[-1]["place"]) <= after:
             return
         after = str(page[-1]["place"])
 

@@ -313,7 +313,7 @@ class HookCaller:
         outcome = await self.call(call)
         if outcome.succeeded:
             return StepResult(command.step.number, StepState.DONE, outcome.text)
-        tries = f"attempt {call.attempt} of {call.hook.most_attempts}: " if call.hook.most_attempts > 1 else ""
+        tries = f"attempt {call.attempt} of {call.hook.max_attempts}: " if call.hook.max_attempts > 1 else ""
         return StepResult(command.step.number, StepState.FAILED, error=f"{tries}{outcome.text}")
 
     async def _call(self, call: HookCall) -> HookOutcome:

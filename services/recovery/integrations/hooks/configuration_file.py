@@ -15,7 +15,7 @@ from services.recovery.core.model.hooks import (
     DEFAULT_ATTEMPTS,
     DEFAULT_TIMEOUT,
     LONGEST,
-    MOST_ATTEMPTS,
+    MAX_ATTEMPTS,
     PLACEHOLDERS,
     Action,
     CallService,
@@ -111,8 +111,8 @@ def _hook(point: HookPoint, message: pb.Hook) -> Hook:
         raise _Wrong(("on_failure",), "nothing waits for a hook in the background, so it cannot abort anything")
     if message.attempts and on_failure is not OnFailure.RETRY:
         raise _Wrong(("attempts",), 'is allowed only with on_failure = "retry"')
-    if message.attempts > MOST_ATTEMPTS:
-        raise _Wrong(("attempts",), f"is more than {MOST_ATTEMPTS}")
+    if message.attempts > MAX_ATTEMPTS:
+        raise _Wrong(("attempts",), f"is more than {MAX_ATTEMPTS}")
     attempts = message.attempts or DEFAULT_ATTEMPTS
     check = _check(point, message) if message.check else None
     return Hook(point, message.name, _action(message), timeout, on_failure, message.background, attempts, check)

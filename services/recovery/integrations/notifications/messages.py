@@ -25,8 +25,8 @@ from services.shared.registry.items import moment
 from services.shared.topology.findings import code_for
 from services.shared.topology.key import InstanceKey
 
-_MOST_TITLES: Final = 20
-_LONGEST_GTID_SET: Final = 200
+_MAX_TITLES: Final = 20
+_MAX_GTID_SET: Final = 200
 BLOCKED_AFTER: Final = timedelta(seconds=10)
 """How long a recovery must be blocked before a message is sent: many blocks end within seconds."""
 RECENT: Final = timedelta(minutes=10)
@@ -303,7 +303,7 @@ def digest(notifications: Sequence[Notification]) -> Notification:
     if len(notifications) == 1:
         return notifications[0]
     worst_first = sorted(notifications, key=lambda notification: -notification.severity)
-    titles = tuple(notification.title for notification in worst_first[:_MOST_TITLES])
+    titles = tuple(notification.title for notification in worst_first[:_MAX_TITLES])
     further = len(notifications) - len(titles)
     clusters = {notification.cluster for notification in notifications}
     return Notification(
@@ -435,7 +435,7 @@ def _lost(recovery: Recovery) -> Facts:
         yield "Loss", "none"
     elif loss.state is LossState.BOUNDED:
         count = "some" if loss.transaction_count is None else f"up to {loss.transaction_count}"
-        yield "Loss", f"{count} transactions, {abbreviated(loss.gtid_set, _LONGEST_GTID_SET)}"
+        yield "Loss", f"{count} transactions, {abbreviated(loss.gtid_set, _MAX_GTID_SET)}"
     else:
         yield "Loss", f"not known: {loss.proof.rstrip('.')}"
 

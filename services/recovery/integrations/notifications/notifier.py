@@ -30,12 +30,12 @@ log = logging.getLogger(__name__)
 _TIMEOUT: Final = timedelta(seconds=30)
 _PAUSES_S: Final = (0.0, 5.0, 30.0, 120.0)
 """Pause before each attempt to send a message."""
-_MOST_WAITING: Final = 1_000
+_MAX_WAITING: Final = 1_000
 """Messages that wait for one target; further ones are only logged."""
-_MOST_SINGLE: Final = 5
+_MAX_SINGLE: Final = 5
 """More messages than this that wait for a target are sent as one: a lost data centre is many events."""
 _TYPES: Final = {Severity.INFO: "success", Severity.WARNING: "warning", Severity.CRITICAL: "failure"}
-_MOST_KNOWN: Final = 10_000
+_MAX_KNOWN: Final = 10_000
 """Events that are remembered, the latest ones."""
 _SAME: Final = timedelta(hours=1)
 """A problem that returns within this time counts as the same event."""
@@ -105,7 +105,7 @@ class Notifier:
 
     def _queue_of(self, target: Target) -> asyncio.Queue[Waiting]:
         if target not in self._waiting:
-            self._waiting[target] = asyncio.Queue(_MOST_WAITING)
+            self._waiting[target] = asyncio.Queue(_MAX_WAITING)
             self._target_added.set()
         return self._waiting[target]
 
@@ -113,7 +113,7 @@ class Notifier:
         """Return whether no message about an event was sent; it counts as sent from now on, as long as it lasts."""
         now, last_sent = utc_now(), self._sent_times.pop(key, None)
         self._sent_times[key] = now
-        if len(self._sent_times) > _MOST_KNOWN:
+        if len(self._sent_times) > _MAX_KNOWN:
             del self._sent_times[next(iter(self._sent_times))]
         return last_sent is None or last_sent < min(begin_time or now, now - _SAME)
 
@@ -147,7 +147,7 @@ class Notifier:
             queued = [await waiting.get()]
             while not waiting.empty():
                 queued.append(waiting.get_nowait())
-            for batch in [queued] if len(queued) > _MOST_SINGLE else [[item] for item in queued]:
+            for batch in [queued] if len(queued) > _MAX_SINGLE else [[item] for item in queued]:
                 await self._deliver(target, batch)
 
     async def _deliver(self, target: Target, batch: Sequence[Waiting]) -> None:

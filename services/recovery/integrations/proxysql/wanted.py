@@ -25,7 +25,7 @@ from services.recovery.integrations.proxysql.rows import (
 )
 from services.shared.registry.policy import Mode
 from services.shared.replication.data_age import DEFAULT_MAX_LAG, down_primary
-from services.shared.replication.readiness import verdict_on
+from services.shared.replication.readiness import readiness_of
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.instance import is_endpoint
 from services.shared.topology.key import InstanceKey
@@ -153,7 +153,7 @@ class WantedClusters:
         members = {server.key: server for server in snapshot.members(record.cluster_id)}
         primary = snapshot.known_as(record.endpoint)
         down = down_primary(members[primary], members.values()) if primary in members else None
-        fit = {key for key, member in members.items() if not verdict_on(member).why_no_reads(DEFAULT_MAX_LAG, down)}
+        fit = {key for key, member in members.items() if not readiness_of(member).why_no_reads(DEFAULT_MAX_LAG, down)}
         return fit | {primary} if primary in members and down is None else fit
 
     def _is_drain_abandoned(self, record: ClusterRecord) -> bool:

@@ -47,7 +47,7 @@ constant for which tests pass another value."""
 
 
 @dataclass(frozen=True, slots=True)
-class Mistake:
+class ConfigError:
     """A wrong setting; `place` is `FILE:LINE` or the name of a variable, and `key` may be empty."""
 
     place: str
@@ -61,7 +61,7 @@ class Mistake:
 class InvalidSettings(ValueError):
     """The settings have mistakes; the text has one line for each."""
 
-    def __init__(self, mistakes: Sequence[Mistake]) -> None:
+    def __init__(self, mistakes: Sequence[ConfigError]) -> None:
         super().__init__("\n".join(map(str, mistakes)))
         self.mistakes = mistakes
 
@@ -84,12 +84,12 @@ class ConfigFile:
             text = path.read_text(encoding="utf-8")
             return cls(path.absolute(), tomllib.loads(text), dict(_key_lines(text)))
         except OSError as error:
-            raise InvalidSettings([Mistake(str(path), "", f"cannot be read: {error.strerror}")]) from None
+            raise InvalidSettings([ConfigError(str(path), "", f"cannot be read: {error.strerror}")]) from None
         except ValueError as error:
             line = re.search(r"at line (\d+)", str(error))
             place = f"{path}:{line[1]}" if line else str(path)
             advice = '; text needs quotes: key = "text"' if str(error).startswith(("Invalid val", "Expected n")) else ""
-            raise InvalidSettings([Mistake(place, "", f"not valid TOML: {error}{advice}")]) from None
+            raise InvalidSettings([ConfigError(place, "", f"not valid TOML: {error}{advice}")]) from None
 
     def place(self, key: str) -> str:
         """Return `FILE:LINE` of a key, or of the innermost table around it."""
@@ -177,7 +177,7 @@ class Sources:
         self._file = ConfigFile.read(config_path(environ))
         self.given: dict[str, Given] = {}
         """The settings that have a value, by the name of their field."""
-        self.mistakes: list[Mistake] = []
+        self.mistakes: list[ConfigError] = []
         self._take_file()
         self._take_variables(environ, ALL_SERVICES, self._keys.keys() - self._own)
         self._take_variables(environ, _prefix(kind), self._keys)
@@ -193,7 +193,7 @@ class Sources:
         for key in sorted(values, key=lambda key: key.startswith(f"{service}.")):
             name, value = names.get(key), values[key]
             if name is None:
-                self.mistakes.append(Mistake(file.place(key), key, _unknown(key, self._suggested)))
+                self.mistakes.append(ConfigError(file.place(key), key, _unknown(key, self._suggested)))
                 continue
             if name.endswith(("_file", "_dir")) and isinstance(value, str):
                 value = file.path.parent / value
@@ -204,12 +204,12 @@ class Sources:
         ignored = tuple(f"{ALL_SERVICES}{table}_".upper() for table in self._ignored.intersection(_SHARED_TABLES))
         for variable in sorted(environ):
             if variable.startswith(prefix) and variable not in known and not variable.startswith(ignored):
-                self.mistakes.append(Mistake(variable, "", _unknown(variable, known)))
+                self.mistakes.append(ConfigError(variable, "", _unknown(variable, known)))
         source = _Variables(self._kind, env_prefix=prefix)
         source.env_vars = {variable.lower(): environ[variable] for variable in known & environ.keys()}
         self.given |= {name: Given(value, f"{prefix}{name}".upper()) for name, value in source().items()}
 
-    def mistake_of(self, error: ErrorDetails) -> Mistake:
+    def mistake_of(self, error: ErrorDetails) -> ConfigError:
         """Return an error of pydantic with its place; that of a rule about several settings is at the first of them."""
         problem = _PROBLEMS.get(error["type"], error["msg"].removeprefix("Value error, "))
         words = (word.replace(".", "_") for word in re.findall(r"\w+(?:\.\w+)?", problem))
@@ -218,11 +218,11 @@ class Sources:
             inner, problem = [*inner, *re.findall(r"\w+", path[1])], problem[path.end() :]
         given = self.given.get(str(name))
         if given is None:
-            return Mistake(str(self._file.path or ""), self._keys.get(str(name), ""), problem)
+            return ConfigError(str(self._file.path or ""), self._keys.get(str(name), ""), problem)
         if not given.key:
-            return Mistake(given.place, ".".join(map(str, inner)), problem)
+            return ConfigError(given.place, ".".join(map(str, inner)), problem)
         key = ".".join(map(str, (given.key, *inner)))
-        return Mistake(self._file.place(key), key if error["loc"] else "", problem)
+        return ConfigError(self._file.place(key), key if error["loc"] else "", problem)
 
 
 def _flattened(table: Mapping[str, Any], keys: Collection[str], prefix: str = "") -> Iterator[tuple[str, Any]]:

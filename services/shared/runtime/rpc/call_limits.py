@@ -29,15 +29,15 @@ from services.shared.runtime.security.roles import REQUIRED, Role
 
 log = logging.getLogger(__name__)
 
-LONGEST_REQUEST: Final = {Role.AGENT: 32 << 10, Role.VIEWER: 32 << 10, Role.OPERATOR: 512 << 10, Role.ADMIN: 512 << 10}
+MAX_REQUEST: Final = {Role.AGENT: 32 << 10, Role.VIEWER: 32 << 10, Role.OPERATOR: 512 << 10, Role.ADMIN: 512 << 10}
 """Maximum size in bytes; for nodes that of the server. The longest request of an operator lists 10,000 servers."""
-MOST_RUNNING: Final = 4
+MAX_RUNNING: Final = 4
 """Maximum number of calls of one viewer that run at the same time; further calls wait."""
-MOST_OPEN: Final = 128
+MAX_OPEN: Final = 128
 """Maximum number of calls of one viewer that run or wait, including open streams."""
 _REQUEST_STREAM: Final = 8
 """A stream of requests counts as that many calls, because each may keep a long message that is not yet complete."""
-MOST_PER_S: Final = 500
+MAX_PER_S: Final = 500
 """Maximum number of calls of one caller in a second, except nodes."""
 _OF_NODES: Final = 50
 """A call that only nodes may make counts as that many for others: these calls must not wait."""
@@ -47,7 +47,7 @@ nodes wait behind it: a flood could stop a failover."""
 ARRIVAL_S: Final = 10.0
 """How long a request may take to arrive, once it is its turn."""
 
-_LONGEST_ID: Final = 36
+_MAX_ID: Final = 36
 """Length of a UUID."""
 
 
@@ -58,7 +58,7 @@ class TooManyCalls(DomainError):
     caller: str
 
     def __str__(self) -> str:
-        return f"{self.caller} has {MOST_OPEN} open calls, or made {MOST_PER_S} in a second; end some, or wait"
+        return f"{self.caller} has {MAX_OPEN} open calls, or made {MAX_PER_S} in a second; end some, or wait"
 
 
 class Arrivals:
@@ -76,7 +76,7 @@ class Arrivals:
         self._second_ends = 0.0
         self._refused_until: dict[str, float] = {}
         self._waiting: Counter[str] = Counter()
-        self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(MOST_RUNNING))
+        self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(MAX_RUNNING))
 
     def handler(self, method: str, handler: Any, refuse: Callable[[Exception, Any], Awaitable[None]]) -> Any:
         """Return a handler for gRPC that identifies the caller before it receives the request.
@@ -134,7 +134,7 @@ class Arrivals:
             raise TooManyCalls(name)
         if stream is not None:
             return stream
-        if self._waiting[name] >= MOST_OPEN:
+        if self._waiting[name] >= MAX_OPEN:
             raise TooManyCalls(name)
         self._waiting[name] += 1
         try:
@@ -156,9 +156,9 @@ class Arrivals:
             self._arrived.clear()
             self._refused_until = {client: until for client, until in self._refused_until.items() if until > now}
         self._arrived[name] += weight
-        if self._arrived[name] > MOST_PER_S:
+        if self._arrived[name] > MAX_PER_S:
             if name not in self._refused_until:
-                log.warning("caller.disconnected", extra={"caller": name, "calls_per_second": MOST_PER_S})
+                log.warning("caller.disconnected", extra={"caller": name, "calls_per_second": MAX_PER_S})
             self._refused_until[name] = now + REFUSED_S
         return name in self._refused_until
 
@@ -174,7 +174,7 @@ class CallLimits(HandlerInterceptor):
 
     def __init__(self) -> None:
         self._open: Counter[str] = Counter()
-        self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(MOST_RUNNING))
+        self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(MAX_RUNNING))
 
     def wrap(self, handler: Any, method: str) -> Any:
         name, decode = behaviour_name(handler), handler.request_deserializer
@@ -217,7 +217,7 @@ class CallLimits(HandlerInterceptor):
 
     def _count(self, caller: Caller, calls: int) -> None:
         """Count a call until its task ends; raise `TooManyCalls` if the viewer has too many."""
-        if self._open[caller.name] + calls > MOST_OPEN:
+        if self._open[caller.name] + calls > MAX_OPEN:
             raise TooManyCalls(caller.name)
         self._open[caller.name] += calls
         at_end(lambda: self._end(caller.name, calls))
@@ -238,7 +238,7 @@ def at_end(act: Callable[[], None]) -> None:
 
 def _decoded(data: bytes, decode: Callable[[bytes], Any] | None, caller: Caller) -> Any:
     """Return a request; the log lines of its call name the recovery that it is about."""
-    longest = LONGEST_REQUEST.get(caller.role)
+    longest = MAX_REQUEST.get(caller.role)
     if longest is not None and len(data) > longest:
         problem = f"has {len(data)} bytes; the role {caller.role.name.lower()} may send {longest}"
         raise InvalidField("request", problem)
@@ -247,7 +247,7 @@ def _decoded(data: bytes, decode: Callable[[bytes], Any] | None, caller: Caller)
     except DecodeError:
         raise InvalidField("request", "is not a message of this method") from None
     recovery_id = getattr(request, "recovery_id", "")
-    if recovery_id and len(recovery_id) <= _LONGEST_ID:
+    if recovery_id and len(recovery_id) <= _MAX_ID:
         log_with(recovery_id=recovery_id)
     return request
 

@@ -57,7 +57,7 @@ _LOOK_S: Final = 1.0
 _CONNECTIONS: Final = 16
 """Number of connections of a `WideChannel`."""
 _FIRST_PAUSE_S: Final = 0.05
-_LONGEST_PAUSE_S: Final = 1.0
+_MAX_PAUSE_S: Final = 1.0
 """Pauses before a broken stream is reopened."""
 
 T = TypeVar("T")
@@ -317,4 +317,4 @@ async def resubscribe(
             problem = str(error)
         await lose(problem)
         await asyncio.sleep(pause_s)
-        pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+        pause_s = min(2 * pause_s, _MAX_PAUSE_S)

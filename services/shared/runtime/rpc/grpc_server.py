@@ -51,9 +51,9 @@ from services.shared.runtime.security.trust import CertificateRefused, TokenRefu
 
 log = logging.getLogger(__name__)
 
-_LONGEST_ANSWER: Final = 64 << 20
+_MAX_ANSWER: Final = 64 << 20
 """A snapshot of a fleet is one message: 1 KB per instance, more with long GTID sets."""
-_LONGEST_REQUEST: Final = 2 << 20
+_MAX_REQUEST: Final = 2 << 20
 """The largest request is a command of consensus with 1 MiB of data. Each call takes several times its size in
 memory."""
 STOP_GRACE_S: Final = 5.0
@@ -70,8 +70,8 @@ _REFUSALS: Final[ErrorTable] = {
 }
 _OPTIONS: Final = (
     ("grpc.so_reuseport", 0),  # A second process on the same port must fail instead of sharing it.
-    ("grpc.max_receive_message_length", _LONGEST_REQUEST),
-    ("grpc.max_send_message_length", _LONGEST_ANSWER),
+    ("grpc.max_receive_message_length", _MAX_REQUEST),
+    ("grpc.max_send_message_length", _MAX_ANSWER),
     # Per connection; further calls wait in the client. Thousands of calls that arrive at once on many connections delay
     # all communication of the process, also with other servers, until a leader loses its lease.
     ("grpc.max_concurrent_streams", 32),

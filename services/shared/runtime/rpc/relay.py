@@ -28,7 +28,7 @@ from services.shared.runtime.rpc.trust_source import TrustSource
 from services.shared.runtime.security.callers import PRESENTED_CALLER
 from services.shared.runtime.security.roles import REQUIRED, Role
 
-MOST_STREAMS: Final = 256
+MAX_STREAMS: Final = 256
 """Maximum number of relayed streams per process: half of what a wide channel carries before calls have to wait."""
 _PORT_ORDER: Final = ("discovery", "analysis", "recovery", "consensus")
 _PASSED_ON: Final = frozenset({NEVER[0], PRESENTED_CALLER, "traceparent", "tracestate"})
@@ -58,7 +58,7 @@ class TooManyStreams(DomainError):
     service: str
 
     def __str__(self) -> str:
-        return f"this port already relays {MOST_STREAMS} streams of {self.service}; connect to that service directly"
+        return f"this port already relays {MAX_STREAMS} streams of {self.service}; connect to that service directly"
 
 
 class _Upstream:
@@ -84,7 +84,7 @@ class _Upstream:
 
         async def stream(request: bytes, context: Any) -> AsyncIterator[bytes]:
             options = await self._admit(method, context, streaming=True)
-            if len(self._streams) >= MOST_STREAMS:
+            if len(self._streams) >= MAX_STREAMS:
                 raise TooManyStreams(self._name)
             call = self._stream_channel.unary_stream(method)(request, **options)
             self._streams.add(call)

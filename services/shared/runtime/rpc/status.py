@@ -16,25 +16,25 @@ from grpc_status import rpc_status
 from services.shared.runtime import errors
 from services.shared.runtime.rpc.health_server import HealthNameUnknown
 
-MOST_BYTES: Final = 4_096
+MAX_BYTES: Final = 4_096
 """Maximum size of a status. It is sent as metadata, of which clients accept 8 KB (Java) to 16 KB; beyond that, the
 call fails."""
-_MOST_TEXT_BYTES: Final = 800
-_MOST_FACT_BYTES: Final = 400
+_MAX_TEXT_BYTES: Final = 800
+_MAX_FACT_BYTES: Final = 400
 _PACKING: Final = 100
 """Overhead of a packed detail in bytes."""
 
 
-def shown(text: str, most_bytes: int = _MOST_TEXT_BYTES) -> str:
+def shown(text: str, max_bytes: int = _MAX_TEXT_BYTES) -> str:
     """Return a text from an untrusted source in a printable form.
 
     Control characters are escaped. A text that is too long is cut in the middle, because the end says what to do.
     """
-    half = most_bytes // 2
-    if len(text) > most_bytes:
+    half = max_bytes // 2
+    if len(text) > max_bytes:
         text = f"{text[:half]}…{text[-half:]}"
     plain = "".join(char if char.isprintable() or char == "\n" else _escaped(char) for char in text).encode()
-    if len(plain) > most_bytes:
+    if len(plain) > max_bytes:
         plain = plain[:half] + b"..." + plain[-half:]
     return plain.decode(errors="ignore")
 
@@ -115,11 +115,11 @@ def to_status(error: errors.DomainError, domain: str, table: ErrorTable) -> stat
         KeyError: There is no rule for this class: a programming error, which the interceptor reports as INTERNAL.
     """
     rule = rule_of(error, table)
-    facts = {name: shown(fact, _MOST_FACT_BYTES) for name, fact in error.facts().items()}
+    facts = {name: shown(fact, _MAX_FACT_BYTES) for name, fact in error.facts().items()}
     info = error_details_pb2.ErrorInfo(reason=rule.reason, domain=domain, metadata=facts)
     status = status_pb2.Status(code=rule.code.value[0], message=shown(str(error)))
     for detail in (info, *rule.details(error)):
-        _shorten(detail, MOST_BYTES - status.ByteSize())
+        _shorten(detail, MAX_BYTES - status.ByteSize())
         packed = any_pb2.Any()
         packed.Pack(detail)
         status.details.append(packed)

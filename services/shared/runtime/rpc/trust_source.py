@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 _REREAD_S: Final = 1.0
 """Minimum interval between two checks of the files."""
-_LONGEST_SILENCE: Final = timedelta(seconds=10)
+_MAX_SILENCE: Final = timedelta(seconds=10)
 
 
 class TrustSource:
@@ -100,7 +100,7 @@ class TrustFollower(TrustSource):
 
             def watch() -> AsyncGenerator[state_pb2.WatchTrustResponse, None]:
                 call = stub.WatchTrust(state_pb2.WatchTrustRequest(), wait_for_ready=True)
-                return follow(call, f"consensus at {self._endpoint}", _LONGEST_SILENCE)
+                return follow(call, f"consensus at {self._endpoint}", _MAX_SILENCE)
 
             try:
                 await resubscribe(watch, self._take, self._lose)

@@ -151,7 +151,7 @@ class Signer:
 
     def sign_agent(self, hosts: Sequence[str], key: PublicKey, now: datetime) -> bytes:
         """Return the certificate of an agent for the servers at some names and addresses."""
-        return self.sign(hosts[0][:_LONGEST_NAME], key, now, AGENT_LIFETIME, hosts, AGENT)
+        return self.sign(hosts[0][:_MAX_NAME], key, now, AGENT_LIFETIME, hosts, AGENT)
 
     def renew_agent(self, present: x509.Certificate, now: datetime) -> bytes:
         """Return a certificate for the same key and hosts."""
@@ -242,7 +242,7 @@ class NodeKeys:
 _NODE: Final = Grant(Role.NODE)
 ROUTER: Final = Grant(Role.ROUTER)
 AGENT: Final = Grant(Role.AGENT)
-_LONGEST_NAME: Final = 64
+_MAX_NAME: Final = 64
 """Of a common name, by RFC 5280."""
 
 

@@ -14,7 +14,7 @@ from primacy.recovery.v1.node_report_pb2 import NodeReport
 
 from lab.eventually import eventually
 from lab.nodes.registry_items import downtime_item
-from services.recovery.controller.loop import MOST_REPEATED
+from services.recovery.controller.loop import MAX_REPEATED
 from services.recovery.core.decision.notes import notes_of_publication
 from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, StopCause
@@ -35,7 +35,7 @@ from tests.support.recovery.topologies import NOW, READ, UNREADABLE, P, key, pri
 
 SERVERS: Final = 3_000
 STARTED: Final = 1_700_000_000
-MOST_CALLS: Final = 100_000
+MAX_CALLS: Final = 100_000
 """About 0.1 s, which is a third of the time for which the lease is known to be valid.
 
 The longest turn has about 43,000 calls. If decisions are not made in slices, it has 178,000.
@@ -130,14 +130,14 @@ async def test_cluster_fails_over_while_discovery_still_reads_the_others() -> No
 
 
 async def test_survey_of_a_node_that_is_behind_repeats_few_decisions() -> None:
-    large = LargeFleet.of(10 * MOST_REPEATED * PER_CLUSTER)
+    large = LargeFleet.of(10 * MAX_REPEATED * PER_CLUSTER)
     servers = [with_age(server, outdated=True) for server in large.snapshot.instances.values()]
     node = Node(FakeFleet(*servers))
     node.node_state.replace_topology(large.snapshot.with_instances(servers))
     await node.app._survey()
     first_count = node.app.decisions.count
     await node.app._survey()
-    assert (first_count, node.app.decisions.count - first_count) == (len(large.snapshot.clusters), MOST_REPEATED)
+    assert (first_count, node.app.decisions.count - first_count) == (len(large.snapshot.clusters), MAX_REPEATED)
 
 
 async def test_start_takes_one_log_entry_and_few_decisions_for_each_cluster() -> None:
@@ -151,7 +151,7 @@ async def test_start_takes_one_log_entry_and_few_decisions_for_each_cluster() ->
     async with running(node):
         await quiet(node)
         await monitor.refresh()
-        assert monitor.rehearsal_count == 0, "a rehearsal would be repeated after the publication"
+        assert monitor.dry_run_count == 0, "a rehearsal would be repeated after the publication"
         consensus.is_open.set()
         await eventually(lambda: len(consensus.primaries) == count, within=10)
         await quiet(node)
@@ -211,4 +211,4 @@ async def test_lost_data_center_is_recovered_while_the_loop_goes_on() -> None:
         await eventually(recovered, within=120)
         watching.cancel()
     assert len(findings) > SERVERS // 50, "a quarter of the primaries"
-    assert actions.call_count < MOST_CALLS
+    assert actions.call_count < MAX_CALLS

@@ -19,19 +19,19 @@ SEEN = ((1.0, "1-5"), (9.0, "1-6"), (18.0, "1-6"), (19.0, "1-6"))
 """When the applier was looked at, and what it had applied."""
 
 
-@pytest.mark.parametrize(("lasting", "left"), [(True, [10, 10, 1, 0]), (False, [9, 1, 0, 0])])
-def test_time_begins_anew_with_progress_only_where_it_may(lasting: bool, left: list[float]) -> None:
-    progress_deadline = ProgressDeadline(10, 0, lasting=lasting)
+@pytest.mark.parametrize(("resets_on_progress", "left"), [(True, [10, 10, 1, 0]), (False, [9, 1, 0, 0])])
+def test_time_begins_anew_with_progress_only_where_it_may(resets_on_progress: bool, left: list[float]) -> None:
+    progress_deadline = ProgressDeadline(10, 0, resets_on_progress=resets_on_progress)
     found = []
     for now, reached in SEEN:
         progress_deadline.note(reached, now)
         found.append(progress_deadline.left_s(now))
     assert found == left
-    assert progress_deadline.over == ("nothing was applied for 10 s" if lasting else "not within 10 s")
+    assert progress_deadline.over == ("nothing was applied for 10 s" if resets_on_progress else "not within 10 s")
 
 
 def test_progress_does_not_last_for_ever_where_another_replica_can_be_promoted() -> None:
-    progress_deadline = ProgressDeadline(10, 0, lasting=True, longest_s=15)
+    progress_deadline = ProgressDeadline(10, 0, resets_on_progress=True, max_s=15)
     left = []
     for now in (4, 8, 12, 16):
         progress_deadline.note(now, now)
@@ -41,7 +41,7 @@ def test_progress_does_not_last_for_ever_where_another_replica_can_be_promoted()
 
 
 def test_applier_that_gets_on_no_more_is_told_once() -> None:
-    progress_deadline = ProgressDeadline(10, 0, lasting=True)
+    progress_deadline = ProgressDeadline(10, 0, resets_on_progress=True)
     told = []
     for now, reached in ((0.5, "1-5"), (1.4, "1-6"), (2.3, "1-6"), (2.5, "1-6"), (9.0, "1-6")):
         progress_deadline.note(reached, now)
@@ -54,7 +54,7 @@ def test_successor_of_a_dead_primary_is_waited_for_as_long_as_it_gets_on() -> No
 
     def note(command: Command) -> None:
         if isinstance(command, ApplierCommand):
-            found.setdefault(command.step.kind, command.lasting)
+            found.setdefault(command.step.kind, command.resets_on_progress)
 
     machine, fleet = RecoveryMachine(recovery()), fleet_of_three()
     drive(machine, machine.start(fleet.snapshot(), NOW), Journal(machine.recovery), fleet, before=note)

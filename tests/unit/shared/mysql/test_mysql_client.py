@@ -15,7 +15,7 @@ import pytest
 
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.errors import AccessDenied, InvalidResponse, ServerTimeout
-from services.shared.mysql.results import MOST_ROWS, Columns
+from services.shared.mysql.results import MAX_ROWS, Columns
 from services.shared.topology.key import InstanceKey
 from tests.support.mysql_stand_in import mysql_stand_in, packet
 
@@ -112,7 +112,7 @@ def test_answer_without_end_is_not_read_to_its_end(ask: Callable[[MysqlConnectio
 def test_rows_without_end_are_not_read_to_their_end() -> None:
     with mysql_stand_in(lambda asked: [{"value": "1"}] * 30_000 if asked == "SELECT 1" else None) as server:
         connection = MysqlConnection.connect(server.key, SETTINGS)
-        with pytest.raises(InvalidResponse, match=f"more than {MOST_ROWS} rows"):
+        with pytest.raises(InvalidResponse, match=f"more than {MAX_ROWS} rows"):
             connection.read_each(Columns(), "SELECT 1")
 
 

@@ -292,7 +292,7 @@ def test_the_next_gtid_follows_the_highest_untagged_one(spans: str, number: int)
 
 
 def test_short_texts_are_dropped_long_before_they_fill_the_capacity() -> None:
-    cache = RecentTexts[int](100_000_000, per_character=4, most_entries=10)
+    cache = RecentTexts[int](100_000_000, per_character=4, max_entries=10)
     cache.put(B, 0)
     for number in range(100):
         cache.put(f"{A}:1-{number}", number)

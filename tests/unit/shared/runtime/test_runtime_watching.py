@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from services.shared.runtime.errors import WatcherTooSlow
-from services.shared.runtime.watching import MOST_MERGED, WatchEnded, Watcher, Watchers
+from services.shared.runtime.watching import MAX_MERGED, WatchEnded, Watcher, Watchers
 
 LIMIT = 3
 
@@ -72,7 +72,7 @@ async def test_slow_watcher_gets_merged_changes_and_one_that_reads_nothing_is_dr
     for revision in range(8):
         watcher.offer(str(revision))
     assert [await watcher.next(1), await watcher.next(1)] == ["0123456", "7"]
-    for _ in range(LIMIT * (MOST_MERGED + 1)):
+    for _ in range(LIMIT * (MAX_MERGED + 1)):
         watcher.offer("x")
     with pytest.raises(WatcherTooSlow):
         await watcher.next(1)

@@ -27,11 +27,11 @@ from services.recovery.core.procedures.planned_work.moves import (
     Change,
     CloseSessions,
     Copy,
+    JobContext,
     Move,
     Store,
     Switchover,
     Waiting,
-    Workplace,
 )
 from services.recovery.core.procedures.planned_work.upgrades import login_warnings, require_logins
 from services.recovery.core.procedures.switchover import plan_switchover
@@ -87,7 +87,7 @@ class DrainTerms:
 # Out of service.
 
 
-def drain(place: Workplace, endpoints: Sequence[InstanceKey], terms: DrainTerms) -> Move | None:
+def drain(place: JobContext, endpoints: Sequence[InstanceKey], terms: DrainTerms) -> Move | None:
     """Return the next move that takes servers of one cluster out of service."""
     servers, end_time = [place.server(endpoint) for endpoint in endpoints], place.now + terms.downtime
     if new := [server for server in servers if place.drain_of(server.key) is None]:
@@ -118,7 +118,7 @@ def drain(place: Workplace, endpoints: Sequence[InstanceKey], terms: DrainTerms)
     return next((move for entry in drains if (move := _close(place, entry))), None)
 
 
-def plan_drain(place: Workplace, keys: Collection[InstanceKey], successor: InstanceKey | None) -> list[str]:
+def plan_drain(place: JobContext, keys: Collection[InstanceKey], successor: InstanceKey | None) -> list[str]:
     """Return the effects of draining further servers."""
     primary, leaving = place.primary, {*place.cluster.drained, *keys}
     if primary.group is not None:
@@ -137,7 +137,7 @@ def plan_drain(place: Workplace, keys: Collection[InstanceKey], successor: Insta
     return [*effects, *_single_copy(place, keys)]
 
 
-def _single_copy(place: Workplace, keys: Collection[InstanceKey]) -> tuple[str, ...]:
+def _single_copy(place: JobContext, keys: Collection[InstanceKey]) -> tuple[str, ...]:
     """Warn if commits wait for a replica now, and no replica would acknowledge them without these servers."""
     leaving, waits = {*place.cluster.drained, *keys}, place.primary.semi_sync
     copies = {place.primary.key, *(replica.key for replica in replicas_in_service(place.situation))}
@@ -149,7 +149,7 @@ def _single_copy(place: Workplace, keys: Collection[InstanceKey]) -> tuple[str, 
     return (warning,)
 
 
-def _errant(place: Workplace, server: Instance) -> tuple[str, ...]:
+def _errant(place: JobContext, server: Instance) -> tuple[str, ...]:
     """Warn of transactions that would be lost if a drained server were reinstalled or switched off."""
     key = server.key
     if not instance_of(place.discovered, key).errant_gtid_set and place.role_of(server) is not Role.DIVERGED:
@@ -157,25 +157,25 @@ def _errant(place: Workplace, server: Instance) -> tuple[str, ...]:
     return (f"warning: {key} has transactions that the primary lacks; {advised.export_errant(key).text} saves them",)
 
 
-def _entry(place: Workplace, server: Instance, leaving: Collection[InstanceKey], terms: DrainTerms) -> DrainedServer:
+def _entry(place: JobContext, server: Instance, leaving: Collection[InstanceKey], terms: DrainTerms) -> DrainedServer:
     replicas = tuple(replica.key for replica in _served_by(place, server, leaving))
     end_time = place.now + terms.downtime
     return DrainedServer(server.key, terms.owner, terms.reason, place.now, end_time, server.process, "", replicas)
 
 
-def _served_by(place: Workplace, server: Instance, leaving: Collection[InstanceKey]) -> list[Instance]:
+def _served_by(place: JobContext, server: Instance, leaving: Collection[InstanceKey]) -> list[Instance]:
     """Return the replicas in service that depend on a server other than the primary."""
     excluded = {place.primary.key, *place.cluster.drained, *leaving}
     replicas = place.situation.snapshot.direct_replicas(server.key) if server.key != place.primary.key else ()
     return [replica for replica in replicas if replica.key not in excluded and replica.reading.last_check_valid]
 
 
-def _source_in_service(place: Workplace, server: Instance) -> InstanceKey:
+def _source_in_service(place: JobContext, server: Instance) -> InstanceKey:
     sources = (place.server(source) for source in server.sources if place.drain_of(source) is None)
     return next((source.key for source in sources if source.reading.last_check_valid), place.primary.key)
 
 
-def _hand_over(place: Workplace, entry: DrainedServer, terms: DrainTerms) -> Move:
+def _hand_over(place: JobContext, entry: DrainedServer, terms: DrainTerms) -> Move:
     """Start one switchover. If that is impossible or fails, the primary stays in service."""
     attempt = place.ended(entry.recovery_id)
     try:
@@ -189,7 +189,7 @@ def _hand_over(place: Workplace, entry: DrainedServer, terms: DrainTerms) -> Mov
     return Switchover(successor, entry, terms.force)
 
 
-def _successor(place: Workplace, leaving: Collection[InstanceKey], named: InstanceKey | None) -> InstanceKey:
+def _successor(place: JobContext, leaving: Collection[InstanceKey], named: InstanceKey | None) -> InstanceKey:
     """Return the best replica that can replace the primary, and then keeps the durability without some servers."""
     cluster = place.cluster.with_drained(leaving)
     situation = replace(place.situation, kind=RecoveryKind.SWITCHOVER, cluster=cluster, any_target=True)
@@ -206,7 +206,7 @@ def _successor(place: Workplace, leaving: Collection[InstanceKey], named: Instan
     raise WorkRefused(f"{place.primary.key} is the primary, and cannot be drained: {reasons[0]}")
 
 
-def _shortage(place: Workplace, primary: Instance, leaving: Collection[InstanceKey]) -> str:
+def _shortage(place: JobContext, primary: Instance, leaving: Collection[InstanceKey]) -> str:
     """Return why the present or the next primary could not keep the durability without some servers; else empty."""
     situation, waits, durability = place.situation, place.primary.semi_sync, enforced(place.situation)
     replicas, needed = situation.direct_replicas, waits.wait_for_replica_count or 1
@@ -226,7 +226,7 @@ def _shortage(place: Workplace, primary: Instance, leaving: Collection[InstanceK
     return f"commits on {primary.key} wait for {needed} of its replicas, and {staying} would acknowledge; {remedy}"
 
 
-def _commits_alone(place: Workplace, primary: Instance, leaving: Collection[InstanceKey]) -> bool:
+def _commits_alone(place: JobContext, primary: Instance, leaving: Collection[InstanceKey]) -> bool:
     """Return whether the durability lets a primary commit while its last acknowledging replica is drained."""
     situation = replace(place.situation, cluster=place.cluster.with_drained(leaving))
     if (durability := enforced(situation)) is None:  # Its settings are the operator's, so only its timeout helps.
@@ -236,7 +236,7 @@ def _commits_alone(place: Workplace, primary: Instance, leaving: Collection[Inst
     return is_allowed and place.is_reconciled
 
 
-def _how_to_commit_alone(place: Workplace) -> str:
+def _how_to_commit_alone(place: JobContext) -> str:
     if not place.is_reconciled:
         return "end the pause, the downtime or the mode that keeps primacy from ending that wait"
     policy, cluster_id = place.situation.policy, place.record.cluster_id
@@ -246,7 +246,7 @@ def _how_to_commit_alone(place: Workplace) -> str:
     return f"let commits continue without one: {request.text}"
 
 
-def _in_use(place: Workplace, drains: Sequence[DrainedServer]) -> Iterator[Waiting]:
+def _in_use(place: JobContext, drains: Sequence[DrainedServer]) -> Iterator[Waiting]:
     """Yield why drained replicas must not be stopped yet."""
     situation, primary = place.situation, place.primary
     for entry in drains:
@@ -266,14 +266,14 @@ def _in_use(place: Workplace, drains: Sequence[DrainedServer]) -> Iterator[Waiti
             yield Waiting(f"readers are leaving {server.key}")
 
 
-def _is_released(place: Workplace) -> bool:
+def _is_released(place: JobContext) -> bool:
     """Return whether the primary waits for no replica on purpose. Its replicas then keep their settings."""
     goal = desired(place.situation, place.primary, place.primary)
     is_intended = place.cluster.is_degraded or (goal is not None and goal.source is False)
     return is_intended and not place.primary.semi_sync.source_enabled
 
 
-def _close(place: Workplace, entry: DrainedServer) -> Move | None:
+def _close(place: JobContext, entry: DrainedServer) -> Move | None:
     """Return the next move until the sessions of a drained server were closed once. A router cannot move a session."""
     server, attempt = place.server(entry.endpoint), place.ended(entry.recovery_id)
     if entry.clients_left or entry.joining or not server.reading.last_check_valid:
@@ -293,7 +293,7 @@ def _close(place: Workplace, entry: DrainedServer) -> Move | None:
     return Store(place.work.with_drained(replace(entry, recovery_id="")), refusal=refusal)
 
 
-def _is_reconciled(place: Workplace, server: Instance) -> bool:
+def _is_reconciled(place: JobContext, server: Instance) -> bool:
     is_excluded = server.key in place.cluster.hands_off or (server.downtime and not server.downtime.is_drain)
     return place.is_reconciled and bool(server.sources) and not is_excluded
 
@@ -302,7 +302,7 @@ def _is_reconciled(place: Workplace, server: Instance) -> bool:
 
 
 def undrain(
-    place: Workplace, endpoints: Sequence[InstanceKey], owner: str, *, await_restart: bool = False, force: bool = False
+    place: JobContext, endpoints: Sequence[InstanceKey], owner: str, *, await_restart: bool = False, force: bool = False
 ) -> Move | None:
     """Return the next move that returns servers of one cluster to service; one that waits does not delay the others."""
     waits: list[Move] = []
@@ -318,7 +318,7 @@ def undrain(
     return next(iter(waits), None)
 
 
-def _return(place: Workplace, entry: DrainedServer, owner: str, *, await_restart: bool) -> Move | None:
+def _return(place: JobContext, entry: DrainedServer, owner: str, *, await_restart: bool) -> Move | None:
     server = place.server(entry.endpoint)
     known = instance_of(place.discovered, server.key)
     if silent := silence(server):
@@ -355,7 +355,7 @@ def _return(place: Workplace, entry: DrainedServer, owner: str, *, await_restart
     return None
 
 
-def _replicate(place: Workplace, server: Instance, owner: str) -> Move | None:
+def _replicate(place: JobContext, server: Instance, owner: str) -> Move | None:
     """Return the next move until a server that responds is a replica that has caught up."""
     role, key = place.role_of(server), server.key
     broken = (channel for channel in server.channels if channel.sql_errno or channel.io_errno in BINLOG_UNAVAILABLE)
@@ -388,11 +388,11 @@ def _replicate(place: Workplace, server: Instance, owner: str) -> Move | None:
     return None
 
 
-def _blocker(place: Workplace, key: InstanceKey) -> str:
+def _blocker(place: JobContext, key: InstanceKey) -> str:
     return f": {place.blockers[key]}" if key in place.blockers else ""
 
 
-def _has_caught_up(place: Workplace, replica: Instance, channel: ReplicationChannel) -> bool:
+def _has_caught_up(place: JobContext, replica: Instance, channel: ReplicationChannel) -> bool:
     """Return whether a replica has reached a recent position of its source. Its lag omits what it has not received."""
     mark, lag = place.marks.get(channel.source), lag_of(replica, channel.source)
     if not channel.sql_delay and (lag is None or lag > _CAUGHT_UP):
@@ -406,7 +406,7 @@ def _has_caught_up(place: Workplace, replica: Instance, channel: ReplicationChan
     return position is not None and mark.binlog_position is not None and not mark.binlog_position.follows(position)
 
 
-def unprotected(place: Workplace) -> Waiting | None:
+def unprotected(place: JobContext) -> Waiting | None:
     """Return a wait for a replica in service that is about to acknowledge commits, as one does that has returned."""
     for replica in place.situation.direct_replicas:
         goal = desired(place.situation, place.primary, replica)
@@ -417,7 +417,7 @@ def unprotected(place: Workplace) -> Waiting | None:
     return _await_protection(place)
 
 
-def _await_protection(place: Workplace) -> Waiting | None:
+def _await_protection(place: JobContext) -> Waiting | None:
     """Return a wait until a primary that has committed alone waits for a replica again, and analysis shows that."""
     primary, durability = place.primary, enforced(place.situation)
     if len(replicas_in_service(place.situation)) < (primary.semi_sync.wait_for_replica_count or 1):
@@ -450,7 +450,7 @@ def require_source(primary: Instance) -> None:
         )
 
 
-def as_prepared(place: Workplace, endpoint: InstanceKey, version: str) -> Instance:
+def as_prepared(place: JobContext, endpoint: InstanceKey, version: str) -> Instance:
     """Return a blank server as it will be once it has the accounts and the settings of a replica."""
     primary = place.primary
     return Instance(
@@ -479,7 +479,7 @@ def single_server(members: Sequence[Instance]) -> Instance:
     return first
 
 
-def is_in_service(place: Workplace, endpoint: InstanceKey) -> bool:
+def is_in_service(place: JobContext, endpoint: InstanceKey) -> bool:
     """Return whether a server that is to be added is a member already. One that has data of its own is refused."""
     server, entry = place.server(endpoint), place.drain_of(endpoint)
     is_ours = server.cluster_id == place.record.cluster_id and server.reading.last_check_valid
@@ -491,7 +491,7 @@ def is_in_service(place: Workplace, endpoint: InstanceKey) -> bool:
     raise WorkRefused(f"{server.key} belongs to {place.record.alias} already, and is not in service", remedy)
 
 
-def join(place: Workplace, endpoint: InstanceKey, site: str, owner: str) -> Move | None:
+def join(place: JobContext, endpoint: InstanceKey, site: str, owner: str) -> Move | None:
     """Return the next move that makes a blank server a replica. It is drained meanwhile, so it raises no alarm.
 
     Args:
@@ -517,13 +517,13 @@ def join(place: Workplace, endpoint: InstanceKey, site: str, owner: str) -> Move
     return Copy(entry)
 
 
-def why_site_is_needed(place: Workplace, site: str) -> str:
+def why_site_is_needed(place: JobContext, site: str) -> str:
     """Return the refusal of a new server without a site in a cluster that has sites; otherwise nothing."""
     sites = sorted({member.data_center for member in place.situation.servers} - {""})
     return f"name its site with --site; the cluster has {', '.join(sites)}" if sites and not site else ""
 
 
-def detach(place: Workplace, endpoint: InstanceKey, terms: DrainTerms) -> Move | None:
+def detach(place: JobContext, endpoint: InstanceKey, terms: DrainTerms) -> Move | None:
     """Return the next move until a server can be forgotten: it is drained, and replicates from no member."""
     if move := drain(place, [endpoint], terms):
         return move

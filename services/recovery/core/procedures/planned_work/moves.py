@@ -26,7 +26,7 @@ from services.shared.topology.snapshot import TopologySnapshot
 
 
 @dataclass(frozen=True, slots=True)
-class Workplace:
+class JobContext:
     """A cluster without an open recovery.
 
     Attributes:

@@ -18,7 +18,7 @@ from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.planned_work import Roll
 from services.recovery.core.procedures.planned_work import upgrades
 from services.recovery.core.procedures.planned_work.drains import DrainTerms, drain, plan_drain, undrain, unprotected
-from services.recovery.core.procedures.planned_work.moves import Move, Store, Waiting, Workplace
+from services.recovery.core.procedures.planned_work.moves import JobContext, Move, Store, Waiting
 from services.recovery.core.servers.inventory import Table, listed, volatile_tables
 from services.recovery.core.servers.record import StopCause
 from services.shared.registry.items import moment
@@ -43,7 +43,7 @@ class RollTerms:
     ignored_options: frozenset[str] = frozenset()
 
 
-def roll(place: Workplace, terms: RollTerms) -> Move | None:
+def roll(place: JobContext, terms: RollTerms) -> Move | None:
     """Return the next move; None: the current server is ready for its work, or the roll is paused or complete."""
     state = place.work.roll
     if state is None or state.client_id != terms.client_id:
@@ -76,7 +76,7 @@ def roll(place: Workplace, terms: RollTerms) -> Move | None:
     return drain(place, [members[0].key], terms.drain)
 
 
-def _not_restarted(place: Workplace, endpoint: InstanceKey) -> tuple[str, ...]:
+def _not_restarted(place: JobContext, endpoint: InstanceKey) -> tuple[str, ...]:
     """Warn if the work has ended without a restart: one that follows later would overlap the next drain."""
     server, entry = place.server(endpoint), place.drain_of(endpoint)
     if entry is None or not server.reading.last_check_valid or server.process != entry.process:
@@ -84,7 +84,7 @@ def _not_restarted(place: Workplace, endpoint: InstanceKey) -> tuple[str, ...]:
     return (f"warning: {endpoint} has not restarted; if your command restarts it later, use --await-restart",)
 
 
-def _finish(place: Workplace, state: Roll, server: Instance) -> Move:
+def _finish(place: JobContext, state: Roll, server: Instance) -> Move:
     """Record that the current server has returned."""
     assert state.current is not None
     if upgrades.is_older(place.primary, server) and (move := upgrades.inspect(place, [server, place.primary])):
@@ -95,7 +95,7 @@ def _finish(place: Workplace, state: Roll, server: Instance) -> Move:
     return replace(store, effects=tuple(upgrades.changed_behavior(place, server)))
 
 
-def _compare(place: Workplace, remaining: Sequence[Instance], terms: RollTerms) -> Move | None:
+def _compare(place: JobContext, remaining: Sequence[Instance], terms: RollTerms) -> Move | None:
     """Refuse if the finished servers lack what the others need. Accounts may have changed since they returned."""
     assert place.work.roll is not None
     for server in map(place.server, place.work.roll.finished):
@@ -106,7 +106,7 @@ def _compare(place: Workplace, remaining: Sequence[Instance], terms: RollTerms) 
     return None
 
 
-def _soak(place: Workplace, state: Roll, duration: timedelta) -> Move | None:
+def _soak(place: JobContext, state: Roll, duration: timedelta) -> Move | None:
     """Wait while the last server that has returned is watched. A restart is too short for an alarm, but stops it."""
     if not duration or state.return_time is None:
         return None
@@ -118,11 +118,11 @@ def _soak(place: Workplace, state: Roll, duration: timedelta) -> Move | None:
     return Waiting(f"{server.key} soaks until {moment(end_time)}") if place.now < end_time else None
 
 
-def _store(place: Workplace, state: Roll, current: InstanceKey | None) -> Store:
+def _store(place: JobContext, state: Roll, current: InstanceKey | None) -> Store:
     return Store(replace(place.work, roll=replace(state, current=current, serviced=False)))
 
 
-def begin(place: Workplace, terms: RollTerms) -> Store:
+def begin(place: JobContext, terms: RollTerms) -> Store:
     """Return the record of a new roll, or of an unfinished one with its new client."""
     state, name = place.work.roll, place.record.alias
     if state is not None and state.remaining:
@@ -160,7 +160,7 @@ def restart_warnings(engines: Mapping[Table, str]) -> list[str]:
     ]
 
 
-def _failover_warnings(place: Workplace) -> list[str]:
+def _failover_warnings(place: JobContext) -> list[str]:
     """Warn if a primary that fails during the roll would not be replaced. Each restart prolongs a hold."""
     return [
         "; ".join(filter(None, (f"warning: {cause.evidence}", cause.advice.text)))
@@ -170,18 +170,18 @@ def _failover_warnings(place: Workplace) -> list[str]:
     ]
 
 
-def _is_excused(place: Workplace, server: Instance) -> bool:
+def _is_excused(place: JobContext, server: Instance) -> bool:
     is_down = server.downtime is not None and not (server.reading.last_check_valid and server.replicating)
     return server.key != place.primary.key and (is_down or place.drain_of(server.key) is not None)
 
 
-def _in_order(place: Workplace, servers: Iterable[Instance]) -> list[Instance]:
+def _in_order(place: JobContext, servers: Iterable[Instance]) -> list[Instance]:
     """Return the members among servers, each before its source: a replica must not have a lower version."""
     members = (server for server in servers if server.cluster_id == place.record.cluster_id)
     return sorted(members, key=lambda server: (server.key == place.primary.key, -(server.depth or 0), server.key))
 
 
-def _require_health(place: Workplace) -> Waiting | None:
+def _require_health(place: JobContext) -> Waiting | None:
     """Refuse while the cluster has a problem that no operator has accepted; wait for one that may still pass."""
     if wait := next(filter(None, map(place.injection_wait, place.situation.servers)), None):
         return wait

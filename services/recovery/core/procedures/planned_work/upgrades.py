@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from services.recovery.core.model.errors import WorkRefused
-from services.recovery.core.procedures.planned_work.moves import Inspect, Waiting, Workplace
+from services.recovery.core.procedures.planned_work.moves import Inspect, JobContext, Waiting
 from services.shared.mysql.auth_plugins import AuthPlugin, missing_plugins, plugin_remedy
 from services.shared.topology.instance import Instance
 
@@ -31,7 +31,7 @@ _MANAGED: Final = "rpl_semi_sync_"
 """These exist only while their plugin is loaded, which depends on the role."""
 
 
-def inspect(place: Workplace, servers: Sequence[Instance]) -> Inspect | Waiting | None:
+def inspect(place: JobContext, servers: Sequence[Instance]) -> Inspect | Waiting | None:
     """Return the next move until `place.software` has all these servers."""
     keys = list(dict.fromkeys(server.key for server in servers))
     if unread := tuple(key for key in keys if key not in place.software):
@@ -40,7 +40,7 @@ def inspect(place: Workplace, servers: Sequence[Instance]) -> Inspect | Waiting 
     return next((Waiting(f"the accounts and options of {key} could not be read") for key in failed), None)
 
 
-def require_logins(place: Workplace, server: Instance, outcome: str) -> Inspect | Waiting | None:
+def require_logins(place: JobContext, server: Instance, outcome: str) -> Inspect | Waiting | None:
     """Refuse, with a text that starts with `outcome`, if accounts of the primary do not work on a newer series."""
     primary = place.primary
     if server.key == primary.key or not primary.reading.last_check_valid:
@@ -57,7 +57,7 @@ def require_logins(place: Workplace, server: Instance, outcome: str) -> Inspect 
     return None
 
 
-def login_warnings(place: Workplace, server: Instance) -> list[str]:
+def login_warnings(place: JobContext, server: Instance) -> list[str]:
     """Return a warning for each plugin that an inspected server lacks. It may never have had it, such as PAM."""
     return [
         f"warning: {plugin.named_accounts} cannot log in to {server.key}, because {plugin.name} is not active there"
@@ -65,13 +65,13 @@ def login_warnings(place: Workplace, server: Instance) -> list[str]:
     ]
 
 
-def _missing_plugins(place: Workplace, server: Instance) -> list[AuthPlugin]:
+def _missing_plugins(place: JobContext, server: Instance) -> list[AuthPlugin]:
     own, of_primary = place.software.get(server.key), place.software.get(place.primary.key)
     return [] if own is None or of_primary is None else missing_plugins(own.auth_plugins, of_primary.auth_plugins)
 
 
 def require_options(
-    place: Workplace, upgraded: Instance, remaining: Sequence[Instance], ignored: Collection[str]
+    place: JobContext, upgraded: Instance, remaining: Sequence[Instance], ignored: Collection[str]
 ) -> Inspect | Waiting | None:
     """Refuse if a server that is still to be upgraded has options with which the new version may not start."""
     older = [server for server in remaining if is_older(server, upgraded)]
@@ -94,7 +94,7 @@ def require_options(
     return None
 
 
-def changed_behavior(place: Workplace, upgraded: Instance) -> list[str]:
+def changed_behavior(place: JobContext, upgraded: Instance) -> list[str]:
     """Return a warning for each setting that applications will notice when an upgraded server becomes the primary."""
     new, old = place.software.get(upgraded.key), place.software.get(place.primary.key)
     if new is None or old is None or not is_older(place.primary, upgraded):

@@ -4,7 +4,7 @@ from datetime import datetime
 
 import pytest
 
-from services.discovery.core.detectors.semi_sync_waits import MOST_PENDING, SemiSyncWaits
+from services.discovery.core.detectors.semi_sync_waits import MAX_PENDING, SemiSyncWaits
 from services.discovery.core.probes.replica_reports import Rows
 from services.shared.mysql.dialect import flavor_of
 from services.shared.topology.instance import Instance
@@ -80,10 +80,10 @@ def test_no_commit_waits_after_a_fallback() -> None:
 def test_only_recent_probes_are_kept_while_their_commits_wait() -> None:
     waits = SemiSyncWaits()
     probe(waits, 0, 0, 0)
-    for second in range(1, MOST_PENDING + 2):
+    for second in range(1, MAX_PENDING + 2):
         probe(waits, second, 0, second)
     assert probe(waits, 500, 1, 500) == at(0)
-    assert probe(waits, 501, MOST_PENDING, 500) == at(MOST_PENDING)
+    assert probe(waits, 501, MAX_PENDING, 500) == at(MAX_PENDING)
 
 
 def test_nothing_is_known_of_another_server_at_the_same_address() -> None:

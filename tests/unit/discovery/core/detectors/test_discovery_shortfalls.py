@@ -11,7 +11,7 @@ import pytest
 from services.discovery.core.detectors.shortfalls import ClusterComparison
 from services.discovery.core.detectors.standstill import Standstills
 from services.discovery.core.probes.profile import Account, Profile
-from services.shared.replication.readiness import EFFECTS, Flaw
+from services.shared.replication.readiness import EFFECTS, FailedCheck
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -40,7 +40,7 @@ def compared(comparison: ClusterComparison, own: Profile) -> tuple[Shortfall, ..
 
 
 def test_every_reason_has_an_effect() -> None:
-    assert set(EFFECTS) == {*Flaw, *Lack}
+    assert set(EFFECTS) == {*FailedCheck, *Lack}
 
 
 def test_account_is_missing_only_once_its_creation_would_have_been_applied() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from services.discovery.core.clusters.membership import mariadb_server_uuid
 from services.discovery.core.probes.observe import ProbeRows, group_state, observe
-from services.discovery.core.probes.replica_reports import MOST_IDLE, MOST_REPLICAS, reported_replicas
+from services.discovery.core.probes.replica_reports import MAX_IDLE, MAX_REPLICAS, reported_replicas
 from services.discovery.core.probes.statements import select_dynamic, select_static
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.read_only import parse_switch, read_only_of
@@ -121,7 +121,7 @@ def test_replicas_are_found(rows: list[dict[str, Any]], threads: list[str], foun
 def test_server_that_reports_any_number_of_replicas_is_believed_some(host: str) -> None:
     rows = [{"Server_Id": number, "Host": host, "Port": number} for number in range(1, 20_000)]
     clients = [{"client": f"10.1.{number // 250}.{number % 250}:1"} for number in range(20_000)]
-    assert len(reported_replicas(key("a"), rows, clients)) == MOST_REPLICAS
+    assert len(reported_replicas(key("a"), rows, clients)) == MAX_REPLICAS
 
 
 def test_registered_replicas_that_read_no_binary_log_are_told_apart() -> None:
@@ -136,7 +136,7 @@ def test_registered_replicas_that_read_no_binary_log_are_told_apart() -> None:
     threads = [{"uuid": uuid} for uuid in ("twice", "once", None, "read")]
     found = reported_replicas(key("a"), rows, (), threads)
     assert [report.key.host for report in found if not report.idle] == ["c"]
-    assert len(found) == 1 + MOST_IDLE
+    assert len(found) == 1 + MAX_IDLE
     mariadb = [row("d", 1, ""), row("e", 1, "u")]
     assert not any(report.idle for report in reported_replicas(key("a"), mariadb, (), [{"uuid": None}, {"uuid": "u"}]))
     assert all(report.idle for report in reported_replicas(key("a"), mariadb, (), [{"uuid": "read"}]))

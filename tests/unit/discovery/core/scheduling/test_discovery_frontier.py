@@ -7,8 +7,8 @@ from dataclasses import replace
 from services.discovery.core.model import DirectoryEntry, Limits, Remembered
 from services.discovery.core.scheduling.frontier import (
     AT_ONCE,
-    MOST_OF_CLUSTER,
-    MOST_REFUSED,
+    MAX_OF_CLUSTER,
+    MAX_REFUSED,
     PER_SECOND,
     Frontier,
     IgnoreFilters,
@@ -45,9 +45,9 @@ def test_server_leads_to_a_limited_number_of_others_and_those_to_none() -> None:
     assert len(ahead(naming(hostile, 0, 150), at_s=0)) == AT_ONCE - 1
     assert len(ahead(naming(hostile, 0, 150), at_s=1)) == PER_SECOND
     assert len(ahead(naming(hostile, 0, 150))) == 150 - PER_SECOND - AT_ONCE + 1
-    assert len(ahead(naming(hostile, 1_000, 150))) == MOST_OF_CLUSTER - 151
+    assert len(ahead(naming(hostile, 1_000, 150))) == MAX_OF_CLUSTER - 151
     assert ahead(naming(hostile, 10_000, 2_000)) == []
-    assert len(told) == len(frontier.refused) == MOST_REFUSED
+    assert len(told) == len(frontier.refused) == MAX_REFUSED
     assert ahead(naming(instance("h0"), 20_000, 5)) == [], "it replicates with nobody, and nobody asked for it"
     frontier.ask_for(key("h1"))
     assert len(ahead(naming(instance("h1"), 30_000, 5))) == 5

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from services.discovery.core.model import ProbeDepth
-from services.discovery.core.scheduling.schedule import MOST_AWAITED_PER_S, MOST_PRIMARIES_PER_S, Pace, Schedule
-from services.discovery.probe_calls import MOST_FULL_PER_S, ProbeCalls
+from services.discovery.core.scheduling.schedule import MAX_AWAITED_PER_S, MAX_PRIMARIES_PER_S, Pace, Schedule
+from services.discovery.probe_calls import MAX_FULL_PER_S, ProbeCalls
 from services.discovery.settings import DiscoverySettings
 from tests.unit.discovery.fleets import instance, key, result
 from tests.unit.discovery.watched_fleet import LoopClock
@@ -82,7 +82,7 @@ def test_dead_instance_is_probed_soon_then_less_and_less_and_as_before_once_it_a
     assert found.next_due_ns() == 1 * S
 
 
-@pytest.mark.parametrize(("count", "wait_s"), [(1, 1), (4 * MOST_AWAITED_PER_S, 4), (20 * MOST_AWAITED_PER_S, 15)])
+@pytest.mark.parametrize(("count", "wait_s"), [(1, 1), (4 * MAX_AWAITED_PER_S, 4), (20 * MAX_AWAITED_PER_S, 15)])
 def test_silent_members_share_the_probes_of_a_second_up_to_the_back_off(count: int, wait_s: int) -> None:
     silent, members = schedule(), [key(f"r{number}") for number in range(count)]
     for _ in range(10):
@@ -141,7 +141,7 @@ def test_large_fleet_is_probed_once_before_any_of_it_is_probed_again() -> None:
 
 
 def test_many_primaries_share_the_probes_of_a_second() -> None:
-    found, fleet = schedule(), [key(f"p{number}") for number in range(2 * MOST_PRIMARIES_PER_S)]
+    found, fleet = schedule(), [key(f"p{number}") for number in range(2 * MAX_PRIMARIES_PER_S)]
     for _ in range(2):
         for each in fleet:
             found.after_probe(each, 0, answered=True, chance=0.5, primary=True)
@@ -150,7 +150,7 @@ def test_many_primaries_share_the_probes_of_a_second() -> None:
 
 def test_many_servers_share_the_full_probes_of_a_second() -> None:
     calls = ProbeCalls(DiscoverySettings(), LoopClock(), *(lambda _: None,) * 3)
-    fleet = [key(f"r{number}") for number in range(100 * MOST_FULL_PER_S)]
+    fleet = [key(f"r{number}") for number in range(100 * MAX_FULL_PER_S)]
     for each in fleet:
         calls.note(replace(result(instance(each.host)), depth=ProbeDepth.FULL))
     assert [calls.routine_depth(fleet[0], at_s * S) for at_s in (90, 101)] == [ProbeDepth.ROUTINE, ProbeDepth.FULL]

@@ -11,7 +11,7 @@ import pytest
 
 from lab.nodes.registry_items import downtime_item, policy_item, setting_item, written
 from services.recovery.core.decision.gates import GATES, first_blocker, gate_states, passed_gates
-from services.recovery.core.decision.registry_gates import Brake, GateContext, brake_of
+from services.recovery.core.decision.registry_gates import CircuitBreaker, GateContext, circuit_breaker_of
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
@@ -275,7 +275,7 @@ def begun(ago_minutes: float) -> JournalRecord:
     return replace(made, register_time=began)
 
 
-BRAKE: Final = Brake(2, timedelta(minutes=10))
+BRAKE: Final = CircuitBreaker(2, timedelta(minutes=10))
 BRAKED = [
     pytest.param((begun(1), begun(4)), 0, NOW + timedelta(minutes=6), id="as many as allowed"),
     pytest.param((begun(1), begun(4), begun(6)), 0, NOW + timedelta(minutes=6), id="more than allowed"),
@@ -320,17 +320,23 @@ def test_failed_recoveries_of_one_cluster_do_not_pause_those_of_others() -> None
 @pytest.mark.parametrize(
     ("values", "brake"),
     [
-        pytest.param({}, Brake(40, timedelta(minutes=10)), id="default: a share of the clusters"),
-        pytest.param({"brake.recoveries": "75%"}, Brake(75, timedelta(minutes=10)), id="another share"),
-        pytest.param({"brake.recoveries": "5%"}, Brake(10, timedelta(minutes=10)), id="a share that is too small"),
-        pytest.param({"brake.recoveries": "3", "brake.period": "2h"}, Brake(3, timedelta(hours=2)), id="as set"),
-        pytest.param({"brake.recoveries": "0"}, Brake(0, timedelta(minutes=10)), id="no brake"),
-        pytest.param({"brake.recoveries": "many", "brake.period": "0s"}, Brake(40), id="no values"),
+        pytest.param({}, CircuitBreaker(40, timedelta(minutes=10)), id="default: a share of the clusters"),
+        pytest.param({"brake.recoveries": "75%"}, CircuitBreaker(75, timedelta(minutes=10)), id="another share"),
+        pytest.param(
+            {"brake.recoveries": "5%"}, CircuitBreaker(10, timedelta(minutes=10)), id="a share that is too small"
+        ),
+        pytest.param(
+            {"brake.recoveries": "3", "brake.period": "2h"}, CircuitBreaker(3, timedelta(hours=2)), id="as set"
+        ),
+        pytest.param({"brake.recoveries": "0"}, CircuitBreaker(0, timedelta(minutes=10)), id="no brake"),
+        pytest.param({"brake.recoveries": "many", "brake.period": "0s"}, CircuitBreaker(40), id="no values"),
     ],
 )
-def test_brake_is_a_setting_of_the_fleet(values: dict[str, str], brake: Brake) -> None:
-    assert brake_of({name: setting_item(name, value) for name, value in values.items()}, clusters=100) == brake
-    assert Brake(0).until((begun(1), begun(1)), NOW, 9) is None
+def test_brake_is_a_setting_of_the_fleet(values: dict[str, str], brake: CircuitBreaker) -> None:
+    assert (
+        circuit_breaker_of({name: setting_item(name, value) for name, value in values.items()}, clusters=100) == brake
+    )
+    assert CircuitBreaker(0).until((begun(1), begun(1)), NOW, 9) is None
 
 
 def test_recovery_that_was_asked_for_tells_what_it_passed_by() -> None:

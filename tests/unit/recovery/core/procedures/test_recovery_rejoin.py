@@ -123,7 +123,7 @@ def test_server_that_has_imported_more_waits_unless_the_import_waits_for_it(
 
 
 @pytest.mark.parametrize(
-    ("history", "is_owed"),
+    ("history", "is_rollback_pending"),
     [
         ("suspend failed", True),
         ("suspend done, make_writable unknown", True),
@@ -131,13 +131,15 @@ def test_server_that_has_imported_more_waits_unless_the_import_waits_for_it(
         ("suspend done, make_writable done, suspend unknown", True),
     ],
 )
-def test_primary_is_owed_its_writes_unless_it_was_reopened_after_its_import(history: str, is_owed: bool) -> None:
+def test_primary_is_owed_its_writes_unless_it_was_reopened_after_its_import(
+    history: str, is_rollback_pending: bool
+) -> None:
     record, pairs = record_of(present(), fenced=former()), map(str.split, history.split(", "))
     taken = numbered(Step(0, StepKind(kind), N, state=StepState(state)) for kind, state in pairs)
     rejoin = replace(RECOVERY, kind=RecoveryKind.REJOIN, successor=N, steps=taken)
     run = Run(rejoin, cluster_of(record=record), timedelta(seconds=10))
     run.snapshot, run.now = cluster_of(former(), present()).snapshot, NOW
-    assert any(note.owes_writes for note in notes_of_end(record, run)) is is_owed
+    assert any(note.owes_writes for note in notes_of_end(record, run)) is is_rollback_pending
 
 
 def clone(*instances: Instance) -> Plan:

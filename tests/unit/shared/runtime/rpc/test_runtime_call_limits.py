@@ -17,10 +17,10 @@ from services.shared.runtime.config.settings import ServiceSettings
 from services.shared.runtime.errors import InvalidField
 from services.shared.runtime.logs import JsonFormatter
 from services.shared.runtime.rpc.call_limits import (
-    LONGEST_REQUEST,
-    MOST_OPEN,
-    MOST_PER_S,
-    MOST_RUNNING,
+    MAX_OPEN,
+    MAX_PER_S,
+    MAX_REQUEST,
+    MAX_RUNNING,
     Arrivals,
     CallLimits,
     TooManyCalls,
@@ -63,8 +63,8 @@ class Server:
 @pytest.mark.parametrize(
     ("role", "data"),
     [
-        pytest.param(Role.VIEWER, b"x" * (LONGEST_REQUEST[Role.VIEWER] + 1), id="long"),
-        pytest.param(Role.OPERATOR, b"x" * (LONGEST_REQUEST[Role.OPERATOR] + 1), id="long-for-an-operator"),
+        pytest.param(Role.VIEWER, b"x" * (MAX_REQUEST[Role.VIEWER] + 1), id="long"),
+        pytest.param(Role.OPERATOR, b"x" * (MAX_REQUEST[Role.OPERATOR] + 1), id="long-for-an-operator"),
         pytest.param(Role.NODE, b"nonsense", id="nonsense"),
     ],
 )
@@ -77,11 +77,11 @@ async def test_request_that_no_caller_needs_is_refused(role: Role, data: bytes) 
 
 async def test_calls_of_a_viewer_wait_for_one_another_and_hold_up_nobody_else() -> None:
     server = Server()
-    calls = [asyncio.create_task(server.call(b"a")) for _ in range(MOST_OPEN)]
+    calls = [asyncio.create_task(server.call(b"a")) for _ in range(MAX_OPEN)]
     await asyncio.sleep(0)
     for _ in range(5):
         await asyncio.sleep(0)
-    assert server.running == MOST_RUNNING
+    assert server.running == MAX_RUNNING
     with pytest.raises(TooManyCalls):
         await server.call(b"a")
     others = [
@@ -90,9 +90,9 @@ async def test_calls_of_a_viewer_wait_for_one_another_and_hold_up_nobody_else() 
     ]
     for _ in range(5):
         await asyncio.sleep(0)
-    assert server.running == MOST_RUNNING + len(others)
+    assert server.running == MAX_RUNNING + len(others)
     server.go_on.set()
-    assert await asyncio.gather(*calls, *others) == ["a"] * MOST_OPEN + ["b"] * len(others)
+    assert await asyncio.gather(*calls, *others) == ["a"] * MAX_OPEN + ["b"] * len(others)
     assert await server.call(b"a") == "a"
 
 
@@ -104,7 +104,7 @@ async def test_turn_of_a_viewer_ends_when_the_response_is_delivered() -> None:
         await server.call(b"a")
         await delivered.wait()  # gRPC sends the response in the same task.
 
-    slow = [asyncio.create_task(call()) for _ in range(MOST_RUNNING)]
+    slow = [asyncio.create_task(call()) for _ in range(MAX_RUNNING)]
     await asyncio.sleep(0)
     another = asyncio.create_task(server.call(b"a"))
     done, _ = await asyncio.wait((another,), timeout=0.01)
@@ -143,10 +143,10 @@ async def test_unfinished_requests_of_a_caller_are_received_a_few_at_a_time() ->
     eve, root = Sender(), Sender("unix:root")
     arrivals = Arrivals(eve, TrustSource(ServiceSettings()))  # type: ignore[arg-type]
     method = arrivals.handler("", grpc.unary_unary_rpc_method_handler(answer), refuse).stream_unary
-    senders = [Sender() for _ in range(MOST_OPEN)]
+    senders = [Sender() for _ in range(MAX_OPEN)]
     calls = [asyncio.create_task(method(None, sender)) for sender in senders]
     await asyncio.sleep(0.01)
-    assert sum(sender.is_read for sender in senders) == MOST_RUNNING
+    assert sum(sender.is_read for sender in senders) == MAX_RUNNING
     with pytest.raises(TooManyCalls):
         await method(None, Sender())
     of_root = Arrivals(root, TrustSource(ServiceSettings())).handler(  # type: ignore[arg-type]
@@ -156,7 +156,7 @@ async def test_unfinished_requests_of_a_caller_are_received_a_few_at_a_time() ->
     assert await of_root.stream_unary(None, root) == b"a"
     for sender in senders:
         sender.arrive.set()
-    assert await asyncio.gather(*calls) == [b"a"] * MOST_OPEN
+    assert await asyncio.gather(*calls) == [b"a"] * MAX_OPEN
 
 
 async def test_lines_of_a_call_name_the_recovery_that_it_is_about() -> None:
@@ -171,7 +171,7 @@ async def test_lines_of_a_call_name_the_recovery_that_it_is_about() -> None:
 
 @pytest.mark.parametrize(
     ("method", "most"),
-    [("/grpc.health.v1.Health/Check", MOST_PER_S), ("/primacy.consensus.v1.LeaseService/KeepAlive", MOST_PER_S // 50)],
+    [("/grpc.health.v1.Health/Check", MAX_PER_S), ("/primacy.consensus.v1.LeaseService/KeepAlive", MAX_PER_S // 50)],
 )
 async def test_caller_with_a_flood_of_calls_is_disconnected(
     monkeypatch: pytest.MonkeyPatch, method: str, most: int

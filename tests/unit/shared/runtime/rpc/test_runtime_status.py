@@ -22,7 +22,7 @@ from services.shared.runtime.errors import (
 )
 from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.runtime.rpc.grpc_server import ErrorInterceptor, GrpcServer, UnsafeListener, unwrap
-from services.shared.runtime.rpc.status import COMMON_ERRORS, MOST_BYTES, ErrorRule, ErrorTable, parse_error, to_status
+from services.shared.runtime.rpc.status import COMMON_ERRORS, MAX_BYTES, ErrorRule, ErrorTable, parse_error, to_status
 
 DOMAIN = "example.primacy"
 
@@ -73,7 +73,7 @@ def test_error_that_repeats_what_a_caller_sent_stays_short_and_plain() -> None:
     status = to_status(ClusterUnknown("\x1b[31m\0" + "ä" * 70_000), DOMAIN, {})
     assert status.message.startswith("unknown cluster \\x1b[31m\\x00ä")
     assert status.message.endswith("ä; use its id, its exact alias or the endpoint of a member")
-    assert status.ByteSize() < MOST_BYTES
+    assert status.ByteSize() < MAX_BYTES
 
 
 def test_violations_that_a_client_would_not_take_are_left_out() -> None:
@@ -85,7 +85,7 @@ def test_violations_that_a_client_would_not_take_are_left_out() -> None:
     failure = error_details_pb2.PreconditionFailure()
     assert any(detail.Unpack(failure) for detail in status.details)
     assert failure.violations[0].description == "reason 0"
-    assert status.ByteSize() <= MOST_BYTES
+    assert status.ByteSize() <= MAX_BYTES
 
 
 def test_group_of_one_is_unwrapped_however_deep() -> None:

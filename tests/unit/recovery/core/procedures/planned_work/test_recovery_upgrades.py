@@ -9,7 +9,7 @@ from typing import cast
 import pytest
 
 from services.recovery.core.model.errors import WorkRefused
-from services.recovery.core.procedures.planned_work.moves import Workplace
+from services.recovery.core.procedures.planned_work.moves import JobContext
 from services.recovery.core.procedures.planned_work.upgrades import login_warnings, require_logins
 from services.shared.mysql.auth_plugins import NATIVE_PASSWORD, AuthPlugin
 from tests.support.recovery.topologies import READ, primary, replica
@@ -19,7 +19,7 @@ SOFTWARE = {
     server.key: SimpleNamespace(auth_plugins=[AuthPlugin(NATIVE_PASSWORD, server is PRIMARY, 1, "app@%")])
     for server in (PRIMARY, REPLICA)
 }
-PLACE = cast(Workplace, SimpleNamespace(primary=PRIMARY, software=SOFTWARE))
+PLACE = cast(JobContext, SimpleNamespace(primary=PRIMARY, software=SOFTWARE))
 
 
 @pytest.mark.parametrize("version", ["8.0.40", "8.0.41"])

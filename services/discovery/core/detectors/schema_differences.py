@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from services.discovery.core.schema import Definition, Kind, ObjectName, SchemaSummary
+from services.discovery.core.probes.schema import Definition, Kind, ObjectName, SchemaSummary
 from services.shared.registry.policy import matches_table
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor
