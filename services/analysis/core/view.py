@@ -35,6 +35,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import GroupMemberState
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
+from services.shared.wording import first_few
 
 _Index = TypeVar("_Index")
 _PLACE = attrgetter("place")
@@ -401,8 +402,7 @@ Check = Callable[[ClusterView], Iterator[Seen]]
 
 def names_of(keys: Sequence[InstanceKey]) -> str:
     """Return a readable list of endpoints: the first few, and the number of the others."""
-    more = len(keys) - _NAMED
-    return ", ".join(map(str, keys[:_NAMED])) + (f" and {more} more" if more > 0 else "")
+    return first_few(keys, _NAMED)
 
 
 def with_clusters(snapshot: TopologySnapshot) -> TopologySnapshot:

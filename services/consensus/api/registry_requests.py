@@ -8,8 +8,7 @@ A new kind of item needs:
 - in `protos/`, its message, a field in `RegistryItem`, and its methods in `RegistryService`;
 - an entry in `KINDS` below;
 - the roles that may call the methods, in `services/shared/runtime/security/roles.py`, and if their requests name one
-server or
-  cluster, an entry in `authorization.py` there;
+  server or cluster, an entry in `authorization.py` there;
 - a field in `services/shared/registry/items.py`, if the other services use it;
 - its commands in `services/ctl/commands/registry/`, and their output in `services/ctl/views/registry.py`.
 """

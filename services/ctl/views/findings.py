@@ -42,6 +42,7 @@ from services.ctl.text import (
 from services.ctl.views.advice import advice_lines
 from services.shared.topology.findings import code_for
 from services.shared.topology.reading import STALE_AFTER
+from services.shared.wording import and_more
 
 
 def blockers_lines(blocked: Sequence[recovery_pb2.BlockedFinding] | None, now: datetime) -> list[Line]:
@@ -121,7 +122,7 @@ def lost_center_text(center: analysis_pb2.LostDataCenter) -> str:
 
 
 def _some(where: Sequence[str]) -> str:
-    more = f" and {len(where) - _NAMED} more" if len(where) > _NAMED else ""
+    more = and_more(len(where) - _NAMED)
     return ", ".join(where[:_NAMED]) + more
 
 

@@ -51,6 +51,7 @@ from services.shared.topology.key import DETACHED, InstanceKey
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
+from services.shared.wording import and_more
 
 LINES: Final = 40
 """As many as fit on a screen."""
@@ -120,7 +121,7 @@ def _worst_finding(alarms: Sequence[analysis_pb2.Finding]) -> Cell:
         return ""
     worst = alarms[0]
     mark = bad if worst.severity == analysis_pb2.SEVERITY_CRITICAL else warn
-    return mark(finding_name(worst) + (f" and {len(alarms) - 1} more" if len(alarms) > 1 else ""))
+    return mark(finding_name(worst) + and_more(len(alarms) - 1))
 
 
 @dataclass(frozen=True, slots=True)

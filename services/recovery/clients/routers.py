@@ -34,6 +34,7 @@ from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.rpc.grpc_client import end_if_cancelled
 from services.shared.topology.key import InstanceKey
+from services.shared.wording import and_more
 
 _AFTER_REQUEST: Final = timedelta(seconds=5)
 _AFTER_FAILURE: Final = timedelta(seconds=1)
@@ -96,7 +97,7 @@ class RouterChecks:
         absent = unreachable(answers) if recovery.kind is not RecoveryKind.SWITCHOVER else []
         answers = [answer for answer in answers if answer.name not in absent]
         if problems := [*refusals(answers, recovery.successor, is_promoted=True), *addresses]:
-            more = f" (and {len(problems) - 1} more)" if len(problems) > 1 else ""
+            more = and_more(len(problems) - 1, " ({})")
             error = f"{problems[0].evidence}{more}; {problems[0].advice.text}"
             return StepResult(command.step.number, StepState.FAILED, error=error)
         outcome = f"all known routers have {recovery.successor}"

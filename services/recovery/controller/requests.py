@@ -73,6 +73,7 @@ from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
+from services.shared.wording import and_more
 
 _RECONCILIATION_S: Final = 3.0
 """Longest wait of a plan for the replicas that a reconciliation has disconnected."""
@@ -550,7 +551,7 @@ class Requests:
 
 
 def _evidence(problems: Sequence[Condition]) -> str:
-    return problems[0].evidence + (f" (and {len(problems) - 1} more)" if len(problems) > 1 else "")
+    return problems[0].evidence + and_more(len(problems) - 1, " ({})")
 
 
 def _without_writer(problems: Sequence[Condition]) -> str:

@@ -43,6 +43,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import with_age
 from services.shared.topology.server import GroupMemberState
+from services.shared.wording import and_more
 
 _OVERDUE: Final = "drain-overdue"
 _MAX_EVENTS: Final = 20
@@ -321,7 +322,7 @@ def events_would_stop(primary: Instance, cluster_name: str, event: str, grant: s
 
 
 def events_stopped(primary: Instance, events: Sequence[EnableEvent]) -> Condition:
-    first, more = events[0], f" and {len(events) - 1} more" if len(events) > 1 else ""
+    first, more = events[0], and_more(len(events) - 1)
     evidence = f"scheduled events are still disabled on {primary.key} as on a replica: {first.database}.{first.name}"
     enable = RunSql(primary.key, sql_of(events[:_MAX_EVENTS], dialect_of(primary)))
     advice = Advice.of(enable, when="they are meant to run")

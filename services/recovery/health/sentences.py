@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Final
 
+from services.shared.wording import first_few
+
 _MAX_NAMES: Final = 4
 
 
@@ -109,5 +111,5 @@ def age_text(age: timedelta) -> str:
 def names_text(names: Sequence[str]) -> str:
     """Return names as in `a, b and c`; of many, the first few and the number of the others."""
     if len(names) > _MAX_NAMES:
-        names = [*names[: _MAX_NAMES - 1], f"{len(names) - _MAX_NAMES + 1} more"]
+        return first_few(names, _MAX_NAMES - 1)
     return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final, Self
 
 from services.shared.mysql.dialect import Dialect
+from services.shared.wording import and_more
 
 NATIVE_PASSWORD: Final = "mysql_native_password"  # noqa: S105
 PLUGIN_NOT_LOADED: Final = 1524
@@ -39,7 +40,7 @@ class AuthPlugin:
 
     @property
     def named_accounts(self) -> str:
-        return self.accounts + (f" and {self.account_count - _NAMED} more" if self.account_count > _NAMED else "")
+        return self.accounts + and_more(self.account_count - _NAMED)
 
 
 HAS_ACTIVE_PLUGIN: Final = (

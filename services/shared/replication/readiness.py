@@ -19,6 +19,7 @@ from services.shared.topology.drift import Drifts, Use, drift_text, handling_of
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.server import Flavor
 from services.shared.topology.shortfall import Lack, Shortfall
+from services.shared.wording import and_more
 
 _APPLIER_KILLED: Final = 1756
 """MySQL leaves this error on a parallel applier that was killed, as a failover does to one that waits for the rest of a
@@ -266,7 +267,7 @@ def reasons_of(shortfalls: Iterable[Shortfall]) -> Iterator[Reason]:
 def text_of(reasons: Iterable[Reason]) -> str:
     """Return the first few reasons as clauses; empty if there is none."""
     texts = [reason.text for reason in reasons]
-    return "; ".join(texts[:_MAX_NAMED]) + (f"; and {len(texts) - _MAX_NAMED} more" if texts[_MAX_NAMED:] else "")
+    return "; ".join(texts[:_MAX_NAMED]) + and_more(len(texts) - _MAX_NAMED, "; {}")
 
 
 def any_by_gtid(replicas: Iterable[Instance]) -> bool:

@@ -37,6 +37,7 @@ from services.shared.mysql.privileges import (
     missing_privileges,
 )
 from services.shared.mysql.read_only import exempting_privilege, is_set_by_hand
+from services.shared.wording import and_more
 
 _SUPPORTED: Final = {False: ((8, 0), (8, 4), (9, 7)), True: ((10, 11), (11, 8))}
 """The series of MySQL, and of MariaDB."""
@@ -297,7 +298,7 @@ def _unfenced_events(subject: Subject) -> Verdict:
     events = [event for event in settings.idle_events if event.by_replication and event.definer in exempt]
     if not events:
         return None
-    first, more = events[0], f" and {len(events) - 1} more" if len(events) > 1 else ""
+    first, more = events[0], and_more(len(events) - 1)
     return Fault(
         f"read_only does not apply to the event {first.database}.{first.name} of {first.definer}{more}",
         remedy=f"on the primary, give each a definer without {exempting_privilege(subject.dialect)}:"

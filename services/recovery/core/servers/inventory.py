@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
 from services.shared.topology.instance import Instance
+from services.shared.wording import first_few
 
 _WITHOUT_OWN_ROWS: Final = frozenset(
     {"BLACKHOLE", "CONNECT", "EXAMPLE", "FEDERATED", "MRG_MYISAM", "OQGRAPH", "SPHINX", "SPIDER"}
@@ -106,8 +107,7 @@ def why_not_cloned(engines: Mapping[Table, str]) -> str:
 
 
 def listed(names: Sequence[str]) -> str:
-    further = len(names) - _MAX_NAMES
-    return ", ".join(names[:_MAX_NAMES]) + (f" and {further} more" if further > 0 else "")
+    return first_few(names, _MAX_NAMES)
 
 
 def differences(copy: Inventory, donor: Inventory) -> list[Difference]:

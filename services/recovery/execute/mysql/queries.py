@@ -79,6 +79,7 @@ from services.shared.topology.reading import Reading
 from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync, ServerSettings, WaitCause
 from services.shared.topology.sources import with_sources
 from services.shared.topology.value import altered
+from services.shared.wording import first_few
 
 _MYSQL: Final = (
     "SELECT @@GLOBAL.gtid_executed AS executed, @@GLOBAL.gtid_purged AS purged, @@GLOBAL.read_only AS read_only,"
@@ -342,7 +343,7 @@ def unbound_accounts(session: SqlSession) -> str | None:
     accounts = [str(row["account"]) for row in session.query(_ACCOUNTS.format(privilege=literal(privilege)))[0]]
     if not accounts:
         return ""
-    named = ", ".join(accounts[:_NAMED]) + (f" and {len(accounts) - _NAMED} more" if len(accounts) > _NAMED else "")
+    named = first_few(accounts, _NAMED)
     return f"{named} may still write ({privilege}): primacy's account needs SUPER to prevent it"
 
 

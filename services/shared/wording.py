@@ -1,0 +1,15 @@
+"""Parts of sentences that all services and the command line use. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+
+def and_more(count: int, template: str = " {}") -> str:
+    """Return `and 3 more` within a template, for a list that omits `count` items; empty if it omits none."""
+    return template.format(f"and {count} more") if count > 0 else ""
+
+
+def first_few(items: Sequence[object], max_count: int) -> str:
+    """Return the first items, and the number of the others: `db1, db2 and 3 more`."""
+    return ", ".join(map(str, items[:max_count])) + and_more(len(items) - max_count)
