@@ -46,7 +46,7 @@ nav:
           - how-to/sizing.md
       - Configure:
           - how-to/discovery.md
-          - how-to/durability.md
+          - Durability: how-to/durability.md
           - how-to/two-servers.md
           - how-to/policies.md
       - Change servers:

@@ -117,7 +117,7 @@ _SECTIONS: Final[Mapping[str, Mapping[str, tuple[str, str | _Noun]]]] = {
         "failover": ("replace a failed primary", "switchover:failover"),
         "adopt": ("choose among primaries", "cluster:adopt"),
         "cancel": ("roll back a recovery", "recoveries:cancel"),
-        "acknowledge": ("end the hold after one", "recoveries:acknowledge"),
+        "acknowledge": ("end a failover cooldown", "recoveries:acknowledge"),
         "pause": ("stop automatic work", "cluster:pause"),
         "resume": ("end a pause", "cluster:resume"),
     },

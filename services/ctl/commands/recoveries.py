@@ -168,7 +168,7 @@ async def acknowledge(
         str, typer.Option(metavar="CLUSTER", help="All recoveries of a cluster: its id, alias or any member.")
     ] = "",
     everything: Annotated[
-        bool, typer.Option("--all", help="All recoveries; this also releases the brake on automatic recoveries.")
+        bool, typer.Option("--all", help="All recoveries; this also resets the circuit breaker.")
     ] = False,
     setback: Annotated[
         bool, typer.Option("--setback", help="Instead of recoveries, the finding primary-set-back of HOST:PORT.")
@@ -180,8 +180,8 @@ async def acknowledge(
 ) -> None:
     """Acknowledge recoveries, so that they do not block others.
 
-    An acknowledged recovery no longer counts for the hold, as a failed attempt, or for the brake on automatic
-    recoveries. `primacy history ID` shows the name and the reason.
+    An acknowledged recovery no longer counts for the cooldown, as a failed attempt, or for the circuit breaker.
+    `primacy history ID` shows the name and the reason.
     """
     request = _request(target, cluster, everything=everything)
     request.owner, request.reason = owner or requester(), reason

@@ -145,7 +145,7 @@ async def failover(
 ) -> Exit:
     """Replace a primary without waiting for it, or show the plan for that.
 
-    Ignores downtimes and the hold. If the primary responds, it is made read-only first, but the command does not
+    Ignores downtimes and the cooldown. If the primary responds, it is made read-only first, but the command does not
     wait until its replicas have all its transactions: the possible loss is shown. For a healthy primary, use `primacy
     switchover`.
 

@@ -94,7 +94,7 @@ _LONG_PAUSE_S: Final = 0.03
 _DRY_RUN_INTERVAL_S, _DRY_RUN_INTERVAL_S_PER_SERVER = 5.0, 0.18
 """Least interval of rehearsals while only positions change: in a small fleet, and in a large one."""
 _MAX_UNREAD: Final = 120
-_NO_DRY_RUN: Final = Advice.of(WaitUntil("primacy has rehearsed its advice"))
+_NO_DRY_RUN: Final = Advice.of(WaitUntil("primacy has checked its advice in a dry run"))
 
 
 class _Interval(float, enum.Enum):

@@ -51,8 +51,8 @@ _MAX_EVENTS: Final = 20
 RECOVERY_BLOCKED: Final = "recovery-blocked"
 _NO_DRY_RUN: Final = not_ready(
     "not-rehearsed",
-    "no failover was rehearsed since the cluster or its policy changed",
-    Advice.of(WaitUntil("the next rehearsal")),
+    "no dry run of a failover was made since the cluster or its policy changed",
+    Advice.of(WaitUntil("the next dry run")),
     unknown=True,
 )
 _NOT_PUBLISHED: Final = not_ready(

@@ -59,7 +59,7 @@ def add_health_gauges(
     per_cluster("cluster_verdict", f"The verdict on a cluster: {scale}", lambda cluster: _level(cluster.verdict))
     gauge("cluster_condition", f"The conditions of a cluster that are not true: {scale}", cluster_conditions)
     per_cluster("cluster_explained", "Present if a condition of the group explains the verdict.", explained)
-    per_cluster("promotable_replicas", "Replicas that the last rehearsal could promote.", _promotable)
+    per_cluster("promotable_replicas", "Replicas that the last dry run could promote.", _promotable)
     per_cluster("expected_outage_seconds", "Measured time without writes in the last failover.", _outage_s)
     per_cluster("lossless", "Whether a failover is proven to lose no transaction.", _lossless)
     per_cluster("degraded_seconds", "Present while new writes may have only one copy: for how long.", _degraded_s)

@@ -186,7 +186,7 @@ function outlook(health) {
   const ready = conditionOf(health, 'failover_ready');
   if (ready.status === 'false') return { word: NOT_READY[ready.reason] ?? `is not ready: ${ready.reason?.replaceAll('-', ' ')}`, good: Boolean(ready.accepted) };
   if (ready.status !== 'true') return { word: 'is not known to work', good: false };
-  if (!health.rehearsal) return { word: 'is not rehearsed', good: true };
+  if (!health.rehearsal) return { word: 'has had no dry run', good: true };
   const isLossless = health.rehearsal.loss?.state === 'STATE_PROVEN_NONE';
   return { word: isLossless ? 'loses nothing' : 'can lose data', good: isLossless };
 }

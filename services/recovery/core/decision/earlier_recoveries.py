@@ -78,7 +78,7 @@ def _too_recent(
             return Closed(
                 BlockerKind.ANTI_FLAPPING,
                 reason.format(remaining=_remaining(until - context.now)),
-                Advice.of(advised.acknowledge(recovery.recovery_id).that("ends the hold")),
+                Advice.of(advised.acknowledge(recovery.recovery_id).that("ends the cooldown")),
                 until,
             )
     return None
