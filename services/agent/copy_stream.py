@@ -9,6 +9,7 @@ accept a stream that ends between two files.
 
 from __future__ import annotations
 
+import ctypes
 import os
 import secrets
 import socket
@@ -42,7 +43,8 @@ class Endpoint:
         builder = x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number(), *validity)
         self.certificate = builder.sign(key, None).public_bytes(Encoding.PEM)
         self._server, self._client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        with os.fdopen(os.memfd_create("key"), "wb", buffering=0) as file:  # `ssl` reads keys only from files.
+        # `ssl` reads keys only from files, and portable builds of Python lack `os.memfd_create`.
+        with os.fdopen(ctypes.CDLL(None).memfd_create(b"key", 0), "wb", buffering=0) as file:
             file.write(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()) + self.certificate)
             for context in (self._server, self._client):
                 context.minimum_version, context.check_hostname = ssl.TLSVersion.TLSv1_3, False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import AsyncIterator, Mapping
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
@@ -78,10 +79,7 @@ async def test_replica_is_rebuilt_under_writes_and_is_then_the_donor_of_a_blank_
     p, r = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB, options=options)
     (blank,) = await lab.deploy("blank", flavor=Flavor.MARIADB, options=options)
     await blank.execute("DROP DATABASE app", "DROP DATABASE lab", "CREATE USER local")
-    await p.execute(
-        *("SET GLOBAL read_only = OFF", "SET server_id = 7", "DROP DATABASE lab", "SET gtid_domain_id = 3"),
-        "CREATE EVENT app.nightly ON SCHEDULE EVERY 1 DAY DO DO 1",
-    )
+    await p.execute("SET GLOBAL read_only = OFF")
     root = fleet.credentials.root
     login = f"--admin-user {root.user} --admin-password-file {root.password_file(tmp_path)}"
     async with managed(fleet, tmp_path, blank) as (suite, _):
@@ -97,6 +95,10 @@ async def test_replica_is_rebuilt_under_writes_and_is_then_the_donor_of_a_blank_
             "sync_binlog = 1",
         ], refusal.err
         await blank.execute(*(f"SET GLOBAL {line}" for line in lines))
+        await p.execute(
+            *("SET server_id = 7", "DROP DATABASE lab", "SET gtid_domain_id = 3"),
+            "CREATE EVENT app.nightly ON SCHEDULE EVERY 1 DAY DO DO 1",
+        )
         with Writer([p], pause_s=0.02):
             for line in (
                 f"server rebuild {r.endpoint}",
@@ -158,7 +160,7 @@ async def test_crashed_primary_with_an_unacknowledged_commit_is_copied_automatic
     await p.execute("SET GLOBAL read_only = OFF")
     await insert(p, 1)
     async with managed(fleet, tmp_path) as (suite, agents):
-        await suite.set_policy(durability=Durability.STRICT)
+        await suite.set_policy(durability=Durability.STRICT, block_period=timedelta(seconds=1))
         await eventually(lambda: is_strict_in_force(suite.node(1)), within=60)
         await eventually(lambda: is_healthy(suite), within=60)
         agents[p].kill()
