@@ -55,7 +55,10 @@ class Gate:
         if closed is None or not self.is_bypassed or (request := request_for(finding)) is None:
             return closed
         gives_up = "its data, which a copy replaces" if finding.procedure is RecoveryKind.REBUILD else ""
-        return replace(closed, advice=closed.advice | Advice.of(request.that("starts it now", gives_up=gives_up)))
+        bypass = request.that("starts it now", gives_up=gives_up)
+        # If opening the gate gives something up, as after a promotion by hand, bypassing it is no cheaper.
+        cost = max([bypass.cost, *(option.cost for option in closed.advice.options)])
+        return replace(closed, advice=closed.advice | Advice.of(replace(bypass, cost=cost)))
 
 
 def request_for(finding: Finding) -> Request | None:
