@@ -277,7 +277,7 @@ def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Re
     if _is_awaited(server, primary, situation) and not _may_degrade(primary, situation):
         remedy = f"add a replica that acknowledges, {_WITHOUT_REPLICA}"
         if situation.policy.durability is Durability.SEMI_SYNC and len(situation.servers) == 2:
-            remedy = f"run `primacy drain {server.key}` first, which ends that wait, and undrain it afterwards"
+            remedy = f"drain {server.key} first, which ends that wait, and undrain it afterwards"
         return PlanRefusal.VETO, f"commits on {primary.key} would wait for {server.key} during the copy: {remedy}"
     return None
 

@@ -46,7 +46,7 @@ def no_copy_host(server: InstanceKey) -> None:
 def why_host_cannot_copy(server: Instance, host: CopyHost | None) -> str:
     """Return why a server can be neither the donor nor the recipient of a copy by agents; empty if it can."""
     if host is None:
-        return f"{server.key} has no agent that allows copies; set one up with `primacy agent join --allow-copy`"
+        return f"{server.key} has no agent that allows copies; join its agent with --allow-copy"
     if host.obstacle:
         return f"on {server.key.host}, {host.obstacle}"
     if _series(host.tool_version) != _series(server.version):
