@@ -87,7 +87,7 @@ class ProbeCalls:
         if self.failures.pop(key, None) is not None:
             log.info("discovery.instance_answers", extra={"instance": str(key)})
         sources = (*outcome.sources, *(channel.source for channel in outcome.upstreams))
-        if result.depth is ProbeDepth.FULL and result.started_ns >= self._expired_ns.pop(key, 0):
+        if result.depth is ProbeDepth.FULL and result.started_ns >= self._expired_ns.pop(key, -math.inf):
             self._full_ns[key] = result.started_ns
         elif sources not in ((), self._sources.get(key)):  # Only a full probe reads the settings of a channel.
             self._full_ns.pop(key, None)
