@@ -236,6 +236,7 @@ class Plan:
 ONLY_SIMULATED: Final = frozenset(
     {
         Action.KILL_IN_TRANSACTION,
+        Action.LARGE_COMMIT,
         Action.USE_UP_ATTEMPTS,
         Action.APPLIER_TIMEOUT,
         Action.APPLIER_ERROR,

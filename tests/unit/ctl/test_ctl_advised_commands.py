@@ -80,7 +80,7 @@ class Sent(Exception):
 
 
 class _Nodes(Suite):
-    """A client that is its own channel. Every call but the awaited one gets an empty response."""
+    """A client that is its own channel. Every call but the awaited one gets an empty response, or its policy back."""
 
     def __init__(self, method: str) -> None:
         super().__init__([NodeAddress("node", 14050)], 1)
@@ -96,13 +96,16 @@ class _Nodes(Suite):
         return grpc.ChannelConnectivity.READY
 
     def unary_unary(self, path: str, response_deserializer: Callable[[bytes], Any], **_: Any) -> Any:
-        async def respond() -> Any:
-            return response_deserializer(b"")
+        async def respond(request: Any) -> Any:
+            response = response_deserializer(b"")
+            if path.endswith("/SetPolicy"):
+                response.policy.CopyFrom(request.policy)
+            return response
 
         def call(request: Any, **_: Any) -> Any:
             if path == self._path and not getattr(request, "validate_only", False):
                 raise Sent(request)
-            return respond()
+            return respond(request)
 
         return call
 

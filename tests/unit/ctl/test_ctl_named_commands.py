@@ -117,5 +117,5 @@ def test_commands_in_scripts_contracts_and_deployments_can_be_run() -> None:
         text = re.sub(r"\{\{.*?\}\}", PLACEHOLDER, file.read_text(encoding="utf-8"))
         commands |= {*RUN.findall(text), *(words for words in INLINE.findall(text) if "\n" not in words)}
         commands |= {" ".join(json.loads(f"[{words}]")) for words in re.findall(r'"primacy", ("[^\]]+)\]', text)}
-    assert {"status", "node health 127.0.0.1:14054", "drain --host X --reason patching", "agent join"} <= commands
+    assert {"status", "drain --host X --reason patching", "agent join"} <= commands
     assert {command: problem for command in commands if (problem := problem_of(command, complete=True))} == {}

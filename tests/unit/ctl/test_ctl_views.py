@@ -750,9 +750,10 @@ def test_standing_says_what_holds_and_who_says_so() -> None:
         brake=policy_pb2.FleetBrake(count=10, period=milliseconds(600_000), paused_until_time=ago(-60)),
     )
     lines = [" ".join(row.split()) for row in text(standing_lines(standing)).strip().splitlines()]
-    assert lines[:3] == [
+    assert lines[:4] == [
         "mode advise policy of the fleet, by ada: careful",
         "durability not set default",
+        "degrade-after not set default",
         "loss bounded policy of cluster c1, by ada: careful",
     ]
     assert {"observers not set default", "block-period 1 h default"} <= set(lines)

@@ -56,6 +56,7 @@ from services.shared.topology.reading import (
 )
 from services.shared.topology.role import Role
 from services.shared.topology.server import (
+    BlockingSession,
     CommitWait,
     Flavor,
     GreyState,
@@ -372,7 +373,7 @@ FULL = Instance(
     channels_left_over=True,
     tx_read_only=True,
     read_only_write_time=NOW,
-    commit_wait=CommitWait(NOW, WaitCause.LOCK),
+    commit_wait=CommitWait(NOW, WaitCause.LOCK, BlockingSession(17, "backup", NOW)),
     grey=GreyState(
         WriteProbeState.BLOCKED,
         1021,

@@ -50,8 +50,11 @@ from tests.support.recovery.topologies import (
 )
 
 
-def policy_of(recovery: Recovery) -> Policy:
-    return Policy(durability=Durability.STRICT if recovery.kind is RecoveryKind.RECONCILE else None)
+def cluster_for(recovery: Recovery) -> Cluster:
+    if recovery.kind is RecoveryKind.DEGRADE:
+        policy = Policy(durability=Durability.STRICT, degrade_after=timedelta(seconds=5))
+        return cluster_of(policy=policy, record=record_of(primary()), stall_times={P: NOW - timedelta(minutes=1)})
+    return cluster_of(policy=Policy(durability=Durability.STRICT if recovery.kind is RecoveryKind.RECONCILE else None))
 
 
 def fleet_of(*servers: Instance) -> FakeFleet:
@@ -65,7 +68,7 @@ def recovery_of(kind: RecoveryKind, **facts: Any) -> Recovery:
 
 
 def run(fleet: FakeFleet, recovery: Recovery, policy: Policy | None = None, **options: Any) -> Recovery:
-    machine = RecoveryMachine(recovery, cluster=cluster_of(policy=policy or policy_of(recovery)))
+    machine = RecoveryMachine(recovery, cluster=cluster_of(policy=policy) if policy else cluster_for(recovery))
     drive(machine, machine.start(fleet.snapshot(), NOW), Journal(recovery), fleet, **options)
     return machine.recovery
 
@@ -161,6 +164,10 @@ SCENARIOS = [
         recovery_of(RecoveryKind.STOPPED_REPLICA, failed=key("a"), successor=P),
         [primary(reading=READ), live("a", sql_state=ThreadState.OFF, sql_errno=1205)],
     ),
+    (
+        recovery_of(RecoveryKind.DEGRADE),
+        [primary(reading=READ, semi_sync=replace(SEMI_SYNC, clients=0)), replica("a", reading=UNREADABLE)],
+    ),
     (recovery_of(RecoveryKind.RECONNECT), [primary(), live("a")]),
     (change_of(live("a"), StopReplica()), [primary(reading=READ), live("a")]),
 ]
@@ -189,7 +196,7 @@ def test_next_leader_reaches_the_same_state_after_any_crash(
     assert run(undisturbed, recovery).state is RecoveryState.SUCCEEDED
     for crash_at in count():
         fleet, journal = fleet_of(*servers), Journal(recovery, left=crash_at if after == "write" else 1000)
-        machine = RecoveryMachine(recovery, cluster=cluster_of(policy=policy_of(recovery)))
+        machine = RecoveryMachine(recovery, cluster=cluster_for(recovery))
         try:
             drive(
                 machine, machine.start(fleet.snapshot(), NOW), journal, fleet, crash_at if after == "command" else 1000
@@ -200,7 +207,7 @@ def test_next_leader_reaches_the_same_state_after_any_crash(
         steps = tuple(step_from_proto(step_to_proto(step, journal=True)) for step in journal.recovery.steps)
         machine = RecoveryMachine(
             recovery_from_proto(recovery_to_proto(journal.recovery), steps),
-            cluster=cluster_of(policy=policy_of(recovery)),
+            cluster=cluster_for(recovery),
         )
         drive(machine, resumed(machine, fleet.snapshot()), journal, fleet)
         assert journal.recovery.state is RecoveryState.SUCCEEDED, (crash_at, journal.recovery.error)
