@@ -18,19 +18,19 @@ class State(enum.Enum):
     """What has happened to a member since the record last confirmed it."""
 
     SAME_PROCESS = "same process"
-    """It responds from the recorded mysqld process."""
+    """The member responds, and its mysqld process is the recorded one."""
     UNCONFIRMED = "unconfirmed"
-    """It responds, and the record names no process: it is new, or a replica without `read_only`."""
+    """The member responds, but the record names no process: the member is new, or a replica without `read_only`."""
     RESTARTED = "restarted"
-    """It responds from another process."""
+    """The member responds, and its mysqld process is not the recorded one."""
     LOST_DATA = "lost data"
-    """It has restarted without transactions that it is known to have had."""
+    """The member has restarted, and has lost transactions that it is known to have had."""
     OTHER_SERVER = "other server"
-    """A server with another UUID responds at its address."""
+    """A server with another UUID responds at the member's address."""
     SILENT = "silent"
-    """Its last probe has failed."""
+    """The last probe of the member failed, or discovery does not find the member in this cluster."""
     UNREAD = "unread"
-    """It has not been read since primacy changed it, since it was claimed, or since the primary changed."""
+    """The member has not been read since primacy changed it, since it was `claimed`, or since the primary changed."""
 
 
 NEW_PROCESS: Final = (State.RESTARTED, State.LOST_DATA)
@@ -56,7 +56,7 @@ def classify(
 
 
 def new_setback(record: MemberRecord | None, server: Instance) -> Setback | None:
-    """Return how a server was set back since the record last confirmed it."""
+    """Return the transactions that a server has lost since the record last confirmed its process; None = none."""
     setback, confirmed = server.setback, 0 if record is None else record.process or record.last_process
     if setback is None or _is_settled(setback.process, confirmed, server):
         return None
@@ -64,7 +64,11 @@ def new_setback(record: MemberRecord | None, server: Instance) -> Setback | None
 
 
 def _is_settled(set_back: int, confirmed: int, server: Instance) -> bool:
-    """Return whether a process that was set back is the confirmed one, or an earlier one; 0 = not known."""
+    """Return whether the record already accounts for a loss of transactions.
+
+    It does if the mysqld process that showed the loss (`set_back`) is the confirmed process or an earlier one. A
+    process is identified by its start time; 0 = not known.
+    """
     if set_back == server.process:  # A clock that was set back makes a new process look older.
         return match_process(server, confirmed) is ProcessMatch.SAME
     return 0 < set_back <= confirmed

@@ -47,13 +47,13 @@ class Cluster:
         record: None: the cluster is not published.
         snapshot: The readings. It has the whole fleet, because a server may have a source in another cluster.
         hands_off: Servers that must not be changed, and so are never promoted, with the reason.
-        remembered: The state of its durability in the registry; empty = none.
+        remembered: The semi-sync state of the cluster, as last stored in the registry; empty = none.
         changed_times: When each server was last changed, claimed, or given another primary, by this node's clock.
         previous_readings: Of each semi-synchronous MariaDB source, the last reading before its present position, or
             before the commits that still wait.
         group_version: The active `GroupVersion`; no plan or note may use a feature of a newer one.
         stall_times: Since when each strict source has lacked acknowledgements; see `degradation.stall_time`.
-        restored: The members that a restore of the group has kept, until the cluster is published again.
+        restored: The members that a restore of the consensus group has kept, until the cluster is published again.
         chosen_standby, adopted, leaving: What a plan assumes instead of the record; see the last three methods.
     """
 
@@ -91,12 +91,12 @@ class Cluster:
 
     @property
     def responding(self) -> list[Member]:
-        """The members other than the primary whose readings count."""
+        """The members other than the primary that respond, and were read after their last change."""
         return [member for member in self.others if member.reading is not None]
 
     @cached_property
     def contenders(self) -> list[Member]:
-        """The members that were promoted, or may have been, and are not published."""
+        """The `claimed` and `rival` members: they may have been promoted, but are not the published primary."""
         return self.with_role(Role.CLAIMED, Role.RIVAL)
 
     @property
@@ -155,7 +155,7 @@ class Cluster:
         return instance.reading.last_check_valid and self.is_read_after_change(instance, instance.key)
 
     def is_read_after_change(self, instance: Instance, changed: InstanceKey) -> bool:
-        """Return whether the last successful probe of a server began after the last change of some server."""
+        """Return whether the last successful probe of `instance` began after the last change of server `changed`."""
         reading, changed_time = instance.reading, self.changed_times.get(changed)
         if changed_time is None or reading.last_seen_time is None:
             return True
@@ -172,9 +172,10 @@ class Cluster:
         return [self.snapshot.known_as(record.endpoint) for record in self._records if record.role in roles]
 
     def role_and_state(self, server: Instance) -> tuple[Role | None, State]:
-        """Classify whichever server has an address, by its last reading: clients reach it, even if it is no member.
+        """Return the role that is recorded for a server's address, and the server's state by its last reading.
 
-        It has the role that is recorded there, else that of a new replica; None: the cluster has no record.
+        The address decides, not the UUID, because clients reach the server even if it is no member. An unrecorded
+        address has the role `replica`. The role is None if the cluster has no record.
         """
         record = min(
             (record for record in self._records if self.snapshot.known_as(record.endpoint) == server.key),
@@ -186,12 +187,12 @@ class Cluster:
 
     @cached_property
     def replaced(self) -> frozenset[InstanceKey]:
-        """The servers that must not take writes, by their roles."""
+        """The `deposed`, `fenced`, `diverged` and `copying` servers, which must not take writes."""
         return frozenset(self.addresses_of(*REPLACED))
 
     @cached_property
     def copying(self) -> frozenset[InstanceKey]:
-        """The servers whose copy was not completed, or differs from its donor."""
+        """The servers whose rebuild has not completed, or has produced data that differs from the donor's."""
         return frozenset(self.addresses_of(Role.COPYING))
 
     @cached_property
@@ -219,7 +220,10 @@ class Cluster:
 
     @property
     def records_skip_traces(self) -> bool:
-        """Whether the record can store the trace that it accounts for. Without that, its drift could never end."""
+        """Whether the group version lets the record store skip traces; see `skips.py`.
+
+        Without a stored trace, the same sign of a skipped transaction would cause drift again and again.
+        """
         return self.group_version >= GroupVersion.V0_2
 
     def _has_new_skip_trace(self, record: MemberRecord, server: Instance) -> bool:
@@ -233,11 +237,11 @@ class Cluster:
         return handling_of(self.drift_of(server))
 
     def is_comparable(self, server: Instance) -> bool:
-        """Return whether the GTIDs of a server show which transactions it has."""
+        """Return whether a server's GTIDs reliably identify its transactions; not so if it has reused GTIDs."""
         return handling_of(drift_of(self._record_of(server), server)).is_comparable
 
     def may_lack_rows(self, server: Instance) -> bool | None:
-        """Return whether a server may lack rows of its transactions; None = its filters were not read."""
+        """Return whether a server may lack rows of GTIDs that it has executed; None = its filters were not read."""
         return self.handling_of(server).hides_loss or has_filters(server)
 
     def kept_stopped(self, replica: Instance, channel: ReplicationChannel) -> Threads:
@@ -246,7 +250,7 @@ class Cluster:
         return NO_THREADS if record is None else stopped_by_operator(record, replica, channel)
 
     def recorded_position(self, key: InstanceKey) -> str:
-        """Return the GTID set that the primary is known to have had, if it has this address; empty = none."""
+        """Return the GTID set that the primary is known to have had; empty if unknown, or `key` is another server."""
         return self._primary_positions.get(key, "")
 
     @cached_property
@@ -269,7 +273,7 @@ class Cluster:
         return "" if self.record is None else self.record.partner
 
     def is_stray_source(self, source: InstanceKey) -> bool:
-        """Return whether the primary should have no channel from a server: any of the cluster but its co-primary.
+        """Return whether the primary must not replicate from `source`: any server of the cluster but the co-primary.
 
         A power cut can restore such a channel after a promotion has removed it.
         """
@@ -279,7 +283,10 @@ class Cluster:
         return server is not None and server.cluster_id == self.cluster_id
 
     def may_import(self, primary: Instance) -> bool:
-        """Return whether imports may start on a primary: a restored channel could deliver the same transactions."""
+        """Return whether a primary may start its channels from upstreams (sources outside the cluster).
+
+        A channel from a member, which a restart can restore, could deliver the same transactions.
+        """
         record = self._record_of(primary)
         is_confirmed = record is not None and match_process(primary, record.process) is ProcessMatch.SAME
         has_stray_channel = any(self.is_stray_source(channel.source) for channel in primary.channels)
@@ -292,13 +299,13 @@ class Cluster:
 
     @property
     def is_closed(self) -> bool:
-        """Whether an operator has closed its writes, so that the primary is meant to be read-only."""
+        """Whether an operator has set a write freeze, so that the primary is meant to be read-only."""
         return self.record is not None and self.record.closure is not None
 
     def is_serving(self, server: Instance) -> bool:
-        """Return whether a server is writable, or is the primary of a closed cluster and responds.
+        """Return whether a server is writable, or is the responding primary of a cluster with a write freeze.
 
-        A closed primary that has restarted may have lost data, so it counts only when the record has confirmed it.
+        Under a write freeze, a restarted primary counts only once the record has confirmed it: it may have lost data.
         """
         primary = self.primary if self.is_closed else None
         is_confirmed = (
@@ -312,12 +319,12 @@ class Cluster:
 
     @property
     def is_led(self) -> bool:
-        """Whether the primary is in place, by a reading that counts."""
+        """Whether a current reading shows the recorded primary serving as a primary; see `is_in_place`."""
         return self.primary is not None and self.primary.reading is not None and self.is_in_place(self.primary.reading)
 
     @property
     def is_repairable(self) -> bool:
-        """Whether members may be compared with the primary and attached: it is in place, and no member is `claimed`."""
+        """Whether members may be compared and rejoined: the primary is serving, and no member is `claimed`."""
         return self.is_led and not self.with_role(Role.CLAIMED)
 
     # Standbys, and servers that are never promoted.
@@ -355,7 +362,7 @@ class Cluster:
         return f"promotion_ignore_hosts excludes it by {item!r}" if item else ""
 
     def readiness_of(self, replica: Instance, primary: Instance, *, by_gtid: bool) -> Readiness:
-        """Return the verdict on a replica, with what the record and the policy add to its reading."""
+        """Return how ready a replica is for a promotion, by its reading, its drift and any ban on promoting it."""
         drifts, ban = self.drift_of(replica), self.banned(replica)
         record = self._record_of(replica)
         if record is not None and has_stop_order(record, replica):
@@ -381,18 +388,21 @@ class Cluster:
 
     @cached_property
     def acknowledgers(self) -> frozenset[InstanceKey]:
-        """The servers that may acknowledge commits. An intent is replicated before its step, so none is missing."""
+        """The servers that may send semi-sync acknowledgements.
+
+        The record lists a server before the step that enables its acknowledgements runs, so none is missing.
+        """
         listed = (*map(key_from_proto, self.remembered.acknowledgers), *self._effect_times(EffectKind.ACKNOWLEDGES))
         return frozenset(map(self.snapshot.known_as, listed))
 
     @cached_property
     def reassigned(self) -> frozenset[InstanceKey]:
-        """The servers that were promoted or attached since the remembered state."""
+        """The servers that were promoted or attached since the registry last stored the semi-sync state."""
         return frozenset(self._effect_times(EffectKind.REASSIGNED))
 
     @cached_property
     def waits_in_doubt(self) -> Mapping[InstanceKey, datetime]:
-        """When a fence since the remembered state may have ended the wait of a server for acknowledgements."""
+        """By server, when a fence may have disabled its semi-sync wait since the registry last stored the state."""
         return self._effect_times(EffectKind.WAIT_IN_DOUBT)
 
     def _effect_times(self, kind: EffectKind) -> dict[InstanceKey, datetime]:
@@ -425,7 +435,7 @@ class Cluster:
         return replace(self, leaving=frozenset(leaving))
 
     def within_subcluster_of(self, key: InstanceKey) -> Cluster:
-        """Return the cluster for a choice among the members of the subcluster of a server."""
+        """Return the cluster as if the subcluster of a server were the active one, whose members may be promoted."""
         return replace(self, chosen_standby=standby) if (standby := self.standby_of(key)) else self
 
     def for_successor(self, successor: InstanceKey | None, *, automatic: bool) -> Cluster:

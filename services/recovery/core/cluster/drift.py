@@ -1,7 +1,7 @@
-"""Which drift a reading shows, and how drift travels from one server to another. Pure.
+"""Detects data drift (rows that may differ although the GTIDs agree), and how it spreads between servers. Pure.
 
-The evidence passes: a filter is removed, a position moves on. The record therefore keeps all drift until a copy, a
-comparison of rows or an operator ends it; `rules/drift.py` writes it there.
+The evidence is transient: a filter is removed, a position advances. The record therefore keeps all drift until a
+rebuild, a comparison of rows or an operator clears it; `rules/drift.py` writes it there.
 """
 
 from __future__ import annotations
@@ -49,7 +49,11 @@ def drift_by_restart(record: MemberRecord, server: Instance) -> Iterator[Drift]:
 
 
 def drift_by_writes(server: Instance, role: Role, primary: Instance) -> Iterator[Drift]:
-    """Yield the drift that writes on a MariaDB member cause: replication resumes by number, whoever has used it."""
+    """Yield the drift that local writes on a MariaDB member cause.
+
+    MariaDB resumes replication by sequence number, whichever server has used the number. For example, a replica that
+    wrote 0-2-101 itself can skip 0-1-101 of the primary.
+    """
     if server.flavor is not Flavor.MARIADB or server.group is not None:
         return
     if not server.takes_writes and written_past(server, primary):  # A writer may still be adopted.
@@ -62,10 +66,11 @@ def drift_by_writes(server: Instance, role: Role, primary: Instance) -> Iterator
 
 
 def passed_on(drifts: Iterable[Drift], candidate: Instance | None = None) -> Drifts:
-    """Return the drift that travels with the transactions of a server.
+    """Return the part of a server's drift that spreads to servers which replicate from it.
 
     Args:
-        candidate: It is about to fetch only what it has not received. None: the recipient may have got any of them.
+        candidate: The recipient, if it is about to fetch only the transactions that it has not received. None: the
+            recipient may have received any transaction from that server.
     """
     in_log = (drift for drift in drifts if drift.cause is not Cause.REWOUND)
     return tuple(drift for drift in in_log if candidate is None or not _has_received_affected(candidate, drift))
@@ -77,7 +82,7 @@ def _has_received_affected(candidate: Instance, drift: Drift) -> bool:
 
 
 def after_promotion(primary: MemberRecord) -> Drifts:
-    """Return the drift of all other members, once the rows of a primary with drift are those of its cluster."""
+    """Return the drift that all other members get from a primary with drift, whose rows are now the reference."""
     return merged(*(_beside(drift, primary.position) for drift in primary.drift))
 
 
@@ -94,7 +99,7 @@ def rewound(record: MemberRecord | None) -> str:
 
 
 def needs_row_check(record: MemberRecord | None, server: Instance) -> bool:
-    """Return whether only its rows can show that a rewind of a server has taken effect.
+    """Return whether only a check of a server's rows can show that its rewind has taken effect.
 
     MariaDB commits a waiting transaction whose session is killed, and takes its GTIDs from the binary log alone. MySQL
     also keeps them in InnoDB, so that the usual comparison finds a committed one.

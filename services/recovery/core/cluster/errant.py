@@ -52,7 +52,10 @@ def may_be_harmless(replica: Instance, content: ErrantContent | None) -> bool:
 
 
 def takes_injection(cluster: Cluster) -> bool:
-    """Return whether the primary is undisputed, has lost nothing, and would complete a commit."""
+    """Return whether empty transactions may be injected on the primary.
+
+    The primary must be the undisputed writer, have lost no transactions, and be able to complete a commit.
+    """
     primary = cluster.primary.reading if cluster.primary is not None else None
     if primary is None or not cluster.is_repairable or cluster.contenders or primary.setback is not None:
         return False

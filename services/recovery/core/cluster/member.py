@@ -20,8 +20,8 @@ class Member:
     """A server in the record of its cluster, with what was read of it.
 
     Attributes:
-        instance: As last read, at any time; None: it is absent.
-        reading: The same, if it responds and the reading counts.
+        instance: The last reading of the server, however old; None: discovery does not find it in this cluster.
+        reading: `instance`, if the server responds and was read after its last change; otherwise None.
         other_server: Another server that responds at its address.
     """
 
@@ -46,12 +46,12 @@ class Member:
 
     @property
     def is_comparable(self) -> bool:
-        """Whether its GTIDs show which transactions it has."""
+        """Whether the member's GTIDs reliably identify its transactions; not so if it has reused GTIDs."""
         return handling_of(drift_of(self.record, self.reading)).is_comparable
 
     @property
     def takes_writes(self) -> bool:
-        """Whether the server at its address does, which may be another one."""
+        """Whether the server at the member's address takes writes, even if that server has another UUID."""
         server = self.reading or self.other_server
         return server is not None and server.takes_writes
 
@@ -72,7 +72,7 @@ class Member:
         return self.reading is not None and bool(self.reading.sources) and self.reading.replicating
 
     def compared_with(self, other: Member) -> Comparison:
-        """Return what it had when it was last read, and another member lacks."""
+        """Return the transactions that this member has and `other` lacks, by their last readings."""
         if self.instance is None or other.instance is None:
             return Unknown(f"{self.key if self.instance is None else other.key} is absent")
         return compare(self.instance, other.instance)

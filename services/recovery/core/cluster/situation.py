@@ -102,7 +102,7 @@ _ABSENT: Final = "another server has its address, or it has lost its data"
 
 
 def absent(other_server: Instance, server_uuid: str) -> Instance:
-    """Return a primary that has ended and was never read, in place of the server that responds at its address."""
+    """Return a placeholder for a primary whose address another server has taken: dead, with unknown GTIDs."""
     reading = Reading(error=_ABSENT, error_number=errno.ECONNREFUSED)
     return replace(
         other_server,
@@ -124,7 +124,7 @@ def instance_of(snapshot: TopologySnapshot, key: InstanceKey) -> Instance:
 
 
 def silence(instance: Instance) -> str:
-    """Return that an instance does not respond, with the reason; empty if it does."""
+    """Return the text "does not respond (REASON)" for an unreachable instance; empty if it responds."""
     reading = instance.reading
     return "" if reading.last_check_valid else f"does not respond ({reading.error or 'its last probe failed'})"
 
@@ -218,12 +218,12 @@ class Situation:
 
     @property
     def primary(self) -> Instance:
-        """The subject of a recovery that replaces or repairs a primary."""
+        """The old or failed primary: another name for `subject`, in a recovery that replaces or repairs a primary."""
         return self.subject
 
     @property
     def claimed(self) -> InstanceKey | None:
-        """The promoted member that the decision has chosen to adopt; no other automatic failover has a target."""
+        """The already promoted member that an automatic failover adopts; None for any other recovery."""
         return self.target if self.automatic and self.kind.counts_as_promotion else None
 
     @property
@@ -250,7 +250,7 @@ class Situation:
         return NO_THREADS if is_frozen else kept
 
     def is_stopped_for_backup(self, replica: Instance) -> bool:
-        """Return whether the stop in `kept_stopped` is no order, so that a failover ends it if it needs the replica."""
+        """Return whether a replica's stop may be that of a backup, so that a failover may start its SQL thread."""
         record, channel = self.cluster.record_at(replica.key), channel_from(replica, read_from(replica, self.failed))
         return (
             record is not None and channel is not None and is_backup_stop(record, channel, self.kept_stopped(replica))
@@ -279,7 +279,7 @@ class Situation:
 
     @property
     def fenced(self) -> GtidSet | None:
-        """The final transactions of the primary; None: it was not read after a fence that binds every account."""
+        """The final GTID set of the fenced primary; None: it was not read after a fence that blocks every account."""
         fence = self.fence
         return (
             executed(fence.reading)
@@ -311,7 +311,7 @@ class Situation:
         return tuple(by_key[key] for key in sorted(by_key))
 
     def without_imports(self, transactions: GtidSet) -> GtidSet:
-        """Return the transactions that exist only in the cluster: a primary gets imported ones from its upstream."""
+        """Return a GTID set without the transactions of upstreams, which a new primary can fetch from there again."""
         if not (self.cluster.upstreams or self.primary.upstreams):
             return transactions
         return written_by((*self.servers, replace(self.primary, server_uuid=self.failed_uuid)), transactions)
@@ -381,14 +381,14 @@ class Situation:
 
     @property
     def candidates(self) -> tuple[Instance, ...]:
-        """The possible candidates, as read: its direct replicas, and surviving descendants that are needed."""
+        """The possible candidates: the failed server's direct replicas, and any surviving descendants needed."""
         between = self._between
         descendants = descendants_below(self.snapshot, between) if between else ()
         return (*self.direct_replicas, *map(self._unreadable_if_excluded, descendants))
 
     @property
     def replicas(self) -> tuple[Instance, ...]:
-        """The same servers, each as if it were a direct replica of the failed instance."""
+        """The `candidates`, each as if it were a direct replica of the failed instance."""
         return tuple(
             server if self.failed in server.sources else as_direct_replica(server, self.failed)
             for server in self.candidates

@@ -1,4 +1,4 @@
-"""Why the replication of a member has stopped. A cause is passing only if the server proves it. Pure."""
+"""Why the replication of a member has stopped. A cause counts as transient only if the server proves it. Pure."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _BY_HAND: Final = (StopCause.OPERATOR, StopCause.BACKUP)
 
 
 def has_conflict(replica: Instance) -> bool:
-    """Return whether an applier has stopped at a transaction that does not fit its rows, tables or accounts."""
+    """Return whether an applier has stopped at a transaction that conflicts with its data, as with error 1062."""
     return any(channel.applier_errors - NO_CONFLICT_ERRORS for channel in replica.channels)
 
 
@@ -37,9 +37,10 @@ def has_passed_conflict(record: MemberRecord, replica: Instance) -> bool:
 
 
 def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
-    """Return the cause by a reading and by the record, which may be of an earlier process; None: no thread is stopped.
+    """Return why the replication of a member has stopped; None: no thread is stopped.
 
-    A lasting cause stays until all threads run again. No start of threads replaces a missing channel.
+    The record supplies the causes that a restart has erased. A permanent cause stays until all threads run again. A
+    missing channel is permanent, because `START REPLICA` cannot fix it.
     """
     if has_conflict(replica) or (record.stop_cause is StopCause.CONFLICT and not has_passed_conflict(record, replica)):
         return StopCause.CONFLICT
@@ -64,7 +65,7 @@ def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
 
 
 def is_held_back(record: MemberRecord, replica: Instance, channel: ReplicationChannel) -> bool:
-    """Return whether an operator keeps a replica from applying what follows, such as a `DROP TABLE`.
+    """Return whether an operator keeps a replica from applying further transactions, such as a `DROP TABLE`.
 
     That is a stop of its applier, an `UNTIL`, or any stop of a delayed replica, also by `skip_replica_start`. A member
     with another role than `replica` may have been stopped by a procedure, so its record decides.
@@ -85,7 +86,7 @@ def is_held_back(record: MemberRecord, replica: Instance, channel: ReplicationCh
 
 
 def stopped_by_operator(record: MemberRecord, replica: Instance, channel: ReplicationChannel) -> Threads:
-    """Return the threads of a channel that no procedure starts."""
+    """Return the threads of a channel that count as stopped by an operator, so that procedures leave them stopped."""
     if not is_held_back(record, replica, channel):
         is_alone = channel.sql_state is ThreadState.ON and _is_receiver_stopped(channel)
         return Threads.IO if is_alone and record.role is Role.REPLICA else NO_THREADS
@@ -96,14 +97,15 @@ def stopped_by_operator(record: MemberRecord, replica: Instance, channel: Replic
 def is_backup_stop(record: MemberRecord, channel: ReplicationChannel, stopped: Threads) -> bool:
     """Return whether threads that were stopped by hand may belong to a backup, so that a failover may start them.
 
-    `mysqldump --dump-replica` and `--safe-slave-backup` stop only the SQL thread. Every other stop is an order.
+    `mysqldump --dump-replica` and `--safe-slave-backup` stop only the SQL thread. Any other stop counts as an
+    operator's decision to keep the replica where it is.
     """
     is_ordered = record.stop_cause in (StopCause.OPERATOR, StopCause.CONFLICT) or channel.runs_until
     return stopped == Threads.SQL and not (is_ordered or channel.sql_delay)
 
 
 def has_stop_order(record: MemberRecord, replica: Instance) -> bool:
-    """Return whether a replica is held back in a way that no backup explains."""
+    """Return whether an operator holds a replica back in a way that no backup tool does, such as with `UNTIL`."""
     return any(
         not is_backup_stop(record, channel, stopped_by_operator(record, replica, channel))
         for channel in replica.channels
@@ -134,7 +136,10 @@ def pauses_past_return(replica: Instance, source: Instance) -> bool:
 
 
 def _has_used_up_attempts(channel: ReplicationChannel) -> bool:
-    """An IO thread that an operator stops between two attempts keeps its error too, so the number is not enough."""
+    """Return whether an IO thread has stopped because it ran out of connection attempts.
+
+    The error number is not enough: a thread that an operator stops between two attempts keeps its error too.
+    """
     if channel.io_errno not in NETWORK_ERRORS | TOO_MANY_CONNECTIONS:
         return False
     gives_up_soon = channel.retry_period is not None and channel.retry_period < SHORTEST_RETRY_PERIOD
