@@ -24,17 +24,17 @@ class StopCause(enum.Enum):
     """Why the replication of a member has stopped. A restart erases the evidence, so the record keeps the cause."""
 
     RESTART = "restart"
-    """It was running until a restart, which has not started it. The server has kept its data, and uses GTIDs."""
+    """Replication ran until a restart, and was not started again. The server has kept its data, and uses GTIDs."""
     PASSING_ERROR = "passing_error"
-    """Its IO thread has used up its connection attempts, or its applier has given up a lock."""
+    """Transient: the IO thread ran out of connection attempts, or the applier hit a lock wait timeout or deadlock."""
     CONFLICT = "conflict"
-    """Its applier has stopped at a transaction that does not fit its data, and has not run since."""
+    """The applier has stopped at a data conflict, such as a duplicate key, and has not run since."""
     OPERATOR = "operator"
-    """An operator keeps it from applying further transactions: see `stops.is_held_back`."""
+    """An operator keeps the replica from applying further transactions: see `stops.is_held_back`."""
     BACKUP = "backup"
-    """Only its SQL thread was stopped, by SQL. It stays stopped unless a failover needs this replica."""
+    """Only the SQL thread was stopped, as backup tools do. It stays stopped unless a failover needs this replica."""
     LASTING = "lasting"
-    """It has no channel or another error, an operator has stopped only its IO thread, or the cause is not known."""
+    """A permanent stop: no channel, any other error, an operator's stop of only the IO thread, or an unknown cause."""
 
 
 TRANSIENT_CAUSES: Final = (StopCause.RESTART, StopCause.PASSING_ERROR)
@@ -42,7 +42,7 @@ TRANSIENT_CAUSES: Final = (StopCause.RESTART, StopCause.PASSING_ERROR)
 
 @dataclass(frozen=True, slots=True)
 class SavedFlushing:
-    """How a mysqld process has flushed its logs before a failover relaxed that; fields as in `cluster.proto`."""
+    """The flush settings that a mysqld process had before a failover relaxed them; fields as in `cluster.proto`."""
 
     process: int
     sync_binlog: int
@@ -62,19 +62,21 @@ class MemberRecord:
     Attributes:
         process: Start, in Unix seconds, of the mysqld process in which it was last confirmed read-only (the primary:
             writable); 0 = not confirmed.
-        failures: Number of procedures of `failed_kind` for it that have failed in a row.
+        failures: Number of consecutive failed procedures of `failed_kind` for this member.
         next_try_time: No automatic procedure of that kind starts earlier; stored in whole milliseconds.
         position: A GTID set or position that it is known to have had; of a replaced primary, its entry of
             `ClusterRecord.inherited`. Empty = not known.
-        acknowledged: What it can have acknowledged as the primary, by the failover that replaced it; None = not known.
+        acknowledged: The transactions that the member may have acknowledged to clients as the primary, according to the
+            failover that replaced it; None = not known.
         errant: The classification of its errant transactions, by its last fence. Consensus removes both when the
             member becomes the primary or a replica.
         subcluster: Its part of a cluster with a standby; empty = there is none, or in a note: unchanged.
-        owes_writes: Of the primary: an operator has opened the cluster, or a recovery has demoted or blocked it and has
-            neither replaced it nor rolled back.
-        drift: Why it may have other rows than its GTIDs imply. That of the primary passes to all other members.
+        owes_writes: The primary has a pending rollback: a recovery has demoted or blocked it, and has neither replaced
+            it nor rolled back. Also set when an operator ends a write freeze.
+        drift: Why the member may have other rows than its GTIDs imply. The primary's drift moves to all other members.
         stop_cause: None = its replication was running when it was last read.
-        last_process: While `process` is 0, the last value that it had. What it has lost up to that process is settled.
+        last_process: While `process` is 0, its last other value. The record already accounts for transactions that were
+            lost up to that process.
         rewind_id: The recovery that has ordered its rewind; empty = none. Consensus removes it like `errant`.
         has_privileged_clients: Clients have written to it despite `read_only`, and it has not been rebuilt since.
         saved_flushing: The settings to restore, see `procedures/backlog.py`; None = its flushing is not relaxed.
@@ -111,7 +113,7 @@ class MemberRecord:
 
     @property
     def has_unacknowledged_surplus(self) -> bool:
-        """Whether it has diverged only by transactions that no client saw committed, as of its last fence."""
+        """Whether the member has diverged only by transactions that no client saw committed, as of its last fence."""
         is_proven = self.errant is not None and self.errant.harmless and bool(self.errant.never_acknowledged)
         return is_proven and self.needs_rebuild and not handling_of(self.drift).needs_backup
 
@@ -120,7 +122,7 @@ class MemberRecord:
         return self.role in (Role.DIVERGED, Role.COPYING)
 
     def unconfirmed(self) -> MemberRecord:
-        """Return it without a process, so that it is never classified as restarted."""
+        """Return this record without a confirmed process, so that the member is not classified as restarted."""
         return replace(self, process=0, last_process=self.process or self.last_process)
 
     def with_drift(self, *drifts: Drift) -> MemberRecord:
@@ -130,11 +132,15 @@ class MemberRecord:
         return replace(self, drift=tuple(drift for drift in self.drift if drift.cause is not cause))
 
     def with_data_of_primary(self) -> MemberRecord:
-        """Return it after a copy, or after a comparison of its rows."""
+        """Return this record without drift and conflict, as after a rebuild or a comparison that found equal rows."""
         return replace(self.without_conflict(), drift=())
 
     def without_conflict(self) -> MemberRecord:
-        """Return it once it is known how its applier gets past a conflict."""
+        """Return this record with the stop cause `CONFLICT` replaced by `LASTING`.
+
+        For use once it is known whether the transaction is retried or skipped, so that a running applier is no longer
+        taken as a sign of a skip.
+        """
         return replace(self, stop_cause=StopCause.LASTING) if self.stop_cause is StopCause.CONFLICT else self
 
     def without_back_off(self) -> MemberRecord:
@@ -142,7 +148,7 @@ class MemberRecord:
 
 
 class EffectKind(enum.Enum):
-    """What a step does to its server, and readings do not show in time; described in `cluster.proto`."""
+    """An effect of a step that is recorded because probes would show it too late; described in `cluster.proto`."""
 
     ACKNOWLEDGES = "acknowledges"
     REASSIGNED = "reassigned"
@@ -175,7 +181,7 @@ class Pause:
 
 @dataclass(frozen=True, slots=True)
 class Closure:
-    """An operator has closed the writes of a cluster: its primary stays read-only, whichever server that is."""
+    """A write freeze, set by an operator: the primary of the cluster stays read-only, whichever server that is."""
 
     owner: str
     reason: str
@@ -213,7 +219,7 @@ class ClusterRecord:
         partner: Server UUID of the declared co-primary; empty = none. Its promotion makes the old primary the partner.
         forgotten: Server UUIDs whose membership an operator has ended. A note makes such a server a member again.
         merged_into: The cluster of which this one has become a standby; empty = none.
-        closure: None = its writes are open.
+        closure: The write freeze; None = there is none.
         degrade_time: Since when the primary may have acknowledged writes that no replica has; None = not degraded.
     """
 
@@ -257,7 +263,7 @@ class ClusterRecord:
 
     @property
     def subclusters(self) -> list[str]:
-        """The names of its subclusters, sorted; empty: it has no standby."""
+        """The sorted names of the cluster's subclusters; empty: the cluster has no standby."""
         return sorted({member.subcluster for member in self.members} - {""})
 
     @property
