@@ -37,40 +37,40 @@ _MAX_REBOOT: Final = timedelta(hours=1)
 
 
 def takes_writes(member: Member, _: DecisionInput) -> bool:
-    """The server at its address is writable, or commits writes of privileged accounts."""
+    """The server at the member's address is writable, or commits writes of privileged accounts despite `read_only`."""
     return member.takes_writes
 
 
 def admits_writes(member: Member, _: DecisionInput) -> bool:
-    """It takes writes, or has only `read_only`, which exempts privileged accounts."""
+    """The member takes writes, or has only `read_only`, which exempts privileged accounts."""
     return member.reading is not None and member.reading.admits_writes
 
 
 def has_lost_fence(member: Member, _: DecisionInput) -> bool:
-    """It has restarted since its last fence, and privileged accounts can write there."""
+    """The member has restarted since its last fence, and at least privileged accounts can write there."""
     reading = member.reading
     assert reading is not None
     return reading.admits_writes and match_process(reading, member.record.fenced_process) is ProcessMatch.OTHER
 
 
 def has_no_procedure(member: Member, known: DecisionInput) -> bool:
-    """No procedure for it is open: a rejoin or a rebuild lifts the fence of its server on purpose."""
+    """No procedure is running for the member. A rejoin or a rebuild lifts the fence of its server on purpose."""
     return known.open is None or known.open.failed != member.key
 
 
 def repairs_wait(_: Member, known: DecisionInput) -> bool:
-    """No repair can fence it now: a procedure is open, the primary is not in place, or a member is `claimed`."""
+    """No repair can fence the member now: a procedure runs, the primary is not serving, or a member is `claimed`."""
     is_judged = known.primary.state is not State.UNREAD  # Its reading is due, and lets one fence also compare.
     return known.open is not None or (is_judged and not known.cluster.is_repairable)
 
 
 def is_read_only(member: Member, _: DecisionInput) -> bool:
-    """It has `read_only`."""
+    """The member responds, and has `read_only = ON`."""
     return member.is_read_only
 
 
 def is_writable(member: Member, _: DecisionInput) -> bool:
-    """It lacks `read_only`, and can commit."""
+    """The member has `read_only = OFF`, and can commit."""
     return member.reading is not None and member.reading.writable
 
 
@@ -83,24 +83,28 @@ def is_only_watched(_: Member, known: DecisionInput) -> bool:
 
 
 def must_not_replicate(member: Member, _: DecisionInput) -> bool:
-    """Its drift rules it out as a replica."""
+    """The member has a kind of data drift that forbids its use as a replica."""
     return not handling_of(member.record.drift).replicates
 
 
 def primary_stays_after_loss(_: Member, known: DecisionInput) -> bool:
-    """The primary has lost transactions in its restart, and no rival, replica or policy stops its reopening."""
+    """The primary has lost transactions in a restart, and stays the primary; see `_stays_after_restart`."""
     primary = known.primary
     is_set_back = primary.reading is not None and new_setback(primary.record, primary.reading) is not None
     return is_set_back and _stays_after_restart(primary, known)
 
 
 def primary_stays_unflushed(_: Member, known: DecisionInput) -> bool:
-    """The primary has restarted, does not flush each commit, and no rival, replica or policy stops its reopening."""
+    """The primary has restarted, is not known to flush each commit, and stays the primary."""
     return evidence.may_have_lost_unseen(known.primary) and _stays_after_restart(known.primary, known)
 
 
 def _stays_after_restart(primary: Member, known: DecisionInput) -> bool:
-    """Without GTIDs, a new process writes a new file, so no position names two transactions."""
+    """Return whether a restarted primary with GTIDs keeps its role, and so may reuse the GTIDs that it has lost.
+
+    It keeps the role if it works or primacy may make it writable, no other member was promoted, and `is_behind` is
+    false. Without GTIDs, each start begins a new binary log file, so no position names two transactions.
+    """
     if primary.reading is None or primary.reading.allows_anonymous or not primary.has_restarted:
         return False
     policy = known.cluster.policy
@@ -113,7 +117,11 @@ def _stays_after_restart(primary: Member, known: DecisionInput) -> bool:
 
 
 def is_promoted(member: Member, known: DecisionInput) -> bool:
-    """It is writable, and has no channel, or was read-only in this process and is no longer fed by a source."""
+    """The member looks promoted: it is writable, and no IO thread of it is connected.
+
+    Unless the member was seen read-only in its current process, it must also have no channel in use. If it was seen so
+    and is `claimed`, it may still be connected while the primary has a pending rollback.
+    """
     reading = member.reading
     if reading is None or not reading.writable:
         return False
@@ -125,7 +133,7 @@ def is_promoted(member: Member, known: DecisionInput) -> bool:
 
 
 def may_have_branched(member: Member, known: DecisionInput) -> bool:
-    """It has no channel, and has or may have transactions of its own that the primary lacks."""
+    """The member has no channel, and has or may have transactions of its own that the primary lacks."""
     if member.reading is None or member.reading.channels_in_use:
         return False
     return own_transactions(member.reading, known.primary.instance) != Same()
@@ -140,37 +148,41 @@ def primary_has_continued(member: Member, known: DecisionInput) -> bool:
 
 
 def primary_is_in_service(_: Member, known: DecisionInput) -> bool:
-    """The primary is not out."""
+    """The primary is not known to be out of service; see `is_out`."""
     return not is_out(known.primary, known)
 
 
 def primary_is_abandoned(member: Member, known: DecisionInput) -> bool:
-    """The primary has become a replica, or no other replica of it responds."""
+    """The primary has become a replica, or none of its replicas responds, apart from this member and promoted ones."""
     return bool(known.primary.sources) or all(replica.key == member.key for replica in evidence.witnesses(known))
 
 
 def is_in_group_of_primary(member: Member, known: DecisionInput) -> bool:
-    """It belongs to the replication group or Galera cluster of the primary."""
+    """The member belongs to the replication group or Galera cluster of the primary."""
     own, of_primary = (server.group if server else None for server in (member.instance, known.primary.instance))
     return own is not None and of_primary is not None and own.name == of_primary.name
 
 
 def is_followed_by_primary(member: Member, known: DecisionInput) -> bool:
-    """The primary is its read-only replica, and provably has nothing more; the cluster is not paused."""
+    """The primary is a read-only replica of the member, and provably not ahead of it; the cluster is not paused."""
     primary = known.primary
     follows = primary.is_read_only and primary.replicates and member.key in primary.sources and not member.sources
     return follows and isinstance(primary.compared_with(member), Same) and not known.cluster.is_paused(known.now)
 
 
 def waits_as_required(member: Member, known: DecisionInput) -> bool:
-    """Its commits wait for replicas without a fallback, or a promotion would not enable that wait either."""
+    """The member has semi-sync without a fallback to asynchronous, or a promotion would not enable that either."""
     assert member.reading is not None
     is_required = before_writes(known.situation(known.primary.key), member.reading)
     return not is_required or never_falls_back(member.reading.semi_sync)
 
 
 def may_write_by_design(member: Member, known: DecisionInput) -> bool:
-    """It is in a group, or it is the declared co-primary, and it and the primary receive from each other."""
+    """The member is meant to be writable.
+
+    It is in a replication group or Galera cluster, or it is the declared co-primary, and the IO threads between it and
+    the primary are connected in both directions.
+    """
     reading, primary = member.reading, known.primary.instance
     assert reading is not None
     if reading.group is not None:
@@ -181,7 +193,7 @@ def may_write_by_design(member: Member, known: DecisionInput) -> bool:
 
 
 def is_undeclared_co_primary(member: Member, known: DecisionInput) -> bool:
-    """It and its source replicate from each other, and `primacy cluster partner set` has not declared it."""
+    """The member and its source replicate from each other, without a `primacy cluster partner set` for the member."""
     assert member.reading is not None
     return member.reading.co_primary and member.record.server_uuid != known.cluster.partner
 
@@ -190,17 +202,20 @@ def is_undeclared_co_primary(member: Member, known: DecisionInput) -> bool:
 
 
 def follows(member: Member, known: DecisionInput) -> bool:
-    """It replicates from the primary or from a `replica`."""
+    """The member replicates from the primary or from a `replica`."""
     return member.replicates and _role_of_source(member, known) in (Role.PRIMARY, Role.REPLICA)
 
 
 def is_attached(member: Member, known: DecisionInput) -> bool:
-    """It follows, and takes no writes."""
+    """The member replicates from the primary or from a `replica`, and takes no writes."""
     return follows(member, known) and not member.takes_writes
 
 
 def may_keep_source(member: Member, known: DecisionInput) -> bool:
-    """Its source is no former primary, below which it would acknowledge nothing, or no rejoin could move it."""
+    """The member's source is not a former primary, or no automatic rejoin could move the member to the primary.
+
+    Below a former primary, a replica acknowledges no commit of the current one.
+    """
     cluster, reading, primary = known.cluster, member.reading, known.primary.instance
     assert reading is not None
     if not any(source.key in member.sources and was_primary(source, known) for source in cluster.others):
@@ -213,7 +228,11 @@ def may_keep_source(member: Member, known: DecisionInput) -> bool:
 
 
 def has_earlier_channel(member: Member, known: DecisionInput) -> bool:
-    """MariaDB does not sync `master.info`: it was replicating, and has no source now, or a former primary."""
+    """A restart seems to have undone the last `CHANGE MASTER` of a MariaDB replica: `master.info` is not synced.
+
+    The member was replicating before. Now it has no channel, or it has started below a former primary within
+    `_MAX_REBOOT` of the promotion, and a rejoin could move it.
+    """
     reading, record = member.reading, known.cluster.record
     assert reading is not None
     assert record is not None
@@ -226,18 +245,18 @@ def has_earlier_channel(member: Member, known: DecisionInput) -> bool:
 
 
 def has_replaced_source(member: Member, known: DecisionInput) -> bool:
-    """Its source is `deposed`, `fenced`, `diverged` or `copying`."""
+    """The member's source is `deposed`, `fenced`, `diverged` or `copying`."""
     return _role_of_source(member, known) in REPLACED
 
 
 def has_intermediate_source(member: Member, known: DecisionInput) -> bool:
-    """Its only source is another `replica`, and it is in no standby."""
+    """The member's only source is another `replica`, and the member belongs to no standby."""
     is_free = len(member.sources) == 1 and not known.cluster.standby_of(member.key)
     return is_free and _role_of_source(member, known) is Role.REPLICA
 
 
 def source_lacks_binlogs(member: Member, _: DecisionInput) -> bool:
-    """Its source has refused it, because it does not know its position, or has purged what it needs."""
+    """The member's source does not know the requested position, or has purged the binary logs (such as error 1236)."""
     assert member.reading is not None
     return any(channel.io_errno in BINLOG_UNAVAILABLE for channel in member.reading.channels)
 
@@ -250,7 +269,7 @@ def _role_of_source(member: Member, known: DecisionInput) -> Role | None:
 
 
 def would_skip(member: Member, known: DecisionInput) -> bool:
-    """MariaDB: it would skip transactions if it resumed from the primary, whose log is out of order."""
+    """A MariaDB member would skip transactions if it resumed from the primary, whose binary log is out of order."""
     cluster, primary = known.cluster, known.primary.reading
     if member.reading is None or primary is None or (member.role is Role.REPLICA and member.replicates):
         return False
@@ -258,7 +277,10 @@ def would_skip(member: Member, known: DecisionInput) -> bool:
 
 
 def cannot_apply(member: Member, known: DecisionInput) -> bool:
-    """A rejoin has failed, and its channel from the primary has an error that only a copy removes."""
+    """A procedure for the member, such as a rejoin, has failed, and its channel from the primary is broken.
+
+    The applier has an error, or the primary lacks the binary logs that the member needs.
+    """
     channels = member.reading.channels if member.reading is not None and member.record.failures else ()
     return any(
         channel.source == known.primary.key and (channel.sql_errno or channel.io_errno in BINLOG_UNAVAILABLE)
@@ -267,12 +289,12 @@ def cannot_apply(member: Member, known: DecisionInput) -> bool:
 
 
 def was_primary(member: Member, known: DecisionInput) -> bool:
-    """It was the primary in an earlier epoch."""
+    """The member was the primary in an earlier epoch."""
     return known.cluster.record is not None and member.record.server_uuid in known.cluster.record.former_uuids
 
 
 def has_new_process(member: Member, known: DecisionInput) -> bool:
-    """It has restarted since it was last read-only, and is neither the declared co-primary nor in a group."""
+    """The member has restarted since it was last read-only, and is neither the declared co-primary nor in a group."""
     reading = member.reading
     assert reading is not None
     is_exempt = reading.group is not None or member.record.server_uuid == known.cluster.partner
@@ -280,34 +302,34 @@ def has_new_process(member: Member, known: DecisionInput) -> bool:
 
 
 def is_reinstalled(member: Member, _: DecisionInput) -> bool:
-    """The server at its address has no source."""
+    """A server with another UUID responds at the member's address, and has no source."""
     return member.other_server is not None and not member.other_server.sources
 
 
 def is_starting(member: Member, known: DecisionInput) -> bool:
-    """Its start after a crash waits, and its agent has found transactions that could be cut from its binary log."""
+    """The member's agent delays its start after a crash, and has found transactions to cut from its binary log."""
     return member.key in known.tails
 
 
 def may_be_rewound(member: Member, known: DecisionInput) -> bool:
-    """Its policy has `rewind`, it has provably acknowledged none of them, and no other member has any."""
+    """The policy has `rewind`, no client saw the transactions to cut committed, and no other member has any of them."""
     if why_no_rewind(member, known.policy_of(member.key), known.now):
         return False
     return not why_tail_stays(member, known.cluster, known.tails[member.key])
 
 
 def may_rejoin(member: Member, known: DecisionInput) -> bool:
-    """Its policy has `rejoin_automatically`."""
+    """The member's policy has `rejoin_automatically`."""
     return known.policy_of(member.key).rejoin_automatically
 
 
 def can_rejoin_now(member: Member, known: DecisionInput) -> bool:
-    """No gate and no guard objects to its rejoin."""
+    """No gate blocks a rejoin of the member, and the dry run succeeds."""
     return refusal_of(rejoin_of(Row.FORMER_PRIMARY_RETURNS, member, known), known) is None
 
 
 def needs_copy(member: Member, known: DecisionInput) -> bool:
-    """Its rejoin is refused, and waiting for the primary would not change that."""
+    """The dry run of the member's rejoin is refused, and not merely because the primary lags."""
     if follows(member, known):  # It may only have been read after the primary.
         return False
     refusal = refusal_of(rejoin_of(Row.LEFT_BEHIND, member, known), known)
@@ -321,13 +343,13 @@ def rejoin_of(row: Row, member: Member, known: DecisionInput) -> Action:
 
 
 def may_be_rebuilt(member: Member, known: DecisionInput) -> bool:
-    """Its policy has `rejoin_automatically` and `rebuild_automatically`, and no restart of the primary is in doubt."""
+    """The policy has `rejoin_automatically` and `rebuild_automatically`; the primary has no unconfirmed restart."""
     policy = known.policy_of(member.key)
     return policy.rejoin_automatically and policy.rebuild_automatically and not known.primary.has_restarted
 
 
 def has_only_unacknowledged(member: Member, known: DecisionInput) -> bool:
-    """It takes no writes, and its fence has proven that no client saw any of its errant transactions committed."""
+    """The member takes no writes, and its fence has proven that no client saw its errant transactions committed."""
     reading, primary = member.reading, known.primary.reading
     if not member.record.has_unacknowledged_surplus or member.takes_writes or reading is None or primary is None:
         return False
@@ -335,7 +357,11 @@ def has_only_unacknowledged(member: Member, known: DecisionInput) -> bool:
 
 
 def shares_unacknowledged(member: Member, known: DecisionInput) -> bool:
-    """It has errant transactions, all from the unacknowledged ones of its source, and cannot have acknowledged them."""
+    """The member has errant transactions, all received from a former primary that never acknowledged them to clients.
+
+    The member cannot have completed those commits itself: it sends no semi-sync acknowledgements, or the former
+    primary's process had already ended at the failover.
+    """
     assert member.reading is not None
     source = known.cluster.member_at(member.sources[0]) if member.sources else None
     if source is None or source.record.acknowledged is None or known.primary.reading is None:
@@ -348,18 +374,18 @@ def shares_unacknowledged(member: Member, known: DecisionInput) -> bool:
 
 
 def may_discard_those(member: Member, known: DecisionInput) -> bool:
-    """Its policy has `rejoin_automatically` and `rebuild_unacknowledged`, and no restart of the primary is in doubt."""
+    """The policy has `rejoin_automatically` and `rebuild_unacknowledged`; the primary has no unconfirmed restart."""
     policy = known.policy_of(member.key)
     return policy.rejoin_automatically and policy.rebuild_unacknowledged and not known.primary.has_restarted
 
 
 def has_transient_stop(member: Member, _: DecisionInput) -> bool:
-    """A restart, a lock or the last connection attempt has stopped its replication, and no operator has."""
+    """The member's replication stopped for a transient cause: a restart, a lock, or no connection attempts left."""
     return member.record.stop_cause in TRANSIENT_CAUSES
 
 
 def has_missed_return(member: Member, known: DecisionInput) -> bool:
-    """Its source has started during its pause between two connection attempts, which may last much longer."""
+    """The member's source has restarted, but the IO thread may wait long for its next connection attempt."""
     source = known.cluster.member_at(member.sources[0]) if member.sources else None
     if source is None or source.reading is None or member.reading is None:
         return False
@@ -367,12 +393,16 @@ def has_missed_return(member: Member, known: DecisionInput) -> bool:
 
 
 def may_be_started(member: Member, known: DecisionInput) -> bool:
-    """Its policy has `start_stopped_replication`."""
+    """The member's policy has `start_stopped_replication`."""
     return known.policy_of(member.key).start_stopped_replication
 
 
 def can_resume(member: Member, known: DecisionInput) -> bool:
-    """Its source responds, and is the primary or a `replica`; neither may have errant transactions, or was set back."""
+    """The member can safely resume replication from its source.
+
+    The source responds, and is the primary or a `replica`. Both servers are known to have no errant transactions,
+    neither has lost transactions, and the primary has no unconfirmed restart.
+    """
     source = known.cluster.member_at(member.sources[0]) if member.sources else None
     if source is None or source.role not in (Role.PRIMARY, Role.REPLICA) or known.primary.has_restarted:
         return False
@@ -386,7 +416,11 @@ def can_resume(member: Member, known: DecisionInput) -> bool:
 
 
 def is_out(primary: Member, known: DecisionInput) -> bool:
-    """It takes no writes, its failure is confirmed, or it is silent and has no replica left that could confirm that."""
+    """The primary is out of service.
+
+    Its failure is confirmed, it responds but takes no writes, another server has its address, or it is unreachable and
+    no replica is left that could confirm a failure.
+    """
     if evidence.failure_of_primary(known) is not None:
         return True
     match primary.state:
@@ -400,12 +434,12 @@ def is_out(primary: Member, known: DecisionInput) -> bool:
 
 
 def has_failed(_: Member, known: DecisionInput) -> bool:
-    """Analysis has confirmed that it is dead or stalled."""
+    """Analysis has confirmed that the primary is dead or stalled."""
     return evidence.failure_of_primary(known) is not None
 
 
 def follows_other_cluster(primary: Member, known: DecisionInput) -> bool:
-    """Its source is a member of another cluster, and is no upstream: a snapshot can restore an old channel."""
+    """The primary has a source in another cluster that is not an upstream, as after the restore of a disk snapshot."""
     assert primary.reading is not None
     return bool(primary.sources) and primary.reading.cluster_id != known.cluster.cluster_id
 
@@ -431,27 +465,30 @@ def has_certain_successor(primary: Member, known: DecisionInput) -> bool:
 
 
 def is_behind_member(_: Member, known: DecisionInput) -> bool:
-    """A member that responds has transactions that it has lost."""
+    """A responding member has transactions that the primary has lost in a restart."""
     return bool(evidence.lost_in_restart(known))
 
 
 def may_be_behind_silent_replica(_: Member, known: DecisionInput) -> bool:
-    """A silent replica may have what it has lost: in a setback or, if losses are limited, for lack of a flush."""
+    """An unreachable replica may have transactions that the primary has lost in a restart.
+
+    Either the loss is known, or the primary does not flush each commit and the loss rule limits losses.
+    """
     return bool(evidence.unreachable_replicas(known))
 
 
 def is_behind(primary: Member, known: DecisionInput) -> bool:
-    """A member has transactions that it has lost, or a silent replica may have them."""
+    """A member has transactions that the primary has lost, or an unreachable replica may have them."""
     return may_be_behind_silent_replica(primary, known) or is_behind_member(primary, known)
 
 
 def has_kept_all(primary: Member, known: DecisionInput) -> bool:
-    """It is not behind, by readings of all members since its restart."""
+    """The members were probed since the primary restarted, and the primary is not behind any of them."""
     return evidence.is_compared_with_all(known) and not is_behind(primary, known)
 
 
 def needs_manual_promotion(primary: Member, known: DecisionInput) -> bool:
-    """It is gone or behind, and no replica responds that a failover could use, but another member does."""
+    """The primary is gone or behind a member, and only an operator can promote any of the responding members."""
     if primary.takes_writes or known.open is not None:
         return False
     is_gone = primary.is_absent and is_out(primary, known)
@@ -460,7 +497,10 @@ def needs_manual_promotion(primary: Member, known: DecisionInput) -> bool:
 
 
 def needs_reopening(primary: Member, known: DecisionInput) -> bool:
-    """It is read-only or partly fenced while writes are open, or a restart or a switchover has left it a channel."""
+    """The primary is read-only or partly fenced without a write freeze, or has a channel that must be removed.
+
+    Such a channel is left over from an unfinished switchover, or was restored by a restart.
+    """
     assert primary.reading is not None
     is_blocked = not known.cluster.is_closed and (primary.is_read_only or primary.reading.is_partly_fenced)
     has_idle_channel = primary.is_read_only and bool(primary.sources) and not primary.replicates
@@ -469,19 +509,22 @@ def needs_reopening(primary: Member, known: DecisionInput) -> bool:
 
 
 def is_closed(_: Member, known: DecisionInput) -> bool:
-    """An operator has closed the writes of its cluster."""
+    """An operator has set a write freeze on the cluster."""
     return known.cluster.is_closed
 
 
 def is_ready(primary: Member, known: DecisionInput) -> bool:
-    """It is writable and has its strict wait, or is read-only if writes are closed, and needs no reopening."""
+    """The primary is in its intended state, and `needs_reopening` is false.
+
+    That state is read-only under a write freeze. Otherwise it is writable, and `has_lost_semi_sync` is false.
+    """
     is_open = is_writable(primary, known) and not has_lost_semi_sync(primary, known)
     is_as_intended = primary.is_read_only if known.cluster.is_closed else is_open
     return is_as_intended and not needs_reopening(primary, known)
 
 
 def has_lost_semi_sync(primary: Member, known: DecisionInput) -> bool:
-    """It has restarted without the wait of strict durability, and primacy may reopen it with that wait."""
+    """The primary has restarted without the semi-sync settings of strict durability, and primacy may restore them."""
     assert primary.reading is not None
     if not primary.has_restarted or is_only_watched(primary, known):
         return False
@@ -493,7 +536,7 @@ def has_lost_semi_sync(primary: Member, known: DecisionInput) -> bool:
 
 
 def _has_restored_channel(primary: Member, known: DecisionInput) -> bool:
-    """A restart has started the channel of its demotion, or one from a former primary whose removal was undone."""
+    """The primary has restarted with an obsolete channel: from its own demotion, or from a former primary."""
     channels = primary.reading.channels if primary.reading is not None and primary.has_restarted else ()
     sources = {channel.source for channel in channels}  # Also of a left-over channel, which the start has started.
     strays = set(filter(known.cluster.is_stray_source, sources))
@@ -502,17 +545,17 @@ def _has_restored_channel(primary: Member, known: DecisionInput) -> bool:
 
 
 def must_degrade(primary: Member, known: DecisionInput) -> bool:
-    """Its policy has `degrade_after`, and its acknowledgements are overdue or come only from a drained replica."""
+    """The policy has `degrade_after`, and semi-sync acknowledgements are overdue or depend on a drained replica."""
     return known.cluster.policy.may_degrade and bool(why_degrade(known.situation(primary.key)))
 
 
 def has_pending_rollback(primary: Member, _: DecisionInput) -> bool:
-    """An operator has opened the cluster, or a recovery has demoted or blocked it and could not roll back."""
+    """A recovery demoted or blocked the primary and could not roll back, or an operator has ended a write freeze."""
     return primary.record.owes_writes
 
 
 def cannot_be_reopened(primary: Member, known: DecisionInput) -> bool:
-    """A gate or a guard refuses its reopening, other than the pause after a failed attempt."""
+    """A gate or the dry run refuses to make the primary writable, other than the back-off after a failed attempt."""
     reopening = known.action(Row.FENCE_IN_FLIGHT, RecoveryKind.READ_ONLY_PRIMARY, primary.key, "")
     if (refusal := refusal_of(reopening, known)) is None:
         return False
@@ -521,7 +564,7 @@ def cannot_be_reopened(primary: Member, known: DecisionInput) -> bool:
 
 
 def has_outdated_record(primary: Member, _: DecisionInput) -> bool:
-    """The record names transactions that a reset of its binary log has removed."""
+    """The recorded position of the primary has transactions that a reset of its binary log has removed."""
     reading = primary.reading
     assert reading is not None
     return reading.setback is not None and bool(lost_of_record(primary.record, reading))

@@ -69,7 +69,10 @@ def _data_facts(cluster: Cluster) -> dict[str, object]:
 
 
 def _new_primary(known: DecisionInput, rows: set[Row]) -> Instance | None:
-    """Return the writer to publish: the first one of a cluster, its primary at a new address, or one of a row."""
+    """Return the server to publish as the primary without a recovery; None = there is none.
+
+    It is the writer of a new cluster, the recorded primary at a new address, or a member that a rule publishes.
+    """
     cluster, primary = known.cluster, known.cluster.primary
     if known.open is not None or (primary is not None and primary.leads):
         return None
@@ -99,7 +102,7 @@ def _with_notes(known: DecisionInput, members: Iterable[Member], rows: set[Row])
 
 
 def _calls(known: DecisionInput) -> Iterator[Action | Wait]:
-    """Yield what the tables call for, the most urgent first. A copy takes longest, so it follows every rejoin."""
+    """Yield the actions and waits of the rule tables, the most urgent first. Slow rebuilds follow all rejoins."""
     cluster, primary = known.cluster, known.primary
     yield from _calls_of(WRITERS, cluster.others, known)
     yield from _calls_of(OF_PRIMARY, [primary], known)
@@ -134,7 +137,7 @@ def _without_idle_back_offs(known: DecisionInput, calls: Iterable[Action | Wait]
 
 
 def _is_whole(cluster: Cluster) -> bool:
-    """Return whether all members are in their roles, and no reading is awaited."""
+    """Return whether the confirmed primary is serving, all other members are `replica`, and no reading is awaited."""
     primary = cluster.primary
     is_led = primary is not None and cluster.is_led and not primary.has_restarted
     return is_led and not cluster.awaits_reading and all(member.role is Role.REPLICA for member in cluster.others)

@@ -36,14 +36,14 @@ _LONG_TERM_BLOCKERS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """Why a procedure cannot start: a closed gate, a `plan` that is a refusal, or neither: an outdated reading."""
+    """Why a procedure cannot start: a closed gate or a refused dry run (`plan`). Both None: a reading is outdated."""
 
     blocked: BlockedFinding | None = None
     plan: Plan | None = None
 
 
 def choose(calls: Iterable[Action | Wait], known: DecisionInput, decision: Decision) -> None:
-    """Add to a decision the first call that can start, and a wait for each one that cannot."""
+    """Add to a decision the first action that can start, and a wait for each one that is blocked."""
     if known.open is not None and _suspends_needlessly(known.open, known):
         decision.cancels_repairs.append(known.primary.key)
     for call in calls:
@@ -61,7 +61,7 @@ def choose(calls: Iterable[Action | Wait], known: DecisionInput, decision: Decis
 
 
 def refusal_of(action: Action, known: DecisionInput) -> Refused | None:
-    """Return what keeps a procedure from starting, apart from another one that is open."""
+    """Return why an action cannot start, ignoring any running procedure; None = it can start."""
     if (blocked := _blocker(action, known, despite="open_recovery")) is not None:
         return Refused(blocked)
     if action.is_reported and not is_current(action.finding, known):
@@ -75,7 +75,7 @@ def refusal_of(action: Action, known: DecisionInput) -> Refused | None:
 
 
 def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> BlockedFinding | None:
-    """Return the first closed gate of a call, apart from the one with this name."""
+    """Return the first closed gate of an action, ignoring the gate named `despite`."""
     gates = [gate for gate in gates_of(action) if gate.name != despite]
     blocked = first_blocker(action.finding, known.gate_context(action.finding), gates)
     if blocked is not None and blocked.blocker in _LONG_TERM_BLOCKERS:
@@ -86,7 +86,7 @@ def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> Bloc
 
 
 def _beside(running: Recovery, action: Action, known: DecisionInput, decision: Decision) -> None:
-    """Decide about a call while another procedure is open: a fence runs beside it, and an outage cancels it."""
+    """Decide about an action while a procedure runs: a fence runs in parallel, and an outage cancels the procedure."""
     is_own = running.failed == action.server and running.kind is action.kind
     cancels = not is_own and _is_more_urgent(action, running, known)
     fences = action.is_fence and instance_of(known.cluster.snapshot, action.server).admits_writes
@@ -103,7 +103,7 @@ def _beside(running: Recovery, action: Action, known: DecisionInput, decision: D
 
 
 def _suspends_needlessly(running: Recovery, known: DecisionInput) -> bool:
-    """Return whether a rebuild keeps the primary read-only, although commits could now complete without its server."""
+    """Return whether a rebuild keeps the primary read-only, although commits no longer need the rebuilt replica."""
     if running.kind is not RecoveryKind.REBUILD or running.suspended is None:
         return False
     situation = known.situation(running.suspended)
@@ -112,7 +112,7 @@ def _suspends_needlessly(running: Recovery, known: DecisionInput) -> bool:
 
 
 def _is_more_urgent(action: Action, running: Recovery, known: DecisionInput) -> bool:
-    """Return whether writes depend on a call more than on the open procedure."""
+    """Return whether an action should preempt the running procedure, because writes depend more on the action."""
     primary = known.cluster.primary
     if not running.is_preemptible:
         return False
@@ -133,7 +133,7 @@ def _is_more_urgent(action: Action, running: Recovery, known: DecisionInput) -> 
 
 
 def _wait(action: Action, blocked: BlockedFinding | None, known: DecisionInput, decision: Decision) -> None:
-    """Add why a call is not followed, unless it needs no recovery, or its server already waits for something."""
+    """Add to a decision why an action is blocked, unless no recovery is needed or the server already has a wait."""
     finding = action.finding
     is_waiting = any(wait.blocked.instance == action.server for wait in decision.waits)
     if blocked is None or is_waiting or not finding.calls_for_recovery:

@@ -48,14 +48,17 @@ def _with_new_drift(known: DecisionInput) -> DecisionInput:
 
 
 def _shown(member: Member, known: DecisionInput) -> Drifts:
-    """Return the drift of a member by its record and its reading; the primary gets some only by a restart."""
+    """Return the drift of a member by its record and its reading; the primary gets new drift only by a restart."""
     if member.reading is None or (member.role is Role.PRIMARY and not member.has_restarted):
         return member.record.drift
     return known.cluster.drift_of(member.reading)
 
 
 def _with_reading(member: Member, drifts: Drifts) -> MemberRecord:
-    """Return a record with its drift and its conflict. Drift does not extend to what follows its cause."""
+    """Return a member's record with this drift, and with the current state of any applier conflict.
+
+    Once a replication filter is removed, its drift is limited to the transactions received until then.
+    """
     record, reading = replace(member.record, drift=drifts), member.reading
     if reading is None:
         return record
@@ -70,7 +73,7 @@ def _with_reading(member: Member, drifts: Drifts) -> MemberRecord:
 
 
 def _feeding(member: Member, known: DecisionInput) -> Iterator[Member]:
-    """Yield the members whose transactions a member may have received since they have had drift."""
+    """Yield the sources of a member whose drift may have spread to it through replication."""
     last = member.instance if member.state is State.SILENT else member.reading  # It may still replicate.
     for source in (source for source in known.cluster.members if last is not None and source.key in last.sources):
         # MariaDB accepts a replica of a domain that it has lost altogether, and sends it nothing.
@@ -81,7 +84,10 @@ def _feeding(member: Member, known: DecisionInput) -> Iterator[Member]:
 
 
 def _has_reconnected(replica: Member, source: Member) -> bool:
-    """An IO thread reports a connection to an ended process until its timeout, so the source must confirm it."""
+    """Return whether a replica is connected to the current process of its source.
+
+    An IO thread reports a connection to a dead process until its timeout, so the source must list the replica too.
+    """
     if replica.reading is None or source.reading is None or not is_receiving(replica.reading, source.key):
         return False
     return any(report.server_id == replica.reading.server_id for report in source.reading.replica_reports)

@@ -40,7 +40,11 @@ _REASONS: Final = {
 
 
 def confirm(member: Member, known: DecisionInput) -> MemberRecord:
-    """Record its process: of the primary with its position; of others if read-only, with why they have stopped."""
+    """Return the member's record with its current mysqld process.
+
+    The primary also gets its GTID position, and its pending rollback is cleared. Any other member gets the cause of its
+    replication stop, and a process only if it is read-only.
+    """
     reading = member.reading
     assert reading is not None
     if member.role is Role.PRIMARY:
@@ -55,22 +59,22 @@ def confirm(member: Member, known: DecisionInput) -> MemberRecord:
 
 
 def confirm_as_replica(member: Member, known: DecisionInput) -> MemberRecord:
-    """Give it the role `replica`, and confirm it."""
+    """Give the member the role `replica`, and record its process as `confirm` does."""
     return replace(confirm(member, known), role=Role.REPLICA)
 
 
 def exempt_as_replica(member: Member, _: DecisionInput) -> MemberRecord:
-    """Give it the role `replica` without a process, so that it may start writable."""
+    """Give the member the role `replica` without a recorded process, so that it may restart writable."""
     return replace(member.record.unconfirmed(), role=Role.REPLICA)
 
 
 def set_aside(member: Member, _: DecisionInput) -> MemberRecord:
-    """It is `diverged`, unless it awaits its fence or is being copied."""
+    """Give the member the role `diverged`, unless it is `deposed` (awaiting its fence) or `copying`."""
     return member.record if member.role in (Role.DEPOSED, Role.COPYING) else replace(member.record, role=Role.DIVERGED)
 
 
 def diverge_with_source(member: Member, known: DecisionInput) -> MemberRecord:
-    """It is `diverged`, with what the fence of its source has proven about their errant transactions."""
+    """Give the member the role `diverged`, and its source's classification of their errant transactions."""
     source = known.cluster.record_at(member.sources[0])
     assert source is not None
     return replace(member.record, role=Role.DIVERGED, errant=source.errant)
@@ -85,7 +89,7 @@ def note_missed_restart(member: Member, _: DecisionInput) -> MemberRecord:
 
 
 def keep(member: Member, _: DecisionInput) -> MemberRecord:
-    """Leave its record as it is."""
+    """Leave the member's record unchanged."""
     return member.record
 
 
@@ -93,7 +97,7 @@ def keep(member: Member, _: DecisionInput) -> MemberRecord:
 
 
 def fence(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
-    """Make the server at its address read-only, and compare it with the primary."""
+    """Fence the server at the member's address, and compare it with the primary unless it is `primary` or `rival`."""
     # A comparison would make a rival `diverged`, and so give up its writes without an operator.
     primary, is_compared = known.primary, member.role not in (Role.PRIMARY, Role.RIVAL)
     compared_with = primary.key if primary.reading is not None and is_compared else None
@@ -102,7 +106,7 @@ def fence(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
 
 
 def fail_over(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
-    """Promote a replica in its place."""
+    """Promote a replica in place of the primary."""
     yield known.action(row, RecoveryKind.DEAD_PRIMARY, primary.key, _REASONS.get(row) or _loss(known))
 
 
@@ -127,7 +131,10 @@ def follow_findings(row: Row, _: Member, known: DecisionInput) -> Iterator[Actio
 
 
 def reopen(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
-    """End the sessions of earlier recoveries, remove a wrong channel, and make it writable unless writes are closed."""
+    """Kill sessions of old recoveries, remove stray channels, and make the primary writable if no write freeze is set.
+
+    This is called reopening the primary.
+    """
     if not primary.has_restarted:
         yield known.action(row, RecoveryKind.READ_ONLY_PRIMARY, primary.key, _REASONS[row])
     elif (primary.takes_writes or known.cluster.is_closed) and primary.reading is not None and primary.reading.channels:
@@ -138,23 +145,23 @@ def reopen(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
 
 
 def degrade(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
-    """Record that the cluster is degraded, then end its wait for replicas."""
+    """Record that the cluster is degraded, then let the primary commit without semi-sync acknowledgements."""
     yield known.action(row, RecoveryKind.DEGRADE, primary.key, why_degrade(known.situation(primary.key)))
 
 
 def rewind(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
-    """Let its agent save them and cut them, so that its start rolls them back."""
+    """Let the member's agent save the unacknowledged end of the binary log and cut it; crash recovery rolls it back."""
     reason = "it is about to start with transactions that it never acknowledged"
     yield known.action(row, RecoveryKind.REWIND, member.key, reason, known.primary.key)
 
 
 def rejoin(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
-    """Fence it and compare it with the primary; attach it if it has nothing more."""
+    """Fence the member and compare it with the primary; attach it as a replica if it has no errant transactions."""
     yield rejoin_of(row, member, known)
 
 
 def start_replication(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
-    """Start its stopped threads."""
+    """Start the member's stopped replication threads."""
     assert member.reading is not None
     channel = member.reading.channels[0]
     error = channel.sql_errno or channel.io_errno
@@ -163,13 +170,13 @@ def start_replication(row: Row, member: Member, known: DecisionInput) -> Iterato
 
 
 def reconnect(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
-    """Restart its IO thread, so that it connects now."""
+    """Restart the member's IO thread, so that it connects now."""
     reason = "its source is back, and it would wait for its next connection attempt"
     yield known.action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, member.sources[0])
 
 
 def rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
-    """Export what only it has, and replace its data with a copy."""
+    """Export the member's errant transactions, and replace its data with a copy."""
     reason = f"it has the role `{member.role.value}`"
     yield known.action(row, RecoveryKind.REBUILD, member.key, reason, known.primary.key)
 
@@ -187,27 +194,27 @@ def advise_choice(row: Row, member: Member, known: DecisionInput) -> Iterator[Wa
 
 
 def advise_read_only(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
-    """Wait. The advice is to make it read-only, or to declare it."""
+    """Wait for an operator, and advise making the member read-only or declaring it the co-primary."""
     yield known.wait(row, None, member.key, *split_brain.of_undeclared_writer(known, member))
 
 
 def advise_adoption(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
-    """Wait. The advice names the most complete member, for `adopt`."""
+    """Wait for an operator, and advise `primacy adopt` of the most complete member."""
     remedy = outage.of_missing_replica(known, evidence.manual_candidates(known))
     yield known.wait(row, RecoveryKind.DEAD_PRIMARY, primary.key, *remedy)
 
 
 def advise_detachment(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
-    """Wait. It may have applied foreign transactions, so the advice is to check its data, and to remove the channel."""
+    """Wait for an operator, and advise checking the primary's data and removing its channel from the other cluster."""
     yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *outage.of_foreign_source(primary))
 
 
 def advise_start(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
-    """Wait. The advice is to start the silent replicas, or to forget them."""
+    """Wait for an operator, and advise starting or forgetting the unreachable replicas."""
     remedy = outage.of_unreachable_replicas(primary, evidence.unreachable_replicas(known))
     yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *remedy)
 
 
 def advise_rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
-    """Wait. The advice is a rebuild."""
+    """Wait for an operator, and advise a rebuild of the member."""
     yield known.wait(row, RecoveryKind.REBUILD, member.key, *divergence.of_rebuild(known, member))

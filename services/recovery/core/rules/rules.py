@@ -45,7 +45,7 @@ class Rule(Generic[Effect]):
 
 
 class Table(Generic[Effect]):
-    """Rules in the order in which people read them."""
+    """Rules in the order of the documentation. The first match applies, but rows in `Rule.after` take precedence."""
 
     def __init__(self, title: str, *rules: Rule[Effect]) -> None:
         self.title = title
@@ -75,61 +75,72 @@ RESPONDS, ANY = SAME + UNCONFIRMED + NEW_PROCESS, tuple(State)
 OF_PRIMARY: Final = Table[Call](
     "The primary",
     Rule(Row.DEAD_PRIMARY,
-         "Its replicas have lost it too, or its disk has stalled, so the best replica is promoted.",
+         "The primary is unreachable for its replicas too, or its disk has stalled. primacy promotes the best"
+         " replica.",
          PRIMARY, ANY, [it.has_failed], do.follow_findings,
          after=[Row.SPLIT_BRAIN_IN_AN_OUTAGE, Row.NO_REPLICA_LEFT, Row.REINSTALLED_PRIMARY, Row.PRIMARY_LOST_DATA,
                 Row.REPLICA_MAY_HAVE_MORE]),
     Rule(Row.RESTARTED_PRIMARY,
-         "It is back before a failover, read-only, and no member has more, so it is made writable again.",
+         "The primary restarted read-only before a failover, and no member is ahead of it. primacy makes it writable"
+         " again.",
          PRIMARY, NEW_PROCESS, [it.needs_reopening], do.reopen,
          after=[Row.REPLICA_MAY_HAVE_MORE, Row.WRITES_ARE_CLOSED, Row.RESTART_WITHOUT_SEMI_SYNC]),
     Rule(Row.FAILOVER_BY_SQL,
-         "You have promoted one replica while it was down or read-only, so a failover to that one completes your work.",
+         "You promoted one replica while the primary was down or read-only. primacy completes the failover to that"
+         " replica.",
          PRIMARY, ANY, [it.has_certain_successor, it.is_out], do.adopt,
          after=[Row.OTHER_WRITER_AT_ITS_ADDRESS, Row.RESTART_IN_A_SPLIT_BRAIN, Row.RESTORED_INTO_ANOTHER_CLUSTER]),
     Rule(Row.SPLIT_BRAIN_IN_AN_OUTAGE,
-         "It is down or read-only beside a `rival` or `claimed` member, so nothing is made writable until you choose.",
+         "The primary is down or read-only, and another member is `claimed` or a `rival`. primacy makes no server"
+         " writable until you choose one.",
          PRIMARY, ANY, [it.is_contested, it.is_out], do.advise_choice, after=[Row.FAILOVER_BY_SQL]),
     Rule(Row.RESTART_IN_A_SPLIT_BRAIN,
-         "It has started writable, and another member may have been promoted, so it is fenced.",
+         "The primary restarted writable, and another member may have been promoted. primacy fences the restarted"
+         " primary.",
          PRIMARY, NEW_PROCESS, [it.is_contested, it.takes_writes], do.fence),
     Rule(Row.NO_REPLICA_LEFT,
-         "It has failed, and no reachable member can be promoted automatically, so the status names one to adopt.",
+         "The primary has failed, and no reachable member can be promoted automatically. The status names a member"
+         " for you to adopt.",
          PRIMARY, ANY, [it.needs_manual_promotion], do.advise_adoption),
     Rule(Row.PRIMARY_LOST_DATA,
-         "It has restarted without transactions that a member has, so a replica is promoted.",
+         "The primary lost transactions in a restart, and another member still has them. primacy promotes a replica.",
          PRIMARY, NEW_PROCESS, [it.is_behind_member], do.fail_over, after=[Row.WRITABLE_AFTER_DATA_LOSS]),
     Rule(Row.REPLICA_MAY_HAVE_MORE,
-         "An unreachable replica may have what it has lost in a restart, so it stays read-only until you start or"
-         " forget that replica.",
+         "An unreachable replica may have transactions that the primary lost in a restart. The primary stays"
+         " read-only until you start or forget that replica.",
          PRIMARY, NEW_PROCESS, [it.may_be_behind_silent_replica], do.advise_start),
     Rule(Row.WRITABLE_AFTER_DATA_LOSS,
-         "It has started writable, and a member has or may have more, so it is fenced before one of these two.",
+         "The primary restarted writable, and a replica is or may be ahead of it. primacy fences the primary, then"
+         " fails over or waits for that replica.",
          PRIMARY, NEW_PROCESS, [it.takes_writes, it.is_behind], do.fence),
     Rule(Row.REINSTALLED_PRIMARY,
-         "A server with another UUID has its address, so a replica is promoted.",
+         "A server with another UUID responds at the primary's address. primacy promotes a replica.",
          PRIMARY, OTHER_SERVER, [], do.fail_over),
     Rule(Row.OTHER_WRITER_AT_ITS_ADDRESS,
-         "A server with another UUID takes writes at its address, and is fenced.",
+         "A server with another UUID takes writes at the primary's address. primacy fences that server.",
          PRIMARY, OTHER_SERVER, [it.takes_writes], do.fence),
     Rule(Row.RESTORED_INTO_ANOTHER_CLUSTER,
-         "It has restarted with a source in another cluster, so primacy waits until you have removed that channel.",
+         "The primary restarted with a source in another cluster, for example from a disk snapshot. primacy waits"
+         " until you remove that channel.",
          PRIMARY, NEW_PROCESS, [it.follows_other_cluster, it.is_out], do.advise_detachment),
     Rule(Row.RESTART_WITHOUT_SEMI_SYNC,
-         "It has started writable without the wait of strict durability, so it is fenced, and then reopened with it.",
+         "The primary restarted writable without the semi-sync settings of strict durability. primacy fences it,"
+         " restores the settings, and makes it writable again.",
          PRIMARY, NEW_PROCESS, [it.is_writable, it.has_lost_semi_sync], do.fence),
     Rule(Row.WRITES_ARE_CLOSED,
-         "It takes writes although you have closed them, so it is made read-only.",
+         "The primary takes writes during a write freeze. primacy makes it read-only.",
          PRIMARY, RESPONDS, [it.is_closed, it.takes_writes], do.fence),
     Rule(Row.UNFINISHED_ROLLBACK,
-         "A failed switchover or failover has left it read-only or with a channel, so that is undone.",
+         "A failed switchover or failover left the primary read-only or with a replication channel. primacy completes"
+         " the pending rollback.",
          PRIMARY, SAME + UNCONFIRMED, [it.has_pending_rollback, it.needs_reopening], do.reopen),
     Rule(Row.FENCE_IN_FLIGHT,
-         "It works, but a delayed statement of a failed recovery could still fence it, so that session is killed.",
+         "The primary works, but a delayed statement of a failed recovery could still fence it. primacy kills the"
+         " sessions of that recovery.",
          PRIMARY, SAME, [it.has_pending_rollback, it.is_ready], do.reopen),
     Rule(Row.NO_REPLICA_ACKNOWLEDGES,
-         "With `--degrade-after`, it commits without a replica once none has acknowledged for that long, or the last"
-         " one is drained.",
+         "With `--degrade-after`, primacy lets the primary commit without semi-sync once acknowledgements have been"
+         " missing for that long, or the last semi-sync replica is drained.",
          PRIMARY, SAME + UNCONFIRMED, [it.must_degrade, it.is_uncontested], do.degrade),
     Rule(Row.OTHER_FINDING,
          "Any other finding, such as a dead intermediate primary, gets its recovery if the policy allows that.",
@@ -139,27 +150,30 @@ OF_PRIMARY: Final = Table[Call](
 WRITERS: Final = Table[Call](
     "Other writers",
     Rule(Row.SPLIT_BRAIN,
-         "Beside the working primary, a member without a source takes writes or has its own; primacy changes neither"
-         " until you choose.",
+         "The primary works, and a member without a source takes writes too or has errant transactions. primacy"
+         " changes neither server until you choose one.",
          CONTENDERS, ANY, [it.primary_is_in_service], do.advise_choice, after=[Row.READ_ONLY_IS_BYPASSED]),
     Rule(Row.WRITABLE_CO_PRIMARY,
-         "A co-primary that you have not declared is writable, which is only reported.",
+         "A co-primary that you have not declared is writable. primacy only reports it.",
          REPLICAS, RESPONDS, [it.is_writable, it.is_undeclared_co_primary, it.primary_is_in_service],
          do.advise_read_only, after=[Row.REPLICA_STARTS_WRITABLE, Row.FORMER_PRIMARY_STARTS_WRITABLE]),
     Rule(Row.FORMER_PRIMARY_IS_WRITABLE,
          "A replaced primary, or a member that needs a rebuild, takes writes, so it is fenced at once.",
          REPLACED, RESPONDS, [it.takes_writes], do.fence),
     Rule(Row.FORMER_PRIMARY_IS_UNFENCED,
-         "Administrators could write on a replaced primary that cannot rejoin yet, so it is fenced.",
+         "A replaced primary cannot rejoin yet, and `read_only` alone lets privileged accounts write there. primacy"
+         " fences it.",
          DEPOSED, RESPONDS, [it.admits_writes, it.repairs_wait], do.fence),
     Rule(Row.RESTART_ENDS_A_FENCE,
-         "Administrators could write on a `fenced` or `diverged` member after its restart, so it is fenced again.",
+         "A `fenced` or `diverged` member restarted, and privileged accounts can write there. primacy fences it"
+         " again.",
          (Role.FENCED, Role.DIVERGED), RESPONDS, [it.has_lost_fence, it.has_no_procedure], do.fence),
     Rule(Row.REPLICA_STARTS_WRITABLE,
          "A replica that was read-only has restarted writable, so it is made read-only.",
          REPLICAS, NEW_PROCESS, [it.takes_writes], do.fence),
     Rule(Row.FORMER_PRIMARY_STARTS_WRITABLE,
-         "So is a replica that was the primary, even if you had made it writable before its restart.",
+         "A replica that was once the primary restarted writable. primacy makes it read-only, even if you had made it"
+         " writable before the restart.",
          REPLICAS, UNCONFIRMED, [it.takes_writes, it.was_primary, it.has_new_process], do.fence),
     Rule(Row.READ_ONLY_IS_BYPASSED,
          "Privileged clients keep writing on a read-only member that was the primary, so it is fenced.",
@@ -169,17 +183,21 @@ WRITERS: Final = Table[Call](
 REPAIRS: Final = Table[Call](
     "Repairs, while the primary works",
     Rule(Row.FORMER_PRIMARY_RETURNS,
-         "It is fenced, and becomes a replica if it has nothing that the new primary lacks.",
+         "The former primary responds again. primacy fences it, and rejoins it as a replica if it has no transactions"
+         " that the new primary lacks.",
          DEPOSED, RESPONDS, [it.is_read_only, it.may_rejoin, it.can_rejoin_now], do.rejoin),
     Rule(Row.FORMER_PRIMARY_CANNOT_REJOIN,
-         "It is fenced and compared; if it has transactions that the new primary lacks, it needs a rebuild.",
+         "The former primary responds again, but its rejoin is disabled or refused. primacy fences it and compares it"
+         " with the new primary. If it has errant transactions, it needs a rebuild.",
          DEPOSED, RESPONDS, [it.is_read_only], do.fence),
     Rule(Row.STOPPED_REPLICA,
-         "It is started again after a restart, a lock wait timeout, a deadlock or its last connection attempt; not"
-         " after another error, such as a duplicate key, or after you have stopped it.",
+         "primacy starts replication again after a transient stop: a restart, a lock wait timeout, a deadlock, or"
+         " running out of connection attempts. Replication stays stopped after any other error, such as a duplicate"
+         " key, or if you stopped it.",
          REPLICA, SAME, [it.has_transient_stop, it.may_be_started, it.can_resume], do.start_replication),
     Rule(Row.SOURCE_IS_BACK,
-         "A replica would pause for long although its source has restarted, so its IO thread is restarted.",
+         "The source of a replica has restarted, but the replica's next connection attempt may be far off. primacy"
+         " restarts the IO thread.",
          REPLICA, SAME, [it.has_missed_return, it.may_be_started, it.can_resume], do.reconnect),
     Rule(Row.REWIND,
          "A crashed former primary is about to start with transactions that no client saw committed, so the optional"
@@ -195,11 +213,11 @@ REPAIRS: Final = Table[Call](
          "With `--rebuild-automatically`, a `diverged` or `copying` member is rebuilt.",
          UNUSABLE, RESPONDS, [it.is_read_only, it.may_be_rebuilt], do.rebuild),
     Rule(Row.ONLY_UNACKNOWLEDGED_WRITES,
-         "With `--rebuild-unacknowledged`, which strict durability implies, it is rebuilt if no client saw its errant"
-         " transactions committed.",
+         "With `--rebuild-unacknowledged`, which strict durability implies, a `diverged` or `copying` member is"
+         " rebuilt if no client saw its errant transactions committed.",
          UNUSABLE, RESPONDS, [it.has_only_unacknowledged, it.may_discard_those], do.rebuild),
     Rule(Row.NEEDS_REBUILD,
-         "Otherwise it stays read-only, and a rebuild is advised.",
+         "Any other `diverged` or `copying` member stays read-only, and primacy advises a rebuild.",
          UNUSABLE, RESPONDS, [it.is_read_only], do.advise_rebuild),
     Rule(Row.REINSTALLED_FORMER_PRIMARY,
          "A new server without a source has the address of a former primary, so a rebuild is advised.",
@@ -209,36 +227,40 @@ REPAIRS: Final = Table[Call](
 PUBLICATIONS: Final = Table[None](
     "A new primary without a recovery",
     Rule(Row.SWITCHOVER_BY_SQL,
-         "You have made the primary a read-only replica of the only writer, which has all its transactions and any"
-         " required semi-sync.",
+         "You made the primary a read-only replica of the only writable server, which has all the primary's"
+         " transactions and any required semi-sync. primacy publishes that server as the primary.",
          REPLICAS + CONTENDERS, SAME + UNCONFIRMED, [it.is_followed_by_primary, it.waits_as_required], None),
     Rule(Row.PROMOTED_BY_ANOTHER_TOOL,
-         "The mode is not `act`, and the replicas have left the primary for the only writer.",
+         "The mode is not `act`, and the replicas have moved from the primary to the only writable server. primacy"
+         " publishes that server as the primary.",
          REPLICAS + CONTENDERS, RESPONDS, [it.is_only_watched, it.primary_is_abandoned], None),
     Rule(Row.ELECTED_BY_ITS_GROUP,
-         "The replication group or Galera cluster of the primary has chosen another writer.",
+         "The replication group or Galera cluster of the primary has chosen another writer. primacy publishes that"
+         " server as the primary.",
          OTHERS, RESPONDS, [it.is_in_group_of_primary], None),
 )
 
 NOTES: Final = Table[Note](
     "Changes of the record alone",
     Rule(Row.MISSED_A_DATA_LOSS,
-         "A member is unreachable when the primary continues without transactions that it had, so it has drift.",
+         "The primary lost transactions in a restart, and continues while a member is unreachable. That member is"
+         " marked with data drift: it may have the lost transactions, whose GTIDs the primary reuses.",
          OTHERS, SILENT, [it.primary_stays_after_loss], do.suspect_reused_gtids),
     Rule(Row.SEVERE_DRIFT,
-         "A member with drift that forbids replication is `diverged`.",
+         "A member whose data drift forbids replication becomes `diverged`.",
          OTHERS, ANY, [it.must_not_replicate], do.set_aside),
     Rule(Row.MISSED_A_RESTART,
-         "A replica is unreachable when a primary that does not flush each commit continues, so it has drift.",
+         "A primary that does not flush each commit restarted, and continues while a replica is unreachable. That"
+         " replica is marked with data drift: it may have commits that the primary lost.",
          REPLICAS, SILENT, [it.primary_stays_unflushed], do.note_missed_restart),
     Rule(Row.INTENDED_WRITER,
          "A declared co-primary or a member of a group is a `replica` that may be writable.",
          OTHERS, RESPONDS, [it.may_write_by_design], do.exempt_as_replica),
     Rule(Row.PROMOTED_SERVER_IS_GONE,
-         "A `claimed` member is unreachable while the primary takes writes, so it is `deposed`.",
+         "A `claimed` member is unreachable while the primary takes writes. The member becomes `deposed`.",
          CLAIMED, SILENT + OTHER_SERVER, [it.primary_has_continued], Role.DEPOSED),
     Rule(Row.TWO_WRITERS,
-         "A `claimed` member and the primary both take writes, so it is a `rival`.",
+         "A `claimed` member and the primary both take writes. The member becomes a `rival`.",
          CLAIMED, SAME, [it.is_promoted, it.primary_has_continued], Role.RIVAL),
     Rule(Row.PROMOTED_BY_SQL,
          "A running replica was made writable, and receives from no source, so it is `claimed`.",
@@ -253,19 +275,21 @@ NOTES: Final = Table[Note](
          "A replica without a channel may have transactions of its own, so it is a `rival`.",
          REPLICA + CONTENDERS, RESPONDS, [it.may_have_branched], Role.RIVAL),
     Rule(Row.RESTARTED_WITH_WRITES,
-         "So is a `left` member that has restarted in that state.",
+         "A `left` member restarted without a channel, and may have transactions of its own. It becomes a `rival`.",
          LEFT, NEW_PROCESS, [it.may_have_branched], Role.RIVAL),
     Rule(Row.SPLIT_BRAIN_HAS_ENDED,
-         "Any other `claimed` member or `rival` that responds is `left`.",
+         "Any other `claimed` or `rival` member that responds no longer competes with the primary, and becomes"
+         " `left`.",
          CONTENDERS, RESPONDS, [], Role.LEFT),
     Rule(Row.REPAIRED_BY_HAND,
          "A `fenced`, `diverged` or `copying` member replicates and is read-only, so it is a `replica`.",
          FENCED + UNUSABLE, RESPONDS, [it.is_attached], do.confirm_as_replica),
     Rule(Row.ATTACHED_BY_ANOTHER_TOOL,
-         "So is a `deposed` one, if the mode is not `act`.",
+         "The mode is not `act`, and a `deposed` member replicates and is read-only. The member becomes a `replica`.",
          DEPOSED, RESPONDS, [it.is_only_watched, it.is_attached], do.confirm_as_replica),
     Rule(Row.REPLICATES_AGAIN,
-         "A `left` member replicates from the primary, or from a replica that it need not leave, so it is a `replica`.",
+         "A `left` member replicates from the primary or from a replica. The member becomes a `replica`, unless its"
+         " source is a former primary and a rejoin can move it.",
          LEFT, RESPONDS, [it.follows, it.may_keep_source], do.confirm_as_replica),
     Rule(Row.LOG_OUT_OF_ORDER,
          "A MariaDB member would skip transactions if it resumed from the primary, so it is `diverged`.",
@@ -274,11 +298,12 @@ NOTES: Final = Table[Note](
          "A member cannot get or apply the binary log of the primary after a rejoin, so it is `diverged`.",
          LEFT + FENCED, RESPONDS, [it.cannot_apply], Role.DIVERGED),
     Rule(Row.RECEIVED_UNACKNOWLEDGED_WRITES,
-         "A `left` member has received from a former primary what no client saw committed, so it is `diverged` too.",
+         "A `left` member received errant transactions from a former primary, and no client saw them committed. The"
+         " member becomes `diverged` too.",
          LEFT, RESPONDS, [it.shares_unacknowledged], do.diverge_with_source),
     Rule(Row.POWER_CUT_UNDOES_A_MOVE,
-         "A MariaDB replica has restarted without its channel, or below the primary that was just replaced, so it is"
-         " `left`.",
+         "A MariaDB replica restarted without its channel, or with the just replaced primary as its source: a power"
+         " cut can undo `CHANGE MASTER`. The replica becomes `left`.",
          REPLICA, (State.RESTARTED,), [it.has_earlier_channel], Role.LEFT),
     Rule(Row.SOURCE_WAS_REPLACED,
          "The source of a replica is a replaced primary or needs a rebuild, so the replica is `left`.",
@@ -290,19 +315,21 @@ NOTES: Final = Table[Note](
          "The record keeps the start time of a replica, and why its replication has stopped.",
          REPLICAS, RESPONDS, [], do.confirm),
     Rule(Row.PRIMARY_IS_READ,
-         "The record gets the start time and the position of a working primary.",
+         "primacy records the start time and the GTID position of a working primary.",
          PRIMARY, UNCONFIRMED, [it.is_ready], do.confirm),
     Rule(Row.RESTART_IS_ACCEPTED,
-         "Both are renewed after a restart, if it works, no member has more, and none was promoted.",
+         "The primary works after a restart, no member is ahead of it, and none was promoted. primacy records the new"
+         " start time and GTID position.",
          PRIMARY, NEW_PROCESS, [it.is_ready, it.is_uncontested, it.has_kept_all], do.confirm),
     Rule(Row.BINARY_LOG_WAS_RESET,
-         "The position is renewed after a reset of its binary log.",
+         "The binary log of the primary was reset. primacy records the new GTID position.",
          PRIMARY, SAME, [it.has_outdated_record, it.is_ready], do.confirm),
     Rule(Row.ROLLBACK_IS_NEEDLESS,
-         "A primary works although its rollback has failed, and primacy may not repeat that, so it is dropped.",
+         "The primary works although a rollback failed, and primacy is not allowed to retry. primacy drops the"
+         " pending rollback.",
          PRIMARY, SAME, [it.has_pending_rollback, it.is_ready, it.cannot_be_reopened], do.confirm),
 )
-"""What the record learns from the readings. The other tables see these changes."""
+"""The rules that update the record from the readings. The tables that start procedures see these changes."""
 # fmt: on
 
 TABLES: Final = (OF_PRIMARY, WRITERS, REPAIRS, PUBLICATIONS, NOTES)
