@@ -1,7 +1,6 @@
-"""Closed writes: no operation enables writes in a cluster that an operator has closed, but for its opening. Pure.
+"""Write freeze: while an operator has closed a cluster's writes, only the request to open them enables writes. Pure.
 
-Procedures run as in an open cluster, without the operations that enable writes. See
-`docs/concepts/safety.md#closed-writes`.
+Procedures run as usual, without the operations that enable writes. See `docs/concepts/safety.md#closed-writes`.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from services.recovery.core.servers.record import Closure
 
 
 def closure_by(recovery: Recovery) -> Closure | None:
-    """Return the closure that is stored with the registration of a recovery; None: it closes no writes."""
+    """Return the write freeze to store when a recovery is registered; None: the recovery sets none."""
     if recovery.change is None or not recovery.change.closes_writes:
         return None
     assert recovery.start_time is not None
@@ -23,7 +22,7 @@ def closure_by(recovery: Recovery) -> Closure | None:
 
 
 def opens_writes(recovery: Recovery) -> bool:
-    """Return whether a recovery is the request of an operator to open a closed cluster."""
+    """Return whether a recovery is an operator's request to end a write freeze."""
     return recovery.change is not None and recovery.change.closes_writes is False
 
 
@@ -36,7 +35,7 @@ def why_closed(cluster: Cluster, recovery: Recovery) -> str:
 
 
 def keeping_closed(step: Step, cluster: Cluster) -> Step:
-    """Return a step without its operations that enable writes, if those of the cluster are closed."""
+    """Return a step without its operations that enable writes, if the cluster has a write freeze."""
     if not cluster.is_closed:
         return step
     return replace(step, operations=tuple(operation for operation in step.operations if not operation.enables_writes))

@@ -25,7 +25,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 _PROBE_INTERVAL: Final = timedelta(seconds=1)
-"""`wait_start_time` is that of the probe before the oldest wait began, so it is early by up to this much."""
+"""`wait_start_time` is the time of the probe before the oldest commit began to wait: early by up to this much."""
 
 
 def may_degrade(situation: Situation) -> bool:

@@ -50,9 +50,10 @@ def enforced(situation: Situation) -> Durability | None:
 
 
 def why_unsupported(situation: Situation) -> str:
-    """Return why primacy leaves the semi-sync settings of a cluster alone.
+    """Return why primacy leaves the semi-sync settings of a cluster alone; empty if it may manage them.
 
-    A policy of the fleet must not stop the writes of a cluster. Settings that have worked there are only restored.
+    A fleet-wide policy must not stop the writes of a cluster, such as one without a replica. Once strict durability has
+    been in force in the cluster, its settings are restored without these checks of the replicas.
     """
     primary, policy = situation.primary, situation.policy
     if primary.group is not None:
@@ -171,7 +172,7 @@ def is_only_replica_drained(situation: Situation, primary: Instance) -> bool:
 
 
 def _is_spared(situation: Situation, primary: Instance, server: Instance) -> bool:
-    """Return whether a server is drained, and enough others acknowledge. It does so again if commits need it."""
+    """Return whether a drained server need not acknowledge commits, because enough other replicas do."""
     cluster = situation.cluster
     if server.key not in cluster.drained:
         return False
@@ -182,7 +183,10 @@ def _is_spared(situation: Situation, primary: Instance, server: Instance) -> boo
 
 
 def _count_to_restore(situation: Situation) -> int:
-    """Return the remembered wait count if a lower one is not the choice of an operator; otherwise 0."""
+    """Return the stored `wait_for_replica_count` to restore; 0 if a lower count would be an operator's choice.
+
+    A lower count is no such choice after a lack of replicas, or after a restart or a role change of the primary.
+    """
     state = situation.cluster.remembered
     lacked_replicas = len(state.acknowledgers) < state.wait_count
     return state.wait_count if lacked_replicas or is_disturbed(situation, situation.primary) else 0
@@ -201,7 +205,7 @@ def _as_remembered(situation: Situation, primary: Instance, server: Instance, *,
 
 
 def before_writes(situation: Situation, primary: Instance) -> tuple[SetSemiSync, ...]:
-    """Return what must precede the first write on a primary: under strict durability, the wait for replicas.
+    """Return the semi-sync operations to run before a primary becomes writable: if strict, to wait for replicas.
 
     Only a reconciliation establishes that wait for the first time, because it checks that commits can complete. The
     primary of a degraded cluster instead ends the wait that its start has enabled. A new primary always waits until it
@@ -214,7 +218,7 @@ def before_writes(situation: Situation, primary: Instance) -> tuple[SetSemiSync,
 
 
 def imports_asynchronously(cluster: Cluster) -> bool:
-    """Return whether the replica side must be off on the primary of a cluster, because it imports.
+    """Return whether replica-side semi-sync must be off on a primary, because it imports from an upstream.
 
     That setting applies to all channels of a server, so an import would acknowledge commits of its source, which
     cannot fail over to it. It is left alone on a co-primary, as the channel from its partner may need it, and where an
@@ -226,7 +230,7 @@ def imports_asynchronously(cluster: Cluster) -> bool:
 
 
 def acknowledges(replica: Instance) -> bool:
-    """Return whether a replica is known to acknowledge now."""
+    """Return whether a replica responds, is connected to a source, and has replica-side semi-sync enabled."""
     receives = any(channel.io_state is ThreadState.ON for channel in replica.channels)
     return replica.reading.last_check_valid and receives and bool(replica.semi_sync.replica_enabled)
 
@@ -245,7 +249,7 @@ def awaited_servers(situation: Situation) -> list[Instance]:
 
 
 def has_other_acknowledger(situation: Situation, copied: InstanceKey) -> bool:
-    """Return whether a member besides a server that is copied responds, and may come to acknowledge without a copy."""
+    """Return whether a member other than `copied` is reachable, and could acknowledge commits without a rebuild."""
     return any(
         should_acknowledge(situation, situation.primary, member.instance)
         for member in situation.cluster.others
@@ -255,7 +259,7 @@ def has_other_acknowledger(situation: Situation, copied: InstanceKey) -> bool:
 
 
 def is_disturbed(situation: Situation, server: Instance) -> bool:
-    """Return whether a server has restarted, or a recovery has changed its role, since the remembered state."""
+    """Return whether a server has restarted, or a recovery has changed its role, since the stored semi-sync state."""
     has_restarted = started_after(server, situation.cluster.remembered.read_time.ToDatetime(UTC))
     return has_restarted or server.key in situation.cluster.reassigned
 
@@ -271,7 +275,7 @@ def remembered_channel(state: DurabilityState) -> ReplicationChannel | None:
 
 
 def state_to_remember(situation: Situation, read_time: datetime, record_version: int) -> DurabilityState | None:
-    """Return the state for the registry: the stored one if that is still right; None: it cannot be confirmed now.
+    """Return the semi-sync state to store in the registry, which may be unchanged; None: it cannot be confirmed now.
 
     Args:
         situation: Without an open recovery, and with a primary that was read before its replicas.
@@ -320,7 +324,10 @@ def state_to_remember(situation: Situation, read_time: datetime, record_version:
 
 
 def is_provisional(state: DurabilityState, situation: Situation) -> bool:
-    """Return whether a strict state was read so soon after a start that a failover may take it for older than that."""
+    """Return whether a strict state was read so soon after a server's start that their order is uncertain.
+
+    A failover could then conclude that the server has restarted since, so the state must be stored again.
+    """
     servers = (server for server in (situation.primary, *situation.direct_replicas) if server.reading.last_check_valid)
     return state.strict and any(may_have_started_after(server, state.read_time.ToDatetime(UTC)) for server in servers)
 
@@ -334,7 +341,7 @@ def _is_replicated(situation: Situation) -> bool:
 
 
 def absent_acknowledgers(situation: Situation) -> set[InstanceKey]:
-    """Return the listed servers that cannot be read, except those that have evidently stopped acknowledging.
+    """Return the recorded semi-sync replicas that are unreachable, unless they have evidently stopped acknowledging.
 
     The evidence is that reachable replicas account for all semi-synchronous connections of the primary.
     """

@@ -68,7 +68,7 @@ from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
 _LONGEST: Final = timedelta(days=365)
-"""Some servers accept timeouts beyond any calendar."""
+"""A cap on the semi-sync timeout: some servers accept values that would overflow a date."""
 _MERGED_READINGS: Final = timedelta(seconds=3)
 """Discovery merges readings that differ only in positions, so there may have been probes between two of them."""
 _NO_OPEN_RESTART: Final = "its option file lets it acknowledge no commit alone if it restarts unseen"
@@ -97,7 +97,10 @@ def expected_loss(situation: Situation, successor: Instance, holdings: Mapping[I
 
 
 def with_other_losses(loss: Loss, situation: Situation, successor: Instance, has: GtidSet) -> Loss:
-    """Return a loss with what no comparison with the old primary shows; `has` are the transactions of the successor."""
+    """Return a loss extended by what the old primary's GTIDs do not show: drift, and writes on other promoted members.
+
+    `has` is the GTID set of the successor.
+    """
     return _with_contenders(loss.with_doubt(_doubt(situation, successor)), situation, successor, has)
 
 
@@ -117,7 +120,7 @@ def _why_incomparable(cluster: Cluster, former: Instance) -> str:
 def _loss_of_primary(
     situation: Situation, successor: Instance, holdings: Mapping[InstanceKey, Held], has: GtidSet
 ) -> Loss:
-    """Return the smallest loss that a proof gives; `has` are the transactions of the successor."""
+    """Return the smallest loss that a fence, semi-sync or the rescued binary log proves for a successor with `has`."""
     loss = _loss_by(*_acknowledged(situation, holdings), situation, successor, holdings, has)
     if loss.state is LossState.BOUNDED and (earlier := _at_previous_reading(situation)) is not None:
         loss = min(loss, _loss_by(*_acknowledged(earlier, holdings), earlier, successor, holdings, has), key=_size)
@@ -136,10 +139,11 @@ def _size(loss: Loss) -> tuple[bool, int]:
 
 
 def _at_previous_reading(situation: Situation) -> Situation | None:
-    """Return the situation without the last position of a silent MariaDB primary; None: that position must count.
+    """Return the situation with the previous position of an unreachable MariaDB primary; None: the last one must count.
 
-    It includes the commits that were still waiting. The proof by semi-sync may begin at an earlier reading instead, if
-    the later one shows that no commit has completed without a replica in between.
+    MariaDB's position includes commits that still wait for an acknowledgement, and so overstates the loss. The proof by
+    semi-sync may use the earlier reading if the later one shows that no commit has completed without a replica in
+    between.
     """
     last, previous = situation.primary, situation.cluster.previous_readings.get(situation.failed)
     if previous is None or last.reading.last_check_valid or situation.fenced is not None:
@@ -159,7 +163,7 @@ def _at_previous_reading(situation: Situation) -> Situation | None:
 def previous_reading(kept: Instance | None, before: Instance, moved: Instance) -> Instance:
     """Return the reading to keep when the position of a MariaDB source moves from `before` to `moved`.
 
-    While its oldest commits still wait, the positions that show them do not replace the reading from before them.
+    While the oldest commits still wait for an acknowledgement, the reading from before those commits (`kept`) stays.
     """
     wait_start = moved.semi_sync.wait_start_time
     is_stuck = wait_start is not None and wait_start == before.semi_sync.wait_start_time
@@ -167,7 +171,7 @@ def previous_reading(kept: Instance | None, before: Instance, moved: Instance) -
 
 
 def _has_waited_since(source: Instance, earlier: Instance) -> bool:
-    """Return whether the commits that a source shows beyond an earlier reading may all be waiting."""
+    """Return whether all commits of a source since an earlier reading may still be waiting for an acknowledgement."""
     wait_start, earlier_time = _timeout_start(source), earlier.reading.last_seen_time
     return wait_start is not None and earlier_time is not None and wait_start - earlier_time <= _MERGED_READINGS
 
@@ -192,7 +196,7 @@ def _with_contenders(loss: Loss, situation: Situation, successor: Instance, has:
 
 
 def _logged(situation: Situation, rescue: RescueResult, offer: LogOffer) -> tuple[AcknowledgedTransactions, str]:
-    """Return the transactions in the files of a primary that its agent has fenced, or why there may have been more."""
+    """Return a bound on acknowledged transactions from the binary log that the agent read, with evidence or doubt."""
     doubt = offer.doubt and "its agent could not read its whole binary log"
     if not situation.is_fenced:
         doubt = "it was not fenced, and may acknowledge commits after a restart"
@@ -214,7 +218,7 @@ def _loss_by(
     has: GtidSet,
     logged: GtidSet | None = None,
 ) -> Loss:
-    """Return the loss that follows from one bound; `has` are the transactions of the successor."""
+    """Return the loss that follows from one bound on acknowledged transactions; `has` is the successor's GTID set."""
     elsewhere = abandoned(situation, replace(successor, executed_gtid_set=str(has))).values()
     is_bounded = acknowledged.state is AcknowledgedState.BOUNDED
     last = None if is_bounded and shows_waiting_commits(situation) else executed(situation.as_writer(situation.primary))
@@ -235,7 +239,7 @@ def _loss_by(
 
 
 def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) -> tuple[AcknowledgedTransactions, str]:
-    """Return the most that the primary has acknowledged so far with the evidence, or why that is not known."""
+    """Return an upper bound on what the primary has acknowledged to clients, with the evidence or why there is none."""
     primary, now = situation.primary, situation.now
     if primary.allows_anonymous:
         return AcknowledgedTransactions(AcknowledgedState.UNKNOWN, found_time=now), _ANONYMOUS
@@ -290,8 +294,8 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
 def _may_have_acknowledged_in_shutdown(primary: Instance, replicas: Iterable[Instance]) -> bool:
     """Return whether a MySQL primary has reported its shutdown, and has sent none of these replicas a heartbeat since.
 
-    It ends the wait of its commits at once, but serves its replicas for 8 s more while any session is idle, as that of
-    the leader is. A heartbeat shows that a replica has received the whole binary log.
+    At a shutdown, MySQL releases waiting commits at once, but serves its replicas for 8 s more while any session is
+    idle, as the session of primacy's leader is. A heartbeat shows that a replica has received the whole binary log.
     """
     since = primary.reading.first_missed_time
     if primary.flavor is not Flavor.MYSQL or not primary.reading.shutting_down:
@@ -313,7 +317,8 @@ def _acknowledgers(
 ) -> tuple[set[InstanceKey], list[Instance]]:
     """Return the n servers that may have acknowledged commits, and those whose acknowledgements were all read.
 
-    With wait count k, any n - k + 1 of them have every acknowledged commit, and the rest cannot complete another.
+    With wait count k, any n - k + 1 of them together have every acknowledged commit, and the rest cannot complete
+    another. For example, with three semi-sync replicas and k = 1, all three must be read; with k = 2, any two.
     """
     primary, policy, replicas = situation.primary, situation.policy, situation.direct_replicas
     intact = [replica for replica in replicas if _accounted(replica, holdings[replica.key], primary, situation.now)]
@@ -348,9 +353,10 @@ def _is_retired(situation: Situation, replica: Instance) -> bool:
 
 
 def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> bool:
-    """Return whether the primary and all servers that may have acknowledged were read, and have nothing more.
+    """Return whether every server that could have an acknowledged transaction was read, and the successor lacks none.
 
-    After a power cut, servers that do not flush each commit prove nothing, but a refusal would save nothing either.
+    After a power cut, servers that do not flush each commit cannot prove that nothing was lost. Refusing the failover
+    would not recover anything either.
     """
     contenders = situation.cluster.addresses_of(Role.CLAIMED, Role.RIVAL)
     holders = {*situation.cluster.acknowledgers, *situation.maybe_promoted, *contenders}
@@ -422,7 +428,8 @@ def _wait_count(failed: Instance) -> int:
 def _timeout_start(failed: Instance) -> datetime | None:
     """Return the earliest time from which the timeout of semi-sync may count; None = not known.
 
-    A primary that never falls back needs no such evidence: its commits may have waited since before the first probe.
+    For a primary that never falls back to asynchronous replication, the time of its last reading is good enough,
+    although its commits may have waited since before the first probe.
     """
     semi_sync = failed.semi_sync
     return semi_sync.wait_start_time or (failed.reading.last_seen_time if never_falls_back(semi_sync) else None)
@@ -452,7 +459,7 @@ def _why_not_semi_sync(failed: Instance, now: datetime) -> str:
 def actual_loss(
     recovery: Recovery, fence: FenceResult, primary: Instance | None, cluster: Cluster
 ) -> tuple[Loss, ExtraTransactions]:
-    """Return the transactions that only a fenced former primary has: as a loss, and by what clients know of them.
+    """Return the transactions that only a fenced former primary has: as a loss, and by whether clients saw them commit.
 
     Args:
         recovery: Has what the failover recorded about acknowledged transactions, and an earlier classification.
@@ -529,7 +536,10 @@ def unbound_warning(primary: InstanceKey, clients: Collection[str]) -> str:
 
 
 def corrected(expected: Loss | None, actual: Loss) -> Loss:
-    """Return the loss of a failover after its old primary was compared; a known loss and a doubt both remain."""
+    """Return the expected loss of a failover, corrected by the comparison with its returned old primary.
+
+    Transactions that were already known to be lost stay in the result, and so does a doubt.
+    """
     actual = actual.with_doubt_of(expected)
     if expected is None or (not expected.gtid_set and (actual.gtid_set or actual.state is LossState.PROVEN_NONE)):
         return actual
@@ -686,7 +696,10 @@ def _has_started_since(acknowledged: AcknowledgedTransactions, history: FormerPr
 def _why_bound_ends(
     acknowledged: AcknowledgedTransactions, history: FormerPrimaryHistory, *, mysql: bool
 ) -> tuple[str, bool]:
-    """Return why a former primary may have acknowledged commits beyond the bound, and whether that is certain."""
+    """Return why a former primary may have acknowledged more commits than its failover found; empty if it cannot have.
+
+    The flag is True if those commits count as possibly acknowledged, and False if they count as unknown.
+    """
     if history.start_time is None or history.fenced_time is None or acknowledged.found_time is None:
         return "it is not known whether it restarted since its failover", False
     # A supervisor may start the next process before the failover has found the bound.

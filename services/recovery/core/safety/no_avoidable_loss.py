@@ -83,7 +83,10 @@ def why_abandons(situation: Situation, target: Instance, allowed: Loss | None = 
 
 
 def kept_by_replaced(situation: Situation, replica: Instance) -> dict[InstanceKey, GtidSet]:
-    """Return the part of `abandoned` that replaced primaries have. Without a channel, they are no donors."""
+    """Return, by replaced primary, the transactions in `abandoned` that it has and a replica lacks.
+
+    Only servers without a channel count: a failover cannot catch up from them.
+    """
     cluster = situation.cluster
     formers = (instance_of(situation.snapshot, key) for key in cluster.replaced - cluster.copying - {situation.failed})
     detached = (former.key for former in formers if not former.channels and cluster.is_comparable(former))
@@ -91,7 +94,7 @@ def kept_by_replaced(situation: Situation, replica: Instance) -> dict[InstanceKe
 
 
 def lost_in_setback(record: MemberRecord | None, primary: Instance, holder: Instance) -> GtidSet | None:
-    """Return what a primary has newly lost, and a member that is cut off from it still has.
+    """Return the transactions that a primary has newly lost, and that a member disconnected from it still has.
 
     The primary may have used these GTIDs again, so that no comparison of positions shows them.
     """
@@ -102,7 +105,7 @@ def lost_in_setback(record: MemberRecord | None, primary: Instance, holder: Inst
 
 
 def is_fed(replica: Instance, primary: Instance) -> bool:
-    """Return whether a replica receives from a primary that may have been set back.
+    """Return whether a replica is really connected to a primary, which may have restarted and lost transactions.
 
     After a power cut, an IO thread reports its connection to the ended process until `replica_net_timeout`. Each
     process writes a new file, so the position of such a thread is in another one.
@@ -115,8 +118,9 @@ def is_fed(replica: Instance, primary: Instance) -> bool:
 def complete_original(situation: Situation, replica: Instance) -> InstanceKey | None:
     """Return a server that has all transactions of a replica with drift, and so may have more of their rows.
 
-    It is a replaced primary, or the present one if a restart has set it back. No comparison of GTIDs shows this loss,
-    and no donor can repair it.
+    For example, a filtered replica has the GTIDs of its former primary, but not all rows. The server returned is a
+    replaced primary, or the current one if it has lost recorded transactions. No comparison of GTIDs shows the missing
+    rows, and no catch-up can supply them.
     """
     if not situation.cluster.may_lack_rows(replica):
         return None
@@ -191,7 +195,7 @@ def abandoned(situation: Situation, target: Instance, *, with_imports: bool = Fa
 
 
 def _lost_of_record(situation: Situation, target: Instance, holder: InstanceKey) -> GtidSet | None:
-    """Return what the record says that the primary had, and a member has, but a server lacks."""
+    """Return the transactions of the primary's recorded position that `holder` has received and `target` lacks."""
     lacking = _lacking_of_record(situation, target)
     kept = received(instance_of(situation.snapshot, holder), situation.failed)
     return shared(lacking, kept)
@@ -203,10 +207,10 @@ def _lacking_of_record(situation: Situation, server: Instance) -> GtidSet | None
 
 
 def shows_waiting_commits(situation: Situation) -> bool:
-    """Return whether all that only the last reading of an unfenced primary shows was still waiting for a replica.
+    """Return whether the transactions that only an unfenced MariaDB primary showed were all still unacknowledged.
 
-    The position of MariaDB includes such commits. The replicas had everything when strict durability was confirmed,
-    and unless a server has restarted, they have everything that was acknowledged since.
+    MariaDB's position includes commits that wait for a replica. The replicas had everything when strict durability was
+    confirmed, and unless a server has restarted, they have everything that was acknowledged since.
     """
     primary = situation.primary
     if primary.flavor is not Flavor.MARIADB or situation.fenced is not None or not is_confirmed_strict(situation):
@@ -236,7 +240,10 @@ def _lacking(target: Instance, holder: Instance, primary: Instance, servers: Seq
 
 
 def _lacking_on_mariadb(target: Instance, holder: Instance, primary: Instance, servers: Sequence[Instance]) -> GtidSet:
-    """Compare by domain and writer: a server that writes on its own reaches the same sequence numbers."""
+    """Return the primary's transactions that `holder` has and `target` lacks, compared by domain and server ID.
+
+    Sequence numbers alone are not enough: 0-1-101 and 0-2-101 are different transactions.
+    """
     state = target.mariadb_gtid_state
     if state and target.key == primary.key and target.sources:  # A restored channel may have skipped what it has lost.
         replicated_up_to, position = applied_position(target), ""
@@ -264,7 +271,7 @@ def _lacking_on_mariadb(target: Instance, holder: Instance, primary: Instance, s
 
 
 def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss) -> str:
-    """Return why an automatic failover waits for unreachable replicas that may have a known loss; empty = it does not.
+    """Return why an automatic failover waits for unreachable replicas that may have missing transactions; else empty.
 
     The wait starts when the failover became possible: after a power cut, that is the start of the candidate.
     """

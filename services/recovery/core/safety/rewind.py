@@ -23,14 +23,14 @@ from services.shared.topology.server import Flavor
 
 _GTIDS_IN_INNODB: Final = (8, 0, 17)
 _MAX_SET: Final = 200
-"""The last transactions of one server are consecutive."""
+"""Maximum characters of the GTID set to cut. The last transactions of a server are consecutive, so the set is short."""
 
 
 def why_no_rewind(member: Member, policy: Policy, now: datetime) -> str:
-    """Return why the last transactions of a member must stay, whichever they are; empty = they may be cut.
+    """Return why a member must not be rewound, whichever transactions end its binary log; empty = it may be.
 
-    Its failover has proven that it waited for replicas, and names the file that it wrote then. As each start begins a
-    new file, a log that ends with that file has only commits of that process.
+    The failover must have proven that the member waited for semi-sync acknowledgements, and have recorded its binary
+    log file. Each start begins a new file, so a log that still ends with that file has no commits of a later process.
     """
     acknowledged, server = member.record.acknowledged, member.instance
     if member.role is not Role.DEPOSED:
@@ -57,12 +57,12 @@ def why_no_rewind(member: Member, policy: Policy, now: datetime) -> str:
 
 
 def _was_fenced(server: Instance) -> bool:
-    """MySQL's `offline_mode` alone leaves commits waiting."""
+    """Return whether a server has a fence that may have completed waiting commits; MySQL's `offline_mode` does not."""
     return bool(server.read_only) or (server.flavor is Flavor.MARIADB and server.is_partly_fenced)
 
 
 def tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
-    """Return what must stay in the log of a member that may be rewound, or why that is not known."""
+    """Return the GTIDs and the position that a rewind must keep in a member's binary log, or why they are not known."""
     acknowledged, server, primary = member.record.acknowledged, member.instance, cluster.primary
     if acknowledged is None or acknowledged.log_position is None or server is None:
         return "its history is not known"

@@ -21,7 +21,7 @@ from services.shared.topology.role import REPLACED, Role
 
 
 class Waiver(enum.Enum):
-    """The named exceptions; the record of a recovery states each one that it used."""
+    """The exceptions to the single-writer rule; the record of a recovery states each one that it used."""
 
     FAILED_PRIMARY = "policy allows a promotion without a fence of the failed primary"
     STALLED_PRIMARY = "its waiting commits have lost their clients, and policy does not require a complete fence"
@@ -99,7 +99,7 @@ def _why_it_may_write(member: Instance, situation: Situation) -> str:
 
 
 def _waiver(server: Instance, target: InstanceKey | None, situation: Situation) -> Waiver | None:
-    """Return why a server that may accept writes does not forbid them on the target; the first row that matches."""
+    """Return the exception that lets `target` become writable although `server` may accept writes; None = none."""
     role, state = situation.cluster.role_and_state(server)
     if server.key == situation.failed:
         return _waiver_of_failed(state, situation)
