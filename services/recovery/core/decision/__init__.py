@@ -1,1 +1,1 @@
-"""When primacy does anything to a cluster, and how its record changes. Begin with `rules.py`."""
+"""The inputs, evidence and gates of a decision, and the changes of a cluster's record. Begin with `rules/rules.py`."""

@@ -66,7 +66,10 @@ def _placed(member: Member, cluster: Cluster) -> MemberRecord:
 
 
 def _subcluster_of_new(member: Member, cluster: Cluster) -> str:
-    """Return the subcluster of its predecessor at its address, else of its source, else of its site."""
+    """Return the subcluster for a new member: that of its predecessor at the address, its sources, or its site.
+
+    The first of these that gives exactly one subcluster decides; otherwise it is the active subcluster.
+    """
     placed = [other for other in cluster.members if other.record.subcluster]
     above = sources_above(cluster.snapshot, member.key)
     site = member.instance.data_center if member.instance is not None else ""

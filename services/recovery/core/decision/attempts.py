@@ -44,7 +44,7 @@ class Attempts:
         self._ongoing: dict[tuple[InstanceKey, BlockerKind], Attempt] = {}
 
     def note_blocked(self, blocked: Iterable[BlockedFinding], now: datetime) -> None:
-        """Update from the currently blocked findings; others have ended. Those left to the leader do not count."""
+        """Start or continue an attempt for each blocked finding, and end all others. `NOT_LEADER` is ignored."""
         before, self._ongoing = self._ongoing, {}
         for finding in blocked:
             if finding.blocker is BlockerKind.NOT_LEADER:

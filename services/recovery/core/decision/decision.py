@@ -100,7 +100,7 @@ class Row(enum.Enum):
     ROLLBACK_IS_NEEDLESS = enum.auto()
 
     RECONCILIATION = enum.auto()
-    """Follows the tables: durability, upstreams and standbys are made as the record and the policy have them."""
+    """In no table, and applied last: aligns semi-sync, upstreams and standbys with the record and the policy."""
 
 
 _ALARMS: Final = range(Row.DEAD_PRIMARY.value, Row.WRITABLE_CO_PRIMARY.value + 1)
@@ -128,8 +128,8 @@ class Action:
     Attributes:
         finding: Its reason, with the server and the kind of procedure.
         target: The server to adopt, or the primary that the server is compared with or attached to.
-        is_reported: The finding is one of analysis; otherwise it follows from the record.
-        is_requested: It is only planned, as if an operator had requested it.
+        is_reported: The analysis service has reported the finding; otherwise it follows from the record.
+        is_requested: The action is only a dry run, planned as if an operator had requested it.
     """
 
     row: Row
@@ -140,7 +140,7 @@ class Action:
 
     @property
     def kind(self) -> RecoveryKind | None:
-        """None: no procedure exists for its finding."""
+        """The kind of procedure; None: no procedure exists for the finding."""
         return self.finding.recovery
 
     @property
@@ -152,7 +152,7 @@ class Action:
         return self.kind is RecoveryKind.FENCE
 
     def is_met_by(self, plan: Plan) -> bool:
-        """Return whether a dry run succeeds; that of an adoption must choose the server to adopt."""
+        """Return whether a dry run has succeeded. For an adoption, the plan must also choose the server to adopt."""
         return plan.successor is not None and (self.row is not Row.FAILOVER_BY_SQL or plan.successor == self.target)
 
 
@@ -163,7 +163,8 @@ class Wait:
     Attributes:
         on_leader: What blocks it on the leader, as far as this node can tell.
         action: The procedure that is held back; None: only an operator can decide.
-        is_obsolete: Its finding takes a replaced server or a passive co-primary for the primary, so nothing is owed.
+        is_obsolete: The finding mistakes a replaced server or a passive co-primary for the primary, so no recovery is
+            needed.
     """
 
     row: Row
@@ -185,31 +186,31 @@ class Wait:
 
     @property
     def is_alarm(self) -> bool:
-        """Whether writes or a failover depend on it; not if only one replica stays behind."""
+        """Whether this wait affects writes or a failover, rather than only the repair of one replica."""
         return self.row.value in _ALARMS
 
     @property
     def is_held(self) -> bool:
-        """Whether it has a recovery or needs a decision, and is not about to be handled."""
+        """Whether a recovery or a decision is due, and waits for more than the leader or a running recovery."""
         is_unconfirmed = self.action is not None and self.action.kind in (None, RecoveryKind.RECONNECT)
         return not is_unconfirmed and self.on_leader.blocker not in (BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN)
 
 
 @dataclass(frozen=True, slots=True)
 class DecisionInput:
-    """What is known when a cluster is decided. Its functions are pure, too.
+    """Everything that `decide` knows about one cluster. The callable attributes are pure, too.
 
     Attributes:
-        findings: Those of its servers, the most urgent first.
+        findings: The findings about the cluster's servers, the most urgent first.
         open: The procedure that is running.
         gate_time: When a gate of the cluster last changed, or a server returned; evidence of a failure must be newer.
-        durability_differs: The settings of its servers differ from its durability.
-        has_replication_account: The settings of this node have one, for servers without a channel.
+        durability_differs: The semi-sync settings of the servers differ from the cluster's durability.
+        has_replication_account: This node is configured with a replication account, for servers without a channel.
         other_record: Returns the member of another cluster that has a server UUID.
         policy_of: Returns the policy of a server.
         situation: Returns the input of a plan for a server.
         plan: Returns the dry run of a procedure.
-        has_rebuild_hook: The settings of this node have one.
+        has_rebuild_hook: This node is configured with a rebuild hook.
         tails: For each server whose start waits for this decision, the GTID set that its agent could cut from its log.
     """
 
@@ -230,7 +231,7 @@ class DecisionInput:
 
     @property
     def primary(self) -> Member:
-        """The primary of a cluster that has one."""
+        """The recorded primary. The cluster must have one."""
         assert self.cluster.primary is not None
         return self.cluster.primary
 
@@ -242,7 +243,7 @@ class DecisionInput:
     def action(
         self, row: Row, kind: RecoveryKind, server: InstanceKey, reason: str, target: InstanceKey | None = None
     ) -> Action:
-        """Return the call for a procedure that follows from the record."""
+        """Return an action that follows from the record, rather than from a finding of analysis."""
         record, uuid = self.cluster.record, self.cluster.snapshot.uuid_of(server)
         assert record is not None
         finding = Finding(record.cluster_id, record.alias, server, _FINDINGS[kind], True, uuid, reason)

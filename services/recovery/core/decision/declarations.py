@@ -30,7 +30,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 
 _PASSWORD_NAME: Final = re.compile(r"[\w.-]{1,100}", re.ASCII)
-"""It becomes part of a file name, and must not lead to another file of a node."""
+"""The name of a password becomes part of a file name, and must not allow path traversal."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +54,7 @@ class Declaration:
 
     @property
     def loss(self) -> Loss:
-        """The loss of the new primary, for the journal."""
+        """The transactions that the new primary lacks, as a loss for the journal."""
         return self._loss_by_gtids().with_doubt(self.doubt)
 
     def _loss_by_gtids(self) -> Loss:
@@ -74,7 +74,7 @@ class Declaration:
 
 
 def resumption(record: ClusterRecord, servers: Sequence[Instance]) -> Declaration:
-    """End a pause. Whatever happened during it is the new starting point, so nothing counts as a restart afterwards."""
+    """End a pause, and accept the current state: the only writer is the primary, and earlier restarts are ignored."""
     # A group decides where writes are accepted, and a declared co-primary may take them too.
     writers = [server for server in servers if server.takes_writes and server.group is None]
     if any(server.server_uuid == record.server_uuid for server in writers):
@@ -273,7 +273,7 @@ def same_data(record: ClusterRecord, servers: Sequence[Instance], server: Instan
 
 
 def why_drift_returns(record: ClusterRecord, servers: Sequence[Instance], server: Instance) -> str:
-    """Return why a replica would have drift again at once, whatever its rows are; empty = it would not."""
+    """Return why a replica would get drift again at once, even with the primary's rows; empty = it would not."""
     for source in (member for member in record.members if member.endpoint in server.sources):
         if handling_of(passed_on(source.drift)).is_alarm:
             return f"{server.key} would get the data drift of its source {source.endpoint} again"
@@ -290,7 +290,10 @@ def acceptance(
     *,
     skip_login_check: bool | None,
 ) -> Declaration:
-    """Accept an upstream with the options that it has on the primary, or else had on a former one."""
+    """Accept an upstream, so that its channel moves with the role of the primary.
+
+    The channel's options come from the primary, else from another responding server, else from the record.
+    """
     upstream = _upstream(record, name)
     holders = (server for server in servers if server.reading.last_check_valid and channel_of(server, upstream))
     holder = min(holders, key=lambda server: server.server_uuid != record.server_uuid, default=None)
@@ -324,7 +327,7 @@ def acceptance(
 
 
 def removal(record: ClusterRecord, primary: Instance | None, name: str | None, *, accept_loss: bool) -> Declaration:
-    """End an upstream. `primary` is a new reading; None: it is not known."""
+    """Remove an upstream's channel from every member. `primary` is a new reading; None: there is none."""
     upstream = _upstream(record, name)
     channel = channel_of(primary, upstream) if primary is not None else None
     if primary is not None and channel is not None and not (accept_loss or applied_all(primary, channel.source)):
@@ -349,7 +352,7 @@ def _upstream(record: ClusterRecord, name: str | None) -> Upstream:
 
 
 def _with_upstream(record: ClusterRecord, changed: Upstream) -> RecordUpdate:
-    """Return the update for a changed upstream; earlier failures no longer delay its channel."""
+    """Return the update that stores a changed upstream, and clears the back-off of failed upstream procedures."""
     upstreams = (changed if known.channel.name == changed.channel.name else known for known in record.upstreams)
     delayed = (member for member in record.members if member.failed_kind is RecoveryKind.UPSTREAM)
     return RecordUpdate(notes=tuple(member.without_back_off() for member in delayed), upstreams=tuple(upstreams))

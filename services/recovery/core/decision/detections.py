@@ -36,7 +36,7 @@ _KINDS: Final = (
     ("INTERMEDIATE", RecoveryKind.DEAD_INTERMEDIATE),
     ("CO_PRIMARY", RecoveryKind.DEAD_CO_PRIMARY),
 )
-"""The subject of a finding without a possible recovery, by a part of its name."""
+"""The recovery kind to report to hooks for a finding that has no recovery, by a part of the finding's name."""
 
 Key = tuple[InstanceKey, bool]
 

@@ -1,12 +1,13 @@
-"""Gates closed by earlier recoveries, until time has passed or an operator has acknowledged them. Pure.
+"""Gates closed by earlier recoveries, until time has passed or an operator has acknowledged those recoveries. Pure.
 
-Anti-flapping and the brake read the journal, and the back-off reads the record of the cluster. So they apply on every
-node, and survive a change of the leader.
+The failover cooldown (anti-flapping) and the circuit breaker read the journal, and the back-off reads the record of the
+cluster. So they apply on every node, and survive a change of the leader.
 
-Only completed failovers that primacy has decided count as flapping. A requested failover, an adoption, a re-pointed
-replica or a failed attempt does not delay the next promotion. Acknowledged recoveries do not count.
+Only completed failovers that primacy has decided start the cooldown. A requested failover, an adoption, a re-pointed
+replica or a failed attempt does not. Acknowledged recoveries do not count.
 
-A hold or a pause ends for a failover only with the next probe: the primary may have returned since the last one.
+For a failover, a cooldown or a back-off ends only with the next probe: the primary may have returned since the last
+one.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ CIRCUIT_BREAKER_RESET: Final = by_hand("check them").then(advised.acknowledge_al
 
 
 def flapping(finding: Finding, context: GateContext) -> Closed | None:
-    """Closed if a promotion in this cluster, or of this instance, was completed recently."""
+    """Block a failover during the cooldown after an automatic one in this cluster, or to this instance."""
     if not promotes(finding, context):
         return None
     return _too_recent(
@@ -46,7 +47,10 @@ def flapping(finding: Finding, context: GateContext) -> Closed | None:
 
 
 def repetition(finding: Finding, context: GateContext) -> Closed | None:
-    """Closed if the same recovery ran recently without a promotion: something may keep making the primary read-only."""
+    """Block a recovery without a promotion during the cooldown after the same one has succeeded on this instance.
+
+    For example, another tool may keep making the primary read-only.
+    """
     kind = finding.recovery
     if kind is RecoveryKind.RECONNECT:
         return None  # It has a separate limit.
@@ -63,7 +67,7 @@ def repetition(finding: Finding, context: GateContext) -> Closed | None:
 def _too_recent(
     finding: Finding, context: GateContext, concerns: Callable[[Recovery], bool], reason: str
 ) -> Closed | None:
-    """Return the gate closed by a recovery within the block period, unless it was acknowledged.
+    """Return a closed gate if a successful, unacknowledged recovery has ended within the cooldown (`block_period`).
 
     Args:
         concerns: Returns whether a recovery counts.
@@ -85,7 +89,7 @@ def _too_recent(
 
 
 def _evidence_time(finding: Finding, context: GateContext) -> datetime:
-    """Return until when a finding is known to hold: for a primary that does not respond, until its last probe."""
+    """Return when a finding was last known to be true: now, or at the last probe of an unreachable primary."""
     failed = context.cluster.snapshot.instances.get(finding.instance)
     if failed is None or not failed.reading.has_failed or not promotes(finding, context):
         return context.now
@@ -114,7 +118,7 @@ def brake(finding: Finding, context: GateContext) -> Closed | None:
 
 
 def promotes(finding: Finding, context: GateContext) -> bool:
-    """Return whether a server is promoted because a primary was found dead."""
+    """Return whether the recovery of a finding would promote a server in place of a failed primary."""
     kind, cluster = finding.recovery, context.cluster
     return (
         kind is not None and kind.counts_as_promotion and not keeps_primary(finding, cluster.snapshot, cluster.record)
@@ -122,8 +126,9 @@ def promotes(finding: Finding, context: GateContext) -> bool:
 
 
 PAUSE: Final = timedelta(seconds=30)
-"""Pause between two restarts that involve one server, as source or as replica. It grows by this much with each restart
-without effect, so that a finding that lasts for a day does not fill the journal.
+"""The delay between two restarts of IO threads that involve one server, as source or as replica.
+
+It grows by this much with each ineffective restart, so that a finding that lasts for a day does not fill the journal.
 """
 
 
@@ -135,13 +140,16 @@ START_PERIOD: Final = timedelta(hours=1)
 
 
 def throttle(finding: Finding, context: GateContext) -> Closed | None:
-    """Closed if the same replication threads were started recently."""
+    """Block a start of replication threads if the same threads were started recently."""
     is_start = finding.recovery is RecoveryKind.STOPPED_REPLICA
     return _after_starts(finding, context) if is_start else _after_connection_tests(finding, context)
 
 
 def _after_starts(finding: Finding, context: GateContext) -> Closed | None:
-    """Every start counts until it is acknowledged, also one that has succeeded: it has not lasted."""
+    """Block the start of a stopped replica for a delay that grows with each unacknowledged start in `START_PERIOD`.
+
+    Successful starts count too, because replication has stopped again since.
+    """
     starts = (
         record
         for record in context.records
@@ -162,7 +170,7 @@ def _after_starts(finding: Finding, context: GateContext) -> Closed | None:
 
 
 def _after_connection_tests(finding: Finding, context: GateContext) -> Closed | None:
-    """IO threads of this server or its replicas count if they were restarted during the same failure."""
+    """Delay a restart of IO threads by `PAUSE` for each restart that involved this server during the same failure."""
     if finding.connection_test_time is None:
         return None
     times = [
@@ -190,7 +198,7 @@ def _restarts(context: GateContext) -> Iterator[tuple[Recovery, datetime]]:
 
 
 def back_off(finding: Finding, context: GateContext) -> Closed | None:
-    """Closed after a failed attempt, until the time in the record; see `notes.with_back_off`."""
+    """Block a recovery after a failed attempt, until the retry time in the record; see `notes.with_back_off`."""
     member = context.cluster.record_at(finding.instance) or context.unrecorded
     until = member.next_try_time if member is not None and member.failed_kind is finding.recovery else None
     if member is None or until is None or _evidence_time(finding, context) >= until:
@@ -212,7 +220,7 @@ def back_off(finding: Finding, context: GateContext) -> Closed | None:
 
 
 def last_attempt(finding: Finding, context: GateContext) -> Recovery | None:
-    """Return the last recovery for a finding that has ended. It only explains a back-off, and may have been evicted."""
+    """Return the last ended recovery for a finding, to explain a back-off; None: the journal has none (any more)."""
     ended = (record for record in context.records if not record.open and record.recovery.failed == finding.instance)
     attempts = (record for record in ended if record.recovery.kind is finding.recovery)
     last = max(attempts, key=lambda record: record.log_index, default=None)

@@ -41,7 +41,10 @@ def failure_of_primary(known: DecisionInput) -> Finding | None:
 
 
 def is_current(finding: Finding, known: DecisionInput) -> bool:
-    """Return whether the readings behind a finding count."""
+    """Return whether the readings behind a finding are recent enough to act on.
+
+    For example, a finding of a dead primary is outdated once the primary has restarted and responds.
+    """
     kind, primary = finding.recovery, known.cluster.primary
     if kind is RecoveryKind.READ_ONLY_PRIMARY and primary is not None and finding.instance == primary.key:
         return primary.is_read_only
@@ -104,7 +107,7 @@ def ahead_of_replicas(known: DecisionInput) -> list[Member]:
 
 
 def ahead_of(promoted: Member, known: DecisionInput) -> list[Member]:
-    """Return the members that could be the primary instead of a promoted one, and have what its adoption would lose."""
+    """Return the members that could be the primary instead of a promoted one, and may have data that it lacks."""
     if promoted.reading is None:
         return []
     cluster, situation = known.cluster, known.situation(known.primary.key)
@@ -142,7 +145,10 @@ def lost_in_restart(known: DecisionInput) -> str:
 
 
 def ahead_of_primary(known: DecisionInput) -> list[Member]:
-    """Return the members for which the guard against losses keeps the primary read-only, whatever their drift."""
+    """Return the responding members, with or without drift, that have transactions which the primary has lost.
+
+    The no-avoidable-loss guard does not make the primary writable while there is such a member.
+    """
     if (reading := known.primary.reading) is None:
         return []
     holders = abandoned(known.situation(reading.key), reading)
@@ -167,10 +173,11 @@ def _newly_lost(primary: Member) -> GtidSet | None:
 
 
 def unreachable_replicas(known: DecisionInput) -> list[Member]:
-    """Return the silent replicas that may have what the primary has lost.
+    """Return the unreachable replicas that may have transactions which the primary has lost in a restart.
 
-    Reopening it gives that up, so it waits as a failover would. Only a loss rule that puts availability first ends the
-    wait, and only if the primary has kept its recorded transactions, and another replica can be compared with it.
+    Making the primary writable abandons those transactions, so primacy waits as in a failover. The wait ends after
+    `replica_wait` only if the loss rule puts availability first, the primary has kept its recorded transactions, and
+    another replica can be compared with the primary.
     """
     primary, limits_loss = known.primary, known.cluster.policy.loss_rule is not LossRule.AVAILABILITY_FIRST
     may_have_lost = primary.state is State.LOST_DATA or (limits_loss and may_have_lost_unseen(primary))
@@ -183,16 +190,16 @@ def unreachable_replicas(known: DecisionInput) -> list[Member]:
 
 
 def may_have_lost_unseen(primary: Member) -> bool:
-    """Return whether a restart may have removed commits that no node has read.
+    """Return whether the primary may have lost commits unnoticed: it has restarted, and may not flush each commit.
 
-    The length of a silence excuses no replica: one that no node reaches can still receive and acknowledge.
+    Even a replica that no node has reached for a long time may have received and acknowledged those commits.
     """
     reading = primary.reading
     return reading is not None and reading.group is None and primary.has_restarted and not flushes_each_commit(reading)
 
 
 def _has_waited_for_replicas(primary: Instance, known: DecisionInput) -> bool:
-    """Return whether availability comes first, and `replica_wait` has passed since a primary returned set back."""
+    """Return whether availability comes first, and `replica_wait` has passed since a primary restarted with a loss."""
     policy, setback = known.cluster.policy, primary.setback
     if policy.loss_rule is not LossRule.AVAILABILITY_FIRST or setback is None:
         return False
@@ -200,7 +207,7 @@ def _has_waited_for_replicas(primary: Instance, known: DecisionInput) -> bool:
 
 
 def is_compared_with_all(known: DecisionInput) -> bool:
-    """Return whether each member was probed since the primary restarted, and none that is cut off from it is ahead.
+    """Return whether the members were probed since the primary restarted, and no disconnected one is ahead of it.
 
     As in `lost_in_restart`, a member with reused GTIDs does not count: it cannot replace the primary.
     """

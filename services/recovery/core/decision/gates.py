@@ -1,9 +1,10 @@
 """The ordered list of gates between a finding and an automatic recovery. Pure.
 
 The first closed gate is reported, with what would open it: every action and every omission has a visible reason. A
-requested recovery bypasses the gates that protect from automatic mistakes (the switch, a pause, downtime, too few
-observers, anti-flapping, the brake, a failed attempt), never those that prevent two writable servers (lease, policy, an
-open recovery). Consensus checks some of them again when the recovery is registered; its refusals are reported alike.
+requested recovery bypasses the gates that protect from automatic mistakes (the global switch, a pause, downtime, too
+few observers, the cooldown, the circuit breaker, the back-off), never those that prevent two writable servers (lease,
+policy, a running recovery). Consensus checks some gates again when the recovery is registered; its refusals are
+reported in the same way.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class Gate:
 
     Attributes:
         passed: The text that an open gate adds to the recovery's record.
-        is_bypassed: A requested recovery starts although it is closed.
+        is_bypassed: A recovery that an operator requests starts even if this gate is closed.
     """
 
     name: str
@@ -50,7 +51,7 @@ class Gate:
     is_bypassed: bool = False
 
     def holds(self, finding: Finding, context: GateContext) -> Closed | None:
-        """Return why it holds back a recovery that is due, with the request that bypasses it as the last option."""
+        """Return why this gate blocks a recovery, with any request that bypasses it as advice; None = it is open."""
         closed = self.check(finding, context)
         if closed is None or not self.is_bypassed or (request := request_for(finding)) is None:
             return closed
@@ -162,7 +163,11 @@ GATES: Final = (  # The first closed gate is reported.
 
 
 def gates_of(action: Action) -> list[Gate]:
-    """Return the gates of a call. Only a finding needs witnesses, and an adoption follows an operator's promotion."""
+    """Return the gates that apply to an action.
+
+    Observers, the limit on repetitions and detection hooks apply only to findings of analysis. An adoption skips the
+    cooldown and the circuit breaker, because an operator has already promoted the server.
+    """
     exempt: tuple[str, ...] = () if action.is_reported else ("observers", "repetition", "hooks")
     exempt += ("flapping", "brake") if action.row is Row.FAILOVER_BY_SQL else ()
     return [gate for gate in GATES if gate.name not in exempt]

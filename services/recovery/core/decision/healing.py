@@ -1,10 +1,10 @@
-"""When the block after a promotion ends early. Pure.
+"""When the failover cooldown ends early. Pure.
 
-The block prevents a cascade of failovers, each with fewer servers and less data. There is no cascade if nothing was
-lost and the cluster is whole again. primacy then acknowledges the promotion, as an operator would.
+The cooldown prevents a cascade of failovers, each with fewer servers and less data. There is no cascade if nothing was
+lost and every member is back. primacy then acknowledges the failover, as an operator would.
 
-A former primary counts as back while it waits for a copy, or gets one, only because of transactions that no client saw
-committed. That can take hours, and says nothing about the cause of the failure.
+A former primary also counts as back while it awaits or undergoes a rebuild only because of transactions that no client
+saw committed. A rebuild can take hours, and is unrelated to the cause of the failure.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from services.shared.topology.role import Role
 
 HEALTHY_FOR: Final = timedelta(minutes=1)
 MAX_PER_HOUR: Final = 3
-"""Automatic promotions. A cluster that needs more has a problem that failovers do not solve."""
+"""With this many automatic failovers in an hour, no cooldown ends early: failovers are not solving the problem."""
 HEALED_REASON: Final = "nothing was lost, every member is back, and the cluster has been healthy for a minute"
 
 
@@ -37,11 +37,12 @@ def healed_promotions(
     block_period: timedelta,
     now: datetime,
 ) -> list[Recovery]:
-    """Return the promotions that block the next automatic one without need: all of them, or none.
+    """Return the failovers whose cooldown can end now: all that are in their cooldown, or none.
 
     Args:
         records: The records of the cluster in the journal.
-        since: Since when analysis has reported no problem but the absence of such a member; None = it reports one.
+        since: Since when analysis has reported no problem, except the absence of a member that counts as back; None =
+            it reports one.
     """
     ended = [(now - record.close_time, record.recovery) for record in records if record.close_time is not None]
     is_whole = all(map(is_back, cluster.members))
@@ -55,10 +56,10 @@ def healed_promotions(
 def healable_promotions(
     ended: Sequence[tuple[timedelta, Recovery]], history: Sequence[Recovery], block_period: timedelta
 ) -> list[Recovery]:
-    """Return the promotions whose block ends once the cluster is whole and healthy: all that block, or none.
+    """Return the failovers whose cooldown ends once every member is back and healthy: all in their cooldown, or none.
 
     Args:
-        ended: The recoveries of the cluster that have ended, each after its age.
+        ended: The ended recoveries of the cluster, as pairs of the time since the end and the recovery.
         history: All its recoveries, oldest first.
     """
     promotions = [(age, recovery) for age, recovery in ended if recovery.starts_cooldown]
@@ -69,7 +70,7 @@ def healable_promotions(
 
 
 def lost_nothing(promotion: Recovery, history: Sequence[Recovery]) -> bool:
-    """Return whether that is proven, or the old primary has returned, and has no acknowledged transaction more."""
+    """Return whether a failover lost no acknowledged transaction: by proof, or by comparison with the old primary."""
     corrected = with_actual_loss(promotion, history)
     if (loss := corrected.loss) is None or loss.doubt:
         return False

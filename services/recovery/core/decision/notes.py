@@ -1,7 +1,7 @@
 """How a procedure changes the record of its cluster. Pure.
 
-Each function returns notes that are written in the same log entry as their cause. A role is therefore stored before the
-statement that needs it is sent, and stays when the journal has long evicted the recovery.
+A note is the new record of one member, written in the same log entry as its cause. A role is therefore stored before
+the statement that needs it is sent, and stays when the journal has long evicted the recovery.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import REPLACED, Role
 
 UNTIL_ACKNOWLEDGED: Final = datetime(2900, 1, 1, tzinfo=UTC)
-"""The next try of a procedure that an operator has cancelled."""
+"""The retry time of a procedure that an operator has cancelled: never, until the recovery is acknowledged."""
 _PAUSES: Final = {
     RecoveryKind.FENCE: (timedelta(seconds=1), timedelta(seconds=30)),
     RecoveryKind.RESTARTED_PRIMARY: (timedelta(seconds=1), timedelta(seconds=30)),
@@ -58,7 +58,7 @@ _PAUSES: Final = {
     RecoveryKind.STANDBY: (timedelta(seconds=1), timedelta(minutes=5)),
     RecoveryKind.REBUILD: (timedelta(seconds=1), timedelta(hours=4)),
 }
-"""The first and the longest pause. A failed fence leaves a second writer; each rejoin ends the sessions of a server."""
+"""The initial and maximum back-off. A failed fence leaves a second writer; each rejoin kills a server's sessions."""
 _PAUSE_OF_FINDINGS: Final = (timedelta(seconds=5), timedelta(minutes=1))
 _CAUSING_DRIFT: Final = (StepKind.CATCH_UP, StepKind.CHANGE, StepKind.REWIND)
 _STARTS: Final = (ChangeKind.START_REPLICATION, ChangeKind.RESTART_REPLICATION)
@@ -72,7 +72,7 @@ _ONLY_REQUESTED: Final = (
 
 
 def unread_identity(endpoint: InstanceKey) -> str:
-    """Return what stands for the UUID of a primary that was replaced without ever being read."""
+    """Return a placeholder for the server UUID of a primary that was replaced without ever being read."""
     return str(uuid.uuid5(uuid.NAMESPACE_DNS, str(endpoint)))
 
 
@@ -102,7 +102,10 @@ def renewed(record: ClusterRecord | None, server: Instance, role: Role) -> Membe
 
 
 def _with_changed_data(subject: MemberRecord, recovery: Recovery) -> MemberRecord:
-    """Return the server of a recovery with the drift that its steps have ended, or have caused from their intent on."""
+    """Return the record of a recovery's server with the drift that the steps have cleared or caused.
+
+    A step causes drift as soon as its intent is recorded, because its statement may have run.
+    """
     change = recovery.change and recovery.change.kind
     for step in (step for step in recovery.steps if step.state is not StepState.PLANNED):
         gtid_set = ",".join(operation.gtid for operation in step.operations_of(InjectEmpty))
@@ -123,7 +126,7 @@ def _with_changed_data(subject: MemberRecord, recovery: Recovery) -> MemberRecor
 
 
 def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
-    """Return the roles and the drift that follow from steps, by the record when this leader began the recovery."""
+    """Return the member records that steps change, based on the record as of when this leader began the recovery."""
     before, notes = run.cluster.record, []
     for step in steps if before is not None else ():
         key = run.recovery.failed if step.operations_of(InjectEmpty) else step.instance
@@ -151,12 +154,12 @@ def notes_of_publication(
     before: Cluster | None = None,
     restored: Sequence[MemberRecord] = (),
 ) -> list[MemberRecord]:
-    """Return the members beside a new primary. Only the replicas that a recovery has to move become `left`.
+    """Return the member records to store with a new primary. Only replicas that a recovery must move become `left`.
 
     Args:
         servers: Those of the cluster, as last read.
         primary: In a recovery, as it was before its promotion.
-        before: The cluster with its old primary, beside which readings show drift that the record may not have yet.
+        before: The cluster with its old primary, to detect drift that the record may not have yet.
         restored: See `Cluster.restored`. A note replaces the stored member, so it must repeat these facts.
     """
     moved = {candidate.instance for candidate in recovery.candidates} if recovery is not None else set()
@@ -190,7 +193,10 @@ def notes_of_publication(
 
 
 def _with_restored(note: MemberRecord, restored: MemberRecord | None, *, replicates: bool) -> MemberRecord:
-    """Return a first note with what a restore has kept. A former primary that replicates has rejoined since."""
+    """Return a member's first record, merged with the facts that a restore of the consensus group has kept.
+
+    A former primary that replicates has rejoined since the backup, so it does not get its old role back.
+    """
     if restored is None:
         return note
     if note.role is Role.PRIMARY:
@@ -208,7 +214,7 @@ def _inherited(successor: Instance, replaced: MemberRecord) -> str:
 
 
 def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
-    """Return the roles that the steps of a recovery have established, and what it has found out about its server.
+    """Return the member records to store when a recovery ends: roles, drift, errant transactions and back-off.
 
     Args:
         record: As this node knows it now, which may be without the notes of the last steps.
@@ -242,7 +248,10 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
 
 
 def _found_waiting(member: MemberRecord, earlier: ExtraTransactions | None, run: Run) -> ExtraTransactions | None:
-    """Return what to keep for the comparison of a former primary that was fenced without one; None = nothing."""
+    """Return the commits that a fence found unacknowledged on a `deposed` member that is not compared yet; else None.
+
+    The record keeps them for the later comparison with the primary.
+    """
     fence = run.first_fences.get(run.snapshot.known_as(member.endpoint))
     is_compared = member.role is not Role.DEPOSED or (member.errant is not None and not member.errant.is_empty)
     if fence is None or member.acknowledged is None or is_compared:
@@ -258,7 +267,7 @@ def _drift_of_copy(record: ClusterRecord, run: Run) -> Drifts:
 
 
 def _with_clients(member: MemberRecord, run: Run) -> MemberRecord:
-    """Return the server of a recovery with whether privileged clients use it. After a fence, no reading shows them."""
+    """Return a member's record with whether clients write there despite `read_only`; a fence hides such clients."""
     if run.recovery.kind is RecoveryKind.REBUILD and run.recovery.state.succeeded:
         return replace(member, has_privileged_clients=False)
     at_start = run.cluster.member_of(member)
@@ -266,7 +275,10 @@ def _with_clients(member: MemberRecord, run: Run) -> MemberRecord:
 
 
 def _with_errant(member: MemberRecord, recovery: Recovery) -> MemberRecord:
-    """Return a server with what a later fence needs to classify its errant transactions, and with that result."""
+    """Return a member's record with the classification of its errant transactions.
+
+    After a failover, the record also gets the bound on acknowledged transactions, which a later fence needs.
+    """
     if recovery.counts_as_promotion:
         acknowledged = recovery.loss.acknowledged if recovery.loss is not None else None
         return replace(member, acknowledged=acknowledged, errant=recovery.extra)
@@ -329,7 +341,7 @@ def _pending_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberR
 
 
 def _pending_after_suspension(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
-    """Yield a primary that a rejoin or a rebuild has made read-only and not reopened, so that `decide` does."""
+    """Yield the primary with a pending rollback if a rejoin or a rebuild has left it read-only; `decide` reopens it."""
     primary = run.recovery.suspended
     member = None if primary is None else record.member_at(run.snapshot, primary)
     if member is not None and member.role is Role.PRIMARY:
@@ -372,7 +384,7 @@ def _roles_after_promotion(record: ClusterRecord, run: Run) -> Iterator[MemberRe
 
 
 def _with_stop(member: MemberRecord, replica: Instance, run: Run) -> MemberRecord:
-    """Return a replica with a stop by SQL that only this recovery has seen."""
+    """Return a replica's record with its stop cause, if this recovery has found its SQL thread stopped by hand."""
     situation = run.situation()
     if member.stop_cause is StopCause.CONFLICT or Threads.SQL not in situation.kept_stopped(replica):
         return member
@@ -382,9 +394,9 @@ def _with_stop(member: MemberRecord, replica: Instance, run: Run) -> MemberRecor
 
 
 def with_back_off(member: MemberRecord, recovery: Recovery, now: datetime) -> MemberRecord:
-    """Return the server of a recovery with the time of its next automatic one of that kind.
+    """Return a member's record with its back-off: the earliest time for the next automatic recovery of this kind.
 
-    The pause doubles with each failure. A fence counts even if it succeeds: it may not last.
+    The delay doubles with each failure. An automatic fence counts even if it succeeds, because it may be undone.
     """
     kind, is_fence = recovery.kind, recovery.kind is RecoveryKind.FENCE and recovery.started_by == AUTOMATIC
     is_paced = kind in (RecoveryKind.RECONCILE, RecoveryKind.REWIND)  # A rewind is tried once for each start.

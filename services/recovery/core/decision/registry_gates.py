@@ -1,12 +1,12 @@
-"""Gates that operators control: policy, the switch for all recoveries, pause, downtime, observers, the brake. Pure.
+"""Gates that operators control: policy, the global switch, pause, downtime, observers, the circuit breaker. Pure.
 
 - Observers: enough nodes, by policy, must see the same failure. Analysis reports what each node sees, and when the
   others have had time to respond. A single node, or one of two, needs no other observer unless a policy says so.
-- The brake: after too many automatic recoveries in a period, further ones are paused. Many simultaneous failures are
-  more often a network partition, or an error in detection, than many dead servers, so an operator should check first.
-  The limit depends on the number of clusters: if one of three data centres fails, a third of all primaries may fail
-  with it, and each of their clusters needs a recovery. Every started recovery counts, whatever its result, until it is
-  acknowledged.
+- The circuit breaker: after too many automatic recoveries in a period, further ones are paused. Many simultaneous
+  failures are more often a network partition, or an error in detection, than many dead servers, so an operator should
+  check first. The limit depends on the number of clusters: if one of three data centres fails, a third of all primaries
+  may fail with it, and each of their clusters needs a recovery. Every started recovery counts, whatever its result,
+  until it is acknowledged.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.snapshot import scope_argument
 
 COUNT_SETTING: Final = "brake.recoveries"
-"""Setting: maximum number of recoveries, absolute or as a share of the clusters (`40%`); `0` = no brake."""
+"""Setting: maximum number of recoveries, absolute or as a share of the clusters (`40%`); `0` = no circuit breaker."""
 PERIOD_SETTING: Final = "brake.period"
-"""Setting: the period in which they are counted, with a unit."""
+"""Setting: the period in which the circuit breaker counts recoveries, with a unit, such as `10m`."""
 LEAST: Final = 10
 """Minimum for a limit given as a share of the clusters."""
 _SHARE: Final = "40%"
@@ -45,7 +45,7 @@ _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 @dataclass(frozen=True, slots=True)
 class CircuitBreaker:
-    """The maximum number of recoveries in a period; a count of 0 means that there is no brake."""
+    """The fleet-wide limit on automatic failovers in a period; a count of 0 disables the circuit breaker."""
 
     count: int = LEAST
     period: timedelta = timedelta(minutes=10)
@@ -70,7 +70,7 @@ class CircuitBreaker:
 
 
 def _counted(records: Iterable[JournalRecord]) -> Iterator[datetime]:
-    """Yield the start times of recoveries that count; of failed attempts in one cluster, only the newest does.
+    """Yield the start times of unacknowledged automatic failovers; of the failed ones in a cluster, only the newest.
 
     A hostile server can name another dead primary each time, and would otherwise pause the recoveries of all clusters.
     """
@@ -89,7 +89,7 @@ def _counted(records: Iterable[JournalRecord]) -> Iterator[datetime]:
 
 
 def circuit_breaker_of(settings: Mapping[str, pb.Setting], clusters: int) -> CircuitBreaker:
-    """Return the brake from the settings; invalid values count as missing.
+    """Return the circuit breaker from the settings; invalid values count as missing.
 
     Args:
         clusters: How many clusters have a primary in the directory.
@@ -120,11 +120,11 @@ class GateContext:
     """The input of the gates besides the finding.
 
     Attributes:
-        policy: That of the instance, which may differ from that of its cluster.
+        policy: The policy of the instance, which may differ from the policy of its cluster.
         records: The recoveries of the cluster, and those that name the instance.
         now: The time, by the clock that also timestamps the records.
         forbidden: Why consensus refused the last registration, as long as the reason has not changed.
-        paused_until: When the pause by the brake ends; None = automatic recoveries are not paused.
+        paused_until: When the tripped circuit breaker resets; None = it has not tripped.
         hook_refusal: Why detection hooks block the recovery; empty if they do not.
         unrecorded: The back-off of the instance, if it is in no record; None = it has none.
     """
@@ -213,7 +213,7 @@ def pause(finding: Finding, context: GateContext) -> Closed | None:
 
 
 def _end_of_pause(name: str, record: ClusterRecord, servers: Sequence[Instance]) -> Advice:
-    """Return how a pause ends, by the check of that request on the last readings: roles may have changed during it."""
+    """Return the advice for ending a pause, from a dry run of that request: roles may have changed meanwhile."""
     try:
         declaration = resumption(record, servers)
     except DeclarationRefused:
@@ -259,7 +259,7 @@ def observers(finding: Finding, context: GateContext) -> Closed | None:
 
 
 def seen_by(finding: Finding, _: GateContext) -> str:
-    """Return the text of the open gate for a recovery that passed it."""
+    """Return which nodes have observed a failure, as the text that the gate `observers` adds to a recovery's record."""
     return f"seen by {finding.observation}" if finding.observation.observers else "no other node was asked"
 
 

@@ -44,7 +44,7 @@ def standby(
     rebuild: bool = False,
     force: bool = False,
 ) -> Declaration:
-    """Put servers into a subcluster. With the first standby, the other members become one with the cluster's alias.
+    """Put servers into a subcluster. With the first standby, the other members form a subcluster named `alias`.
 
     Args:
         servers: Those of the cluster, read after `joining`.
@@ -104,7 +104,7 @@ def standby(
 
 
 def is_attached(top: Instance, servers: Sequence[Instance]) -> bool:
-    """Return whether a server has a channel from one of others."""
+    """Return whether `top` has a replication channel from one of `servers`."""
     return any(channel.source == server.key for channel in (*top.channels, *top.upstreams) for server in servers)
 
 
@@ -195,7 +195,7 @@ def _discarded(server: Instance, primary: Instance) -> str:
 
 
 def _have_common_history(server: Instance, primary: Instance) -> bool:
-    """Return whether two servers know transactions of the same writer. On MariaDB, only False is proof."""
+    """Return whether two servers have GTIDs of a common origin. MariaDB's server IDs can match by coincidence."""
 
     def writers(instance: Instance) -> Set[object]:
         if (state := instance.mariadb_gtid_state) is not None:

@@ -63,7 +63,7 @@ def tops_of(record: ClusterRecord | None, servers: Sequence[Instance]) -> list[I
 
 
 def _can_lead(record: ClusterRecord | None, server: Instance) -> bool:
-    """Return whether a replica passes on every transaction without a delay, and none of its own."""
+    """Return whether a replica can be a standby's primary: it relays every transaction undelayed, and writes none."""
     is_clean = server.read_only is True and not server.errant_gtid_set
     member = None if record is None else record.member(server.server_uuid)
     return is_clean and not (why_no_source(server) or configured_delay(server) or drift_of(member, server))
@@ -73,7 +73,7 @@ def _can_lead(record: ClusterRecord | None, server: Instance) -> bool:
 
 
 def standby_calls(known: DecisionInput) -> Iterator[Action]:
-    """Yield a call for each replica with a source that its subcluster does not allow.
+    """Yield an action that re-points each replica whose source its subcluster does not allow.
 
     The primary of a standby replicates from the primary of the cluster. Every other replica has a source in its own
     subcluster, so each transaction crosses to another region once.
@@ -181,7 +181,7 @@ def _missing_count(record: ClusterRecord, snapshot: TopologySnapshot, servers: S
 
 
 def successor_in(situation: Situation, standby: str) -> InstanceKey:
-    """Return the member of a standby that a request for it promotes: its primary, if that responds.
+    """Return the member to promote when an operator names a standby: the standby's primary, if it responds.
 
     Raises:
         PlanRefused: There is no such standby, or none of its members can succeed the primary.

@@ -1,4 +1,4 @@
-"""Upstreams: what the record learns about them, and which members differ from it. Pure."""
+"""Records upstreams (channels from outside the cluster), and finds members whose channels differ from them. Pure."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ from services.shared.topology.role import Role
 def upstreams_to_record(known: DecisionInput) -> tuple[Upstream, ...] | None:
     """Return the upstreams of the record as the readings show them; None: they are unchanged.
 
-    The options of an accepted one are changed only by an operator, because the nodes send a password to its source.
-    One that was only found outlasts its server, so that the end of the import is reported.
+    Only an operator changes the options of an accepted upstream, because the nodes send a password to its source. An
+    upstream that was found but never accepted stays recorded after its primary is replaced, so that the end of the
+    import is reported.
     """
     record, primary = known.cluster.record, known.primary
     if record is None or primary.reading is None or not (record.upstreams or primary.reading.upstreams):
@@ -41,10 +42,10 @@ def upstreams_to_record(known: DecisionInput) -> tuple[Upstream, ...] | None:
 
 
 def upstream_calls(known: DecisionInput) -> Iterator[Action]:
-    """Yield a call for each member whose upstreams are not those of its role, the primary first.
+    """Yield an action for each member whose upstream channels do not match its role, the primary first.
 
-    A deposed member is fenced before: its import cannot be stopped while a commit waits for replicas that have left.
-    A restored channel of the primary is removed before: see `Cluster.may_import`.
+    A `deposed` member must be fenced first: its import cannot be stopped while a commit waits for replicas that have
+    left. A restored channel of the primary must be removed first: see `Cluster.may_import`.
     """
     upstreams, primary = known.cluster.upstreams, known.primary
     for server in (primary, *known.cluster.responding) if upstreams else ():

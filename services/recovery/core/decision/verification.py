@@ -34,10 +34,10 @@ from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
 
 Verifications = Mapping[InstanceKey, Verification]
-"""By the recorded endpoint of the replica."""
+"""Verifications by the recorded endpoint of their replica."""
 
 _AGAIN: Final = timedelta(hours=1)
-"""The pause before an automatic verification replaces one that was narrowed, cancelled or given up."""
+"""The delay before an automatic verification replaces one that covered only some tables, or ended early."""
 _DAY: Final = timedelta(days=1)
 _MAX_RESULTS: Final = 20
 _MAX_RESULTS_WITH_KEYS: Final = 5
@@ -155,7 +155,7 @@ def _has_new_conflict(server: Instance | None, last: Verification | None) -> boo
 
 
 def why_incomparable(cluster: Cluster, member: Member) -> str:
-    """Return why a member does not apply the primary's transactions as they are committed; empty = it does."""
+    """Return why a member's rows cannot be compared with the primary's, as on a delayed replica; empty = they can."""
     if member.role is not Role.REPLICA:
         return f"it has the role `{member.role.value}`"
     path = _path(cluster, member)
@@ -179,7 +179,7 @@ def shares_gtids(replica: Instance, primary: Instance) -> bool:
 
 
 def _path(cluster: Cluster, member: Member) -> list[Instance]:
-    """Return a replica and its sources below the primary, upwards."""
+    """Return the replication chain from a replica up to, but without, the primary."""
     path, server = list[Instance](), member.instance
     while server is not None and server not in path and cluster.role_of(server.key) is not Role.PRIMARY:
         path.append(server)
@@ -191,7 +191,7 @@ def _path(cluster: Cluster, member: Member) -> list[Instance]:
 
 
 def still_valid(cluster: Cluster, known: Verifications) -> dict[InstanceKey, Verification]:
-    """Return the verifications after changes of the record: a promotion, a restart, new drift or a rebuild."""
+    """Return the verifications, restarted or dropped if a promotion, restart, new drift or rebuild invalidates them."""
     assert cluster.record is not None
     primary, valid = cluster.record.endpoint, {}
     promoted = known.get(primary)
@@ -217,12 +217,15 @@ def still_valid(cluster: Cluster, known: Verifications) -> dict[InstanceKey, Ver
 
 
 def _is_mended(record: MemberRecord, verification: Verification) -> bool:
-    """Return whether a copy or an operator has ended the drift that a finished verification has left."""
+    """Return whether a rebuild or an operator has cleared the drift that remained after a finished verification."""
     return not verification.is_running and bool(verification.drift) and not record.drift
 
 
 def _is_level(verification: Verification, promoted: Verification) -> bool:
-    """Return whether the new primary equals the old one in all that a replica was compared in."""
+    """Return whether a replica's verification can continue against a newly promoted primary.
+
+    It can if the promoted server was verified against the same old primary, up to the same row, without a difference.
+    """
     is_as_far = (promoted.primary, promoted.tables, promoted.cursor) == (
         verification.primary,
         verification.tables,
@@ -241,7 +244,7 @@ def _may_have_changed(member: Member, verification: Verification) -> bool:
 def with_tables(
     verification: Verification, row_counts: Mapping[Table, int], policy: Policy, now: datetime
 ) -> tuple[Verification, list[Table]]:
-    """Return a verification with a cursor, and its tables in order, given those of the primary."""
+    """Return a verification with its cursor set, and the sorted tables to compare; `row_counts` are the primary's."""
     selected = [table for table in row_counts if not verification.tables or matches_table(*table, verification.tables)]
     tables = sorted(table for table in selected if not matches_table(*table, policy.verify_ignore_tables))
     if verification.cursor is not None:
@@ -265,7 +268,7 @@ def excluded(cluster: Cluster, member: Member, table: Table) -> Chunk | None:
 
 
 def after_chunk(verification: Verification, chunk: Chunk, following: Table | None, now: datetime) -> Verification:
-    """Return a verification after a step in its table, which `following` follows."""
+    """Return a verification updated with one compared chunk; `following` is the next table, None after the last."""
     assert verification.cursor is not None
     name = str(Table(verification.cursor.database, verification.cursor.table))
     others = tuple(result for result in verification.results if result.table != name)
@@ -348,7 +351,11 @@ def _ends_drift(verification: Verification) -> bool:
 
 
 def record_update(cluster: Cluster, known: Verifications) -> RecordUpdate:
-    """Return the update that stores verifications: a difference is drift, and equality wherever it may be ends it."""
+    """Return the update that stores verifications and their effect on drift.
+
+    Different rows add drift. Equal rows in all tables that the drift may affect clear it, unless it would return at
+    once.
+    """
     assert cluster.record is not None
     stored, known = recorded(cluster), dict(known)
     notes: dict[str, MemberRecord] = {}
