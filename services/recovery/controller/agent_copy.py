@@ -38,25 +38,25 @@ from services.shared.topology.process import has_restarted
 _PRIMARY_STALL, _REPLICA_STALL = timedelta(seconds=5), timedelta(seconds=30)
 """How long a donor waits for its recipient. In the last stage of a backup, its commits wait too."""
 _MAX_SILENCE_S: Final = 15.0
-"""An agent whose stream was interrupted has connected again by then."""
+"""Longest wait for a disconnected agent. An agent whose stream was interrupted reconnects within this time."""
 _PAUSE_S: Final = 0.1
 
 
 class _CopyFailed(Exception):
-    """The text is the error of the step."""
+    """The copy has failed. The message becomes the error of the copy step."""
 
 
 class AgentCopy:
-    """One attempt.
+    """One attempt to replace the data of a MariaDB server with a backup of a donor.
 
     Attributes:
-        progress: How far it is, for the record of the step.
+        progress: The progress of the copy as text, for the record of the step.
     """
 
     def __init__(
         self, command: CopyCommand, node: RecoveryNode, guard: LeaseGuard, await_lease: Callable[[], Awaitable[None]]
     ) -> None:
-        """Prepare it; `await_lease` waits for a late extension of the lease, or raises `LeaseLost`."""
+        """Prepare the copy; `await_lease` waits for a late extension of the lease, or raises `LeaseLost`."""
         assert command.instance is not None
         assert command.step.source is not None
         self.progress = ""
@@ -85,7 +85,7 @@ class AgentCopy:
         return result if self._may_have_swapped else not_begun(result.number, result.error)
 
     async def _stage(self) -> str:
-        """Put a complete copy beside the data of the server; return the outcome of the step."""
+        """Store a prepared backup beside the current data of the server; return the outcome text of the step."""
         began_s, executor, server = monotonic_s(), self._node.executor, self._server
         donor = await executor.read(self._donor)
         if not donor.reading.last_check_valid or donor.mariadb_gtid_state is None:
@@ -125,9 +125,10 @@ class AgentCopy:
         return receiving
 
     async def _swap(self) -> Instance:
-        """Have the server restarted with the copy, and return it.
+        """Have the agent restart the server on the copied data; return a reading of the restarted server.
 
-        Like a clone, the order outlasts the hold of its step: it affects only a server whose role is `copying`.
+        Like `CLONE`, the swap may outlast the time limit of its step (`Step.hold`). That is safe, because it affects
+        only a server whose role is `copying`.
         """
         executor, server = self._node.executor, self._server
         executor.release([server.key])
@@ -162,7 +163,7 @@ class AgentCopy:
             raise _CopyFailed(f"the agent of {server.key}: {failure}") from None
 
     async def _poll(self, server: Instance) -> CopyStatus:
-        """Return the status of one side. While that side is busy, it responds after half a second."""
+        """Return the copy status from the agent of the donor or recipient. A busy agent responds after 0.5 s."""
         deadline_s = monotonic_s() + _MAX_SILENCE_S
         while True:
             try:
@@ -174,7 +175,10 @@ class AgentCopy:
 
 
 async def _both(*requests: Awaitable[CopyStatus]) -> list[CopyStatus]:
-    """Return the results of both sides. A failure of one makes the other fail too, so the error names all."""
+    """Await the requests to the donor and the recipient, and return both results.
+
+    A failure on one host makes the other host fail too, so the error includes both messages.
+    """
     results = await asyncio.gather(*requests, return_exceptions=True)
     errors = [result for result in results if isinstance(result, BaseException)]
     for error in errors:

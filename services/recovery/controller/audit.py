@@ -30,7 +30,7 @@ def log_stop(stop: InterruptedStep) -> None:
 
 
 MAX_KEPT: Final = 256
-"""Maximum number of pending entries; beyond that, the oldest are only in the audit."""
+"""Maximum number of interrupted steps that wait for consensus; older ones remain only in the local audit log."""
 _RETRY_S: Final = 0.5
 
 

@@ -33,7 +33,7 @@ def members_around(snapshot: TopologySnapshot, failed: InstanceKey, cluster_id: 
 
 
 async def with_configuration(situation: Situation, executor: Executor) -> Situation:
-    """Return a situation with new readings of its live servers and their settings; the primary is read first."""
+    """Return the situation with new readings and settings of the primary, then of its other live servers."""
     primary = await executor.read(situation.primary, settings=True)
     others = (member for member in situation.servers if member.key != primary.key and not member.reading.has_failed)
     readings = await asyncio.gather(*(executor.read(member, settings=True) for member in others))

@@ -1,4 +1,4 @@
-"""Makes the decision about a cluster from what this node knows, and keeps what the decisions wait for."""
+"""Decides what each cluster needs from the state of this node, and tracks since when each blocker has applied."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ log = logging.getLogger(__name__)
 _PLAN_LIFETIME: Final = timedelta(seconds=5)
 """Longest time that the dry run for a finding is cached: positions and ages change without an event."""
 _REPAIR_PLAN_LIFETIME: Final = timedelta(seconds=1)
-"""The same for a server that has returned: it is read while it still catches up."""
+"""Longest time that the dry run of a repair, such as a rejoin, is cached: the server may still be catching up."""
 
 
 def urgency(finding: Finding) -> tuple[bool, bool]:
@@ -53,7 +53,7 @@ class Decisions:
 
     Attributes:
         count: How often a cluster was decided.
-        row_counts: How often each row has applied.
+        row_counts: How often each row of the rule table has applied.
     """
 
     def __init__(
@@ -76,7 +76,7 @@ class Decisions:
         self.row_counts = Counter[Row]()
 
     def note_answer(self, server: Instance) -> None:
-        """Use a reading of a deposed server until discovery has a newer one."""
+        """Use this reading of a deposed (replaced) primary in decisions, until discovery has a newer one."""
         self._answers[server.key] = server
 
     def reading_of(self, server: InstanceKey) -> Instance:
@@ -87,7 +87,7 @@ class Decisions:
         return any(finding.recovery is not None for finding in self._findings_by_cluster().get(cluster_id, ()))
 
     def unsettled(self) -> list[str]:
-        """Return the clusters whose decision may not be empty, those with the most urgent findings first."""
+        """Return the IDs of the clusters that may need an action, those with the most urgent findings first."""
         state, findings = self._state, self._findings_by_cluster()
         self._plans.drop_expired(utc_now())
         self._repair_plans.drop_expired(utc_now())
@@ -96,7 +96,10 @@ class Decisions:
         return list(dict.fromkeys((*sorted(findings, key=lambda key: urgency(findings[key][0])), *changed, *stalled)))
 
     def basis_of(self, cluster_id: str) -> object:
-        """Return a value that stays equal while only time can change the decision; None: it has a finding."""
+        """Return a cache key for the decision about a cluster; None if the cluster has a finding.
+
+        While the key stays equal, only elapsed time can change the decision.
+        """
         if cluster_id in self._findings_by_cluster():
             return None
         return self._state.version_of(cluster_id), self._state.renewals[cluster_id], self._node.may_act
@@ -122,7 +125,7 @@ class Decisions:
         )
 
     def advice_for(self, cluster_id: str, problems: Sequence[Problem], waits: Sequence[Wait]) -> list[Advice]:
-        """Return the advice for each problem of a cluster, given what its decision waits for."""
+        """Return the advice for each problem of a cluster; `waits` are the blockers of its automatic actions."""
         known = self._known_about(cluster_id)
         try:
             return [advise(self._with_errant(problem), known, waits) for problem in problems]
@@ -142,7 +145,7 @@ class Decisions:
             return []
 
     def first_members(self, record: ClusterRecord) -> list[MemberRecord]:
-        """Return the members of the first record of a cluster, as the decision would note them."""
+        """Return the members, with their roles, to record when a cluster is published for the first time."""
         try:
             return first_members(self._known_about(record.cluster_id), record)
         except Exception:  # What one server reports must not keep its cluster from being published.
@@ -193,7 +196,7 @@ class Decisions:
         return cache.get(key, action.finding.cluster_id, utc_now(), partial(self._dry_run, action))
 
     def _dry_run(self, action: Action) -> Plan:
-        """Return the plan of a call, or a refusal after an error."""
+        """Return the plan of an action without running it. An internal error yields a refused plan."""
         assert action.kind is not None
         situation = self._node.situation(action.server, automatic=not action.is_requested)
         situation = replace(
@@ -209,7 +212,7 @@ class Decisions:
             return refused(situation, (), PlanRefusal.NO_PROMOTION_CANDIDATE, reason)
 
     def dated(self, waits: Iterable[Wait], now: datetime) -> list[Wait]:
-        """Return all waits of this node with the start of each, sorted by cluster and endpoint."""
+        """Return the blockers of all clusters with the time each was first seen, sorted by cluster and endpoint."""
         ordered = sorted(waits, key=lambda wait: (wait.blocked.cluster_id, wait.blocked.instance))
         keys = [(wait.blocked.instance, wait.blocked.blocker) for wait in ordered]
         self._since = {key: self._since.get(key, now) for key in keys}
@@ -219,7 +222,7 @@ class Decisions:
         ]
 
     def with_gates(self, waits: Sequence[Wait]) -> list[BlockedFinding]:
-        """Return blockers with the state of each of their gates."""
+        """Return the blockers, each with the state of the gates (preconditions) of the blocked action."""
         return [
             replace(
                 wait.blocked, gates=gate_states(action.finding, self._gate_context(action.finding), gates_of(action))

@@ -53,11 +53,11 @@ _ATTACHMENT: Final = timedelta(seconds=15)
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """A declaration, with the record afterwards; None = there is none, or nothing was changed.
+    """The effects of an operator's request, and the resulting cluster record (None: no record, or no change).
 
     Attributes:
         standby: The name of the standby that was set.
-        to_rebuild: Its member that is to be copied next.
+        to_rebuild: The member of that standby to rebuild next.
         settings_remain: A forgotten server keeps settings that depend on primacy.
     """
 
@@ -77,7 +77,7 @@ class ReleaseTerms(NamedTuple):
 
 
 class Released(NamedTuple):
-    """What became of the settings that depend on primacy."""
+    """The settings of forgotten servers that depend on primacy: a report, and whether any remain in force."""
 
     effects: Sequence[str]
     settings_remain: bool
@@ -126,10 +126,12 @@ class Declarations:
     async def adopt(
         self, endpoint: InstanceKey, owner: str, epoch: int | None, *, accept_loss: bool, dry_run: bool
     ) -> Outcome:
-        """Make the other writers read-only, and publish or keep a server. The controller then completes their fences.
+        """Declare a server the primary: make the other writers read-only, then publish it unless it is published.
+
+        The control loop completes the fencing of the other writers afterwards.
 
         Raises:
-            LossNotAccepted, EpochChanged, ObserveOnly, ChangeRefused: It was not published.
+            LossNotAccepted, EpochChanged, ObserveOnly, ChangeRefused: The server was not published.
         """
         stopped: list[InstanceKey] = []
 
@@ -194,7 +196,11 @@ class Declarations:
         return await self._repeating(attempt)
 
     def _id_for(self, alias: str) -> str:
-        """Return the ID for a new cluster: that of a former one if the registry still has this name for it."""
+        """Return the ID for a cluster that is split off under the name `alias`.
+
+        A standby that once was a separate cluster gets its old ID back, if the registry still maps the name to that ID.
+        Otherwise the ID is new.
+        """
         state = self._state
         named = (key for key, name in state.registry.names.items() if name.alias == alias)
         is_standby = state.with_subcluster(alias) is not None
@@ -204,7 +210,7 @@ class Declarations:
         return next(ended, "") or str(new_uuid())
 
     def _require_free(self, name: str, *cluster_ids: str, subcluster: str = "") -> None:
-        """Refuse a name that a cluster other than these has, or any subcluster other than this one."""
+        """Raise `DeclarationRefused` if `name` is taken, except by one of `cluster_ids` or by `subcluster`."""
         state = self._state
         aliases = {key: record.alias for key, record in state.primaries.items()}
         aliases |= {
@@ -228,14 +234,14 @@ class Declarations:
         force: bool = False,
         dry_run: bool,
     ) -> Outcome:
-        """Make another cluster, or a branch of this one, a standby; attach it, if it is not attached yet.
+        """Make another cluster, or a replica with its own replicas, a standby that replicates from `cluster`.
 
         Args:
             rebuild: Accept servers that need a copy. The caller starts each rebuild, and repeats this request.
-            force: Accept them on MariaDB, whose GTIDs do not prove that they were a copy of the cluster.
+            force: Accept such servers on MariaDB, whose GTIDs do not prove that they were a copy of the cluster.
 
         Raises:
-            ObserveOnly, ChangeRefused: Its primary could not be made read-only; the record was not changed.
+            ObserveOnly, ChangeRefused: The standby's primary could not be made read-only; the record was not changed.
         """
         stopped: list[InstanceKey] = []
 
@@ -284,7 +290,7 @@ class Declarations:
         return await self._repeating(attempt)
 
     async def _replacements(self, record: ClusterRecord, standby: str, notes: Sequence[MemberRecord] = ()) -> list[str]:
-        """Return an effect for each member whose data is to be replaced, also for absent and detached ones."""
+        """Return a message for each standby member that needs a rebuild, including absent and detached members."""
         members, snapshot = standby_declarations.needing_copy(record, standby, notes), self._state.snapshot
         endpoints = (record.endpoint, *(member.endpoint for member in members))
         known = (instance_of(snapshot, snapshot.known_as(endpoint)) for endpoint in endpoints)
@@ -304,7 +310,7 @@ class Declarations:
         return None
 
     def _standby_named(self, record: ClusterRecord, named: str, name: str) -> str:
-        """Return the standby that a repeated request names, also by a member; empty: it asks for something new."""
+        """Return the existing standby that a request names, directly or by a member; empty if the standby is new."""
         endpoint = endpoint_in(named)
         member = endpoint and self._state.member_at(record.cluster_id, self._state.snapshot.known_as(endpoint))
         if member and (not name or (name == member.subcluster and member.role in REPLACED)):
@@ -312,7 +318,10 @@ class Declarations:
         return named if named in record.standbys else ""
 
     def _joining(self, record: ClusterRecord, named: str) -> tuple[list[Instance], str]:
-        """Return the servers that a request names, their top first; and the ID of their own cluster, empty = none."""
+        """Return the servers that would form a standby, topmost first, and the ID of their current cluster.
+
+        The ID is empty if they already belong to the cluster of `record`.
+        """
         snapshot, endpoint = self._state.snapshot, endpoint_in(named)
         other_id = (endpoint and self._cluster_of_member(snapshot.known_as(endpoint))) or self._cluster_id(named)
         if other_id == record.cluster_id:
@@ -338,7 +347,10 @@ class Declarations:
             raise DeclarationRefused(f"{request.instance} could not be changed: {change.error}")
 
     async def _attach(self, key: InstanceKey, record: ClusterRecord, owner: str) -> str:
-        """Let a new member rejoin, unless the controller is quicker; return its state after a moment, as a sentence."""
+        """Request the rejoin of a new member, unless an automatic rejoin starts first.
+
+        Wait up to 15 s, and return a sentence that states whether the member replicates from the primary.
+        """
         deadline, is_requested = utc_now() + _ATTACHMENT, False
         while utc_now() < deadline:
             member = self._state.member_at(record.cluster_id, key)
@@ -356,7 +368,7 @@ class Declarations:
         return f"{key} does not replicate from {record.endpoint} yet: {advised.rejoin(key).text} shows why"
 
     async def unset_standby(self, name: str, alias: str, owner: str, *, dry_run: bool) -> Outcome:
-        """Remove the channel of a standby, and split it off. A repetition completes an interrupted request.
+        """Make a standby a separate cluster, and remove its replication channel. Repeat it after an interruption.
 
         Raises:
             ObserveOnly, ChangeRefused: The channel could not be removed; the record was not changed.
@@ -388,7 +400,7 @@ class Declarations:
         return replace(separated, declaration=outcome.declaration)
 
     async def standbys(self, cluster: str) -> tuple[ClusterRecord, Instance, list[Standby]]:
-        """Return the record of a cluster, its primary, and its standbys, from new readings. It needs no lease."""
+        """Return the record, the primary and the standbys of a cluster, from new readings. No lease is needed."""
         record, snapshot = self._record(self._state.cluster_or_standby(cluster)), self._node.policies.topology()
         for names in ([record.active_subcluster], record.standbys):  # What a standby lacks then is really missing.
             servers = (server for name in names for server in servers_in(record, snapshot, name))
@@ -434,7 +446,7 @@ class Declarations:
         return await self._repeating(attempt)
 
     async def remove_upstream(self, cluster: str, channel: str | None, *, accept_loss: bool, dry_run: bool) -> Outcome:
-        """End an upstream, and wait a moment until the controller has deleted its channel from the primary."""
+        """Remove an upstream (an external source); wait up to 5 s until its channel is deleted on the primary."""
 
         async def attempt() -> Outcome:
             record = self._idle(self._record(cluster))
@@ -506,10 +518,10 @@ class Declarations:
         return released.added_to(await self._repeating(attempt))
 
     async def _release_cluster(self, cluster_id: str, terms: ReleaseTerms, *, dry_run: bool) -> Released:
-        """Release the members of a cluster. Only its writers stop starting read-only.
+        """List or undo the settings that depend on primacy on all members. Only writers stop starting read-only.
 
-        A short pause keeps the reconciliation from restoring the settings. If the request is interrupted, the pause
-        expires, and the cluster gets its durability back.
+        The cluster is paused for a minute before settings are undone, so that the reconciliation does not restore them.
+        If the request is interrupted, the pause expires and the durability settings are applied again.
         """
         record, snapshot = self._state.primaries.get(cluster_id), self._state.snapshot
         primary = snapshot.known_as(record.endpoint) if record and record.closure is None else None
@@ -524,14 +536,14 @@ class Declarations:
         return await self.release(stays_read_only, terms, dry_run=dry_run)
 
     def require_release(self, terms: ReleaseTerms) -> None:
-        """Raise `UpgradeUnfinished` if a node could not read the record of the undoing."""
+        """Raise `UpgradeUnfinished` for `--undo-settings` while an older node could not read its journal record."""
         if terms.undo_settings:
             GroupVersion.V0_2.require(self._state.registry.group_version, "--undo-settings")
 
     async def release(
         self, stays_read_only: Mapping[InstanceKey, bool], terms: ReleaseTerms, *, dry_run: bool
     ) -> Released:
-        """List the settings of servers that depend on primacy, and undo them if the terms say so.
+        """List the settings of servers that depend on primacy, and undo them if `terms.undo_settings` is set.
 
         Args:
             stays_read_only: The servers, and whether each must still start read-only.
@@ -554,14 +566,14 @@ class Declarations:
         return Released(effects, have_settings and not terms.undo_settings)
 
     async def _until_unmonitored(self, keys: set[InstanceKey]) -> None:
-        """Wait until this node has dropped servers; the controller would otherwise record them again."""
+        """Wait up to 1 s until forgotten servers leave the topology, so that they are not recorded again."""
         with suppress(TimeoutError):  # A replica that still names one as its source brings it back.
             async with asyncio.timeout(1):
                 while not keys.isdisjoint(self._state.snapshot.instances):  # noqa: ASYNC110  The feed has no event.
                     await asyncio.sleep(_AGAIN_S)
 
     async def _repeating(self, attempt: Callable[[], Awaitable[T]]) -> T:
-        """Repeat an attempt, with new readings, while automatic work changes the record."""
+        """Run `attempt`, and retry for up to 5 s if the cluster record changes or an automatic recovery is open."""
         deadline = utc_now() + _PATIENCE
         while True:
             self._token()
@@ -615,7 +627,7 @@ class Declarations:
         raise ClusterUnknown(cluster)
 
     def _cluster_of_member(self, endpoint: InstanceKey | None) -> str:
-        """Return the cluster whose record has the server at an endpoint, or else a member that had this endpoint."""
+        """Return the ID of the cluster that records the server at an endpoint, by UUID or else by endpoint."""
         uuid = "" if endpoint is None else self._state.snapshot.uuid_of(endpoint)
         members = [(key, member) for key, record in self._state.primaries.items() for member in record.members]
         present = (key for key, member in members if member.server_uuid == uuid)
@@ -630,7 +642,7 @@ class Declarations:
         return record
 
     def _idle(self, record: ClusterRecord) -> ClusterRecord:
-        """Return a record, unless a recovery is open: it alone changes roles."""
+        """Return the record, or raise `RecoveryOpen`: while a recovery runs, only that recovery may change roles."""
         if (running := self._state.open_record(record.cluster_id)) is not None:
             raise RecoveryOpen(record.cluster_id, running.recovery.recovery_id)
         return record
@@ -654,7 +666,7 @@ class Declarations:
 
 
 def _subcluster_that_leaves(record: ClusterRecord, split: Declaration) -> str:
-    """Return the standby of which a split takes all members; empty = none."""
+    """Return the name of the standby that loses all its members in a split; empty = none."""
     leaving = {note.server_uuid for note in split.update.notes}
     staying = {member.subcluster for member in record.members if member.server_uuid not in leaving}
     return next((name for name in record.standbys if name not in staying), "")

@@ -1,9 +1,10 @@
-"""Waits at each deposed primary that does not respond, so that it is read-only the moment it does.
+"""Watches unreachable deposed (replaced) primaries, to make each read-only as soon as it responds.
 
-A hung primary that was replaced is still writable when it continues. Discovery would notice this only at its next
-probe, too late for connected applications. So a query waits at each of these servers, on a session that was opened
-before it hung, else on a long connection attempt. When it is answered, the first statement of a fence is sent at once;
-the role `deposed` is its recorded intent. The decision then gets that reading, and fences the server on that session.
+A hung primary that was replaced is still writable when it resumes. Discovery would notice this only at its next probe,
+too late for connected applications. So a query is kept pending on each such server: on a session that was opened before
+the hang, or else on a long connection attempt. When the query returns, the first statement of a fence (the lock-out) is
+sent at once; the recorded role `deposed` authorizes it. The control loop then gets the reading, and completes the fence
+on the same session.
 """
 
 from __future__ import annotations
@@ -36,19 +37,19 @@ log = logging.getLogger(__name__)
 MAX_WATCHED: Final = 8
 """Maximum number of watched servers, the most recently replaced first; discovery finds the others."""
 MAX_IDLE_AT_REPLICAS: Final = 256
-"""Maximum number of idle sessions at replicas; those of primaries that do not respond come first."""
+"""Maximum number of sessions opened in advance on replicas; replicas of unreachable primaries come first."""
 _AGAIN_S: Final = 0.2
 """Pause between two attempts at a server that refuses connections: it may return within seconds."""
 _REST_S: Final = 1.0
 """Pause after an answer: discovery needs a moment to see that the server is back."""
 _CLUSTERS_PER_ROUND: Final = 100
-"""The pause between two checks of the idle sessions grows with the fleet, because each takes a system call."""
+"""Number of clusters per `_ROUND` of pause between checks of the idle sessions: each check takes a system call."""
 _ROUND: Final = timedelta(seconds=1)
 """Interval at which the set of idle sessions is updated."""
 
 
 class DeposedWatcher:
-    """Watches each silent deposed member; call `update` after every change. All watches end on exit."""
+    """Watches each unreachable deposed primary; call `update` after every change. All watches end on exit."""
 
     def __init__(self, node: RecoveryNode, on_writable: Callable[[Instance], None]) -> None:
         """Create the component; `on_writable` gets the reading of a server that has answered as a writable one."""
@@ -74,7 +75,7 @@ class DeposedWatcher:
         await self._tasks.__aexit__(kind, error, traceback)
 
     def update(self) -> None:
-        """Watch all deposed members that are silent now, and stop watching the others."""
+        """Watch the deposed primaries that are unreachable now, and stop watching the others."""
         token = self._node.token
         absent = self._absent() if token is not None else []
         wanted = {(instance.key, token or 0): (primary, instance) for primary, instance in absent}
@@ -136,7 +137,10 @@ class DeposedWatcher:
         return record is not None and any(server.key == instance.key for server in self._silent_deposed(record))
 
     def _lock_out(self, cluster_id: str, instance: Instance) -> tuple[Step, LeaseGuard] | None:
-        """Return the lock-out of a server that has answered, or None if it must not be sent. Thread-safe."""
+        """Return the first fencing step for a deposed primary that has responded, with a lease guard. Thread-safe.
+
+        Return None if the step must not be sent, for example during a pause or a downtime.
+        """
         state, guard, now = self._state, self._node.lease.guard(), utc_now()
         record = state.primaries.get(cluster_id)
         if guard is None or record is None or record.is_paused(now):
@@ -154,7 +158,11 @@ class DeposedWatcher:
         return replace(step, kind=StepKind.KILL) if self._awaits_kill(record, instance) else step, guard
 
     def _awaits_kill(self, record: ClusterRecord, instance: Instance) -> bool:
-        """Return whether a lock-out would complete waiting commits, which the fence can leave to a rewind instead."""
+        """Return whether a deposed MariaDB primary should be killed by its agent instead of locked out by SQL.
+
+        A lock-out would complete the commits that wait for a semi-synchronous acknowledgement. After a kill, a rewind
+        can cut them from the binary log instead.
+        """
         if instance.flavor is not Flavor.MARIADB or not self._node.agents.asks_for_rewinds(instance.key):
             return False
         member = Cluster(record.cluster_id, record, self._state.snapshot).member_at(instance.key)
@@ -162,7 +170,10 @@ class DeposedWatcher:
         return member is not None and not why_no_rewind(member, policy, utc_now())
 
     async def _await_answer(self, primary: ClusterRecord, instance: Instance, token: int) -> None:
-        """Wait until one server responds; stop if it is no longer absent, or answers and is read-only."""
+        """Wait until a deposed primary responds, and report it if it is writable.
+
+        The wait also ends when the lease is lost, or the server is no longer deposed and unreachable.
+        """
         while self._node.token == token and self._is_absent(primary.cluster_id, instance):
             try:
                 answer = await self._node.executor.await_answer(

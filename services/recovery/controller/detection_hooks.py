@@ -68,7 +68,7 @@ class DetectionHooks:
         self._ended()
 
     async def _called(self, finding: Finding, tasks: asyncio.TaskGroup) -> str:
-        """Return the name and error of the hook that failed, if its failure counts."""
+        """Call the detection hooks in order; return the error of the first that fails and aborts, else empty."""
         for hook in self._hooks:
             if hook.background:
                 tasks.create_task(self._tried_in_background(hook, finding))

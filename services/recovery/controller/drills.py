@@ -27,7 +27,7 @@ _INTERRUPTED: Final = "its outcome is not recorded"
 
 
 class Drills:
-    """Runs one drill at a time while this node leads; `verdicts` are those of this node, by cluster ID."""
+    """Runs scheduled switchovers (drills), one at a time, on the leader; `verdicts` is the health by cluster ID."""
 
     def __init__(self, app: RecoveryApp, work: PlannedWorkRequests, verdicts: Mapping[str, ClusterHealth]) -> None:
         self._app = app
@@ -53,7 +53,7 @@ class Drills:
                         log.warning("recovery.drill_interrupted", extra={"cluster": cluster_id, "problem": str(error)})
 
     async def _drill(self, record: ClusterRecord) -> None:
-        """Record the attempt before the switchover, so that the next leader does not start a second one."""
+        """Run or skip a due drill. The attempt is recorded first, so that the next leader does not repeat it."""
         due, now, node = record.planned_work.drill, utc_now(), self._node
         assert due is not None
         primary = node.situation(node.state.snapshot.known_as(record.endpoint)).primary
@@ -75,7 +75,7 @@ class Drills:
         return (await self._work.update(record.cluster_id, change)).drill == old
 
     async def _switch_over(self, record: ClusterRecord, drill: Drill) -> str:
-        """Return why applications do not have a new primary; empty if they do."""
+        """Run the switchover of a drill; return why it was refused, failed or was not routed; empty = success."""
         options = RecoveryOptions(drill.successor, choose_successor=True, reason="drill")
         try:
             recovery, _ = await self._app.requests.start_on(

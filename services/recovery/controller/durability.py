@@ -1,7 +1,7 @@
-"""Keeps clusters at their durability: finds settings that differ, and writes what is in force to the registry.
+"""Enforces the durability policy of each cluster: finds mismatched settings, and stores the state in force.
 
-Discovery's readings only say when to check. A check reads the servers itself, and occupies its cluster only if there is
-something to change.
+Discovery's readings only trigger a check. The check reads the servers itself, and starts a reconciliation, which blocks
+other work on the cluster, only if a setting must change.
 """
 
 from __future__ import annotations
@@ -46,13 +46,13 @@ _COMPARED_PER_TICK: Final = 50
 _ROUTINE_S: Final = 60.0
 """Interval between checks of an enforced durability: discovery does not read persisted variables."""
 _CATCH_UP_S: Final = 2.0
-"""The same while a replica of a degraded cluster catches up: only its position shows when it has."""
+"""Longest interval between checks while a replica of a degraded cluster catches up, which raises no event."""
 _MAX_PAUSE_S: Final = 600.0
 
 
 @dataclass
 class _Schedule:
-    """When a cluster is checked next, and the back-off of a difference that does not go away."""
+    """When the durability of a cluster is checked next, and the retry backoff for a persistent mismatch."""
 
     version: object = None
     facts: object = None
@@ -65,7 +65,7 @@ class _Schedule:
 
 
 class DurabilityKeeper:
-    """Checks clusters while this node may act."""
+    """Checks the durability settings of the clusters while this node leads and holds the lease."""
 
     def __init__(
         self,
@@ -77,7 +77,7 @@ class DurabilityKeeper:
         """Create the component.
 
         Args:
-            report_difference: Has the decision about a cluster made, knowing that its settings differ; returns
+            report_difference: Reports the ID of a cluster with mismatched settings to the control loop; returns
                 whether a reconciliation was started.
             remember: Writes a state to the registry.
         """
@@ -118,7 +118,7 @@ class DurabilityKeeper:
             )
 
     def _facts(self, primary: ClusterRecord) -> object:
-        """Return what a check depends on; None: the cluster has nothing to enforce or to remember."""
+        """Return the values whose change triggers a check; None if the cluster has no settings to enforce or store."""
         situation = self._node.situation(primary.endpoint, automatic=True)
         policy, waits = situation.policy, situation.primary.semi_sync.source_enabled
         is_relaxed = any(member.saved_flushing for member in primary.members)
@@ -208,7 +208,7 @@ class DurabilityKeeper:
         return not (is_provisional(state, situation) or (state.strict and absent_acknowledgers(situation)))
 
     async def _preempt_copy(self, known: Situation, copied: InstanceKey) -> None:
-        """Cancel the copy of a server if it delays a reconciliation that commits depend on."""
+        """Cancel a running rebuild if it delays a change of durability settings that commits depend on."""
         durability, cluster_id = known.policy.durability, known.cluster_id
         if not (durability and self._is_copying(cluster_id) and self._may_change(known)):
             return

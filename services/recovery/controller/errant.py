@@ -1,4 +1,7 @@
-"""Reads the errant transactions of replicas, and injects harmless ones; the rules are in `core/cluster/errant.py`."""
+"""Reads the errant transactions of replicas, and injects empty transactions for those that change no data.
+
+The rules are in `core/cluster/errant.py`.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,11 @@ _CONTENTS: Final = {False: ErrantContent.NO_DATA, True: ErrantContent.DATA, None
 
 
 class ErrantTransactions:
-    """Every node reads each errant set once, for its verdict and its advice. The leader requests the injection."""
+    """Determines whether errant transactions change data.
+
+    Every node reads each errant GTID set once, for its health report and advice. Only the leader requests the injection
+    of empty transactions.
+    """
 
     def __init__(self, app: RecoveryApp) -> None:
         self._requests = app.requests
@@ -79,7 +86,7 @@ class ErrantTransactions:
         return not any(map(node.policies.why_not_reconciled, (primary, subject)))
 
     async def _inject(self, request: ChangeRequest) -> None:
-        """Its plan reads the servers and the transactions again."""
+        """Request the injection of empty transactions. Planning it reads the servers and the transactions again."""
         try:
             await self._requests.change(request)
         except DomainError as error:

@@ -1,4 +1,4 @@
-"""Acknowledges promotions from which their cluster has healed; the rule is in `core/decision/healing.py`."""
+"""Ends the failover cooldown of clusters that are healthy again; the rule is in `core/decision/healing.py`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _INTERVAL_S: Final = 5.0
 
 
 async def lift_blocks(node: RecoveryNode) -> NoReturn:
-    """Check the clusters that have had a promotion, while this node leads; until cancelled."""
+    """On the leader, acknowledge the failovers of healed clusters to end their cooldown. Runs until cancelled."""
     state = node.state
     while True:
         await asyncio.sleep(_INTERVAL_S)

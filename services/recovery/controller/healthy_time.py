@@ -14,9 +14,10 @@ _OF_ABSENCE: Final = (Condition.TYPE_MONITORED, Condition.TYPE_REPLICATING)
 
 
 def shows_problem(cluster: ClusterRecord | None, conditions: Sequence[Condition]) -> bool:
-    """Return whether the conditions of analysis show a problem.
+    """Return whether the health conditions that analysis reports for a cluster show a problem.
 
-    The absence of a member with an unacknowledged surplus does not count: its copy stops and restarts it.
+    A member that has diverged only by unacknowledged transactions may be down or not replicating without counting as a
+    problem, because its rebuild stops and restarts it.
     """
     members = () if cluster is None else cluster.members
     awaited = {str(member.endpoint) for member in members if member.has_unacknowledged_surplus}
@@ -32,11 +33,11 @@ def shows_problem(cluster: ClusterRecord | None, conditions: Sequence[Condition]
 def healthy_since(
     cluster: ClusterRecord, conditions: Sequence[Condition], problem_time: datetime | None
 ) -> datetime | None:
-    """Return since when the conditions of analysis have shown no problem; None: they show one.
+    """Return since when the health conditions of a cluster have shown no problem; None if unhealthy or unknown.
 
     Args:
-        problem_time: Until when they last showed one; None = not known. A condition that stays false because of an
-            awaited member has no transition when another cause ends.
+        problem_time: When the last problem ended; None = not known. A condition that stays false because of an
+            excused member (see `shows_problem`) has no transition when another cause ends.
     """
     if not conditions or shows_problem(cluster, conditions):
         return None

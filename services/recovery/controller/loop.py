@@ -3,7 +3,7 @@
 All automatic work starts in `_carry_out`. `consider` is called whenever something has changed. Clusters with a new
 finding are decided at once, the most urgent first; all others at intervals that depend on the size of the fleet (see
 `SurveyPace`). New clusters are published in batches, which do not wait for these intervals. Each recovery runs in its
-own task, at most one per cluster.
+own task, at most one per cluster. A *survey* is one pass over all clusters that may need an action.
 """
 
 from __future__ import annotations
@@ -56,22 +56,25 @@ log = logging.getLogger(__name__)
 _TICK_S: Final = 1.0
 _SHORT_TICK_S: Final = 0.1
 _RETRYING: Final = timedelta(seconds=3)
-"""How long a failed primary is decided again without a survey. Later, a gate is the likely reason that nothing runs."""
+"""How long after the failure of a primary its cluster is re-evaluated between surveys.
+
+If no failover has started by then, a closed gate is the likely reason.
+"""
 _RETRY_PAUSE_S: Final = 0.005
-"""Pause between these decisions, for each such primary."""
+"""Pause between re-evaluations of clusters with a newly failed primary, multiplied by their number."""
 _READ_AGAIN_S: Final = 2.0
-"""Pause between full readings of the servers because of which a failover is refused."""
+"""Pause between full readings of the other members while the failover of a primary is refused."""
 _SKIPPING_S: Final = 0.5
-"""How long a follower decides nothing after a failover has begun."""
+"""How long a Raft follower skips its decisions after a failover has begun, to leave the CPU to the failover."""
 _MAX_PUBLISHING: Final = 16
 """Number of primaries that are published at the same time: consensus refuses calls beyond 32 on a connection, and each
 would be repeated only after a pause."""
 _BATCH_SIZE: Final = 12
 """How many new clusters are published at the same time. After a start, thousands are due at once."""
 _BATCH_PAUSE_S: Final = 1.0
-"""How often that batch is refilled during a failover: a first publication changes every member, in each service."""
+"""Least interval between batches of new clusters during a failover: publishing one causes work in each service."""
 MAX_REPEATED: Final = 8
-"""How many clusters without a finding, a change or a new reading a survey decides again, because time has passed."""
+"""How many unchanged clusters without a finding each survey re-evaluates, because decisions also depend on time."""
 _SURVEY_PAUSE_S: Final = 0.02
 """During a failover, the pause between two slices of a survey that has only clusters without findings left."""
 
@@ -80,7 +83,7 @@ class RecoveryApp:
     """Starts recoveries while this node holds the lease.
 
     Attributes:
-        waits: What the decisions waited for at the last survey of all clusters.
+        waits: The blockers found by the last survey of all clusters.
     """
 
     def __init__(self, node: RecoveryNode) -> None:
@@ -112,13 +115,13 @@ class RecoveryApp:
         """Clusters whose first publication is running."""
         self._batch_s = -math.inf
         self._recording: set[str] = set()
-        """Clusters whose work is no recovery, but only changes their record."""
+        """Clusters whose running task only updates the cluster record, and is not a recovery."""
         self._handled_findings: dict[InstanceKey, Finding] = {}
         self._retry_s = 0.0
         self._urgent: dict[str, None] = {}
         """Clusters that are decided before the next survey."""
         self._surveyed: dict[str, tuple[object, list[Wait]]] = {}
-        """The basis and the waits of the last decision about each unsettled cluster, the oldest first."""
+        """The cache key (`basis_of`) and the blockers of the last decision per unsettled cluster, oldest first."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._noted: dict[str, object] = {}
         self._refused: set[InstanceKey] = set()
@@ -151,7 +154,7 @@ class RecoveryApp:
         self._changed.set()
 
     async def _consider(self) -> bool:
-        """Handle new findings, then check all clusters if this is due; return whether it was."""
+        """Handle new findings, then survey all clusters if that is due; return False if the survey is not due yet."""
         self._detecting.reconcile()
         if self._may_skip():
             return True
@@ -170,7 +173,10 @@ class RecoveryApp:
         return everything
 
     async def _do_urgent_work(self, *, with_retries: bool) -> None:
-        """Do what must not wait for a survey; `with_retries`: also decide again about unanswered failures."""
+        """Resume open recoveries, act on new findings, and publish new clusters, without waiting for a survey.
+
+        With `with_retries`, also re-evaluate clusters whose primary has just failed and that have no recovery yet.
+        """
         self._is_crowded = False
         if not (self._state.ready_in_part and self.node.may_act):
             return
@@ -200,9 +206,9 @@ class RecoveryApp:
         )
 
     def _may_skip(self) -> bool:
-        """Return whether a check can wait a moment, because it would only compete with a failover.
+        """Return whether this node, as a Raft follower, should skip a check because a failover has just begun.
 
-        The decisions of a follower are only shown. A failover changes what they depend on about twenty times.
+        A follower only displays its decisions, and a failover changes their input about twenty times.
         """
         if self._state.leadership.local or self.node.lease.draining or not self._state.is_failing_over(utc_now()):
             self._skipping_since_s = None
@@ -213,7 +219,7 @@ class RecoveryApp:
         return monotonic_s() < self._skipping_since_s + _SKIPPING_S
 
     async def _act_on_news(self) -> None:
-        """Decide about the clusters with a new finding or answer, and about those that had to wait for a slot."""
+        """Evaluate the clusters with a new finding, and those marked urgent, such as after waiting for a slot."""
         before, self._handled_findings = self._handled_findings, dict(self._state.findings)
         new = (finding for key, finding in self._handled_findings.items() if before.get(key) is not finding)
         called = sorted((finding for finding in new if finding.recovery is not None), key=urgency)
@@ -239,9 +245,10 @@ class RecoveryApp:
         return is_due and self.node.may_act and self._carry_out(cluster_id, decision)
 
     def _step(self, cluster_id: str) -> list[Wait]:
-        """Decide about a cluster, and act if this node may.
+        """Decide what a cluster needs, start that work if this node may act, and return the blockers.
 
-        No failover is even planned while no slot is free, or while one is being registered: a dry run would delay it.
+        A cluster with a finding is postponed while no recovery slot is free, or while its failover is being registered:
+        a dry run would delay the failovers in progress.
         """
         if not self._state.is_ready_for(cluster_id):
             return []
@@ -270,7 +277,7 @@ class RecoveryApp:
             await asyncio.sleep(_READ_AGAIN_S)
 
     def _decide_at(self, cluster_id: str, deadline: datetime | None) -> None:
-        """Replace the timer of a cluster; the next survey may be seconds after its deadline."""
+        """Schedule the next decision about a cluster for `deadline`; the next survey may come seconds too late."""
         if (timer := self._timers.pop(cluster_id, None)) is not None:
             timer.cancel()
         if deadline is not None and (delay_s := (deadline - utc_now()).total_seconds()) > 0:
@@ -326,7 +333,7 @@ class RecoveryApp:
         return self._policies.policy(cluster_id).block_period
 
     def _may_begin(self, cluster_id: str) -> bool:
-        """Return whether a recovery of a cluster needs no slot, because one is running there, or has a free one."""
+        """Return whether the limit on concurrent recoveries admits a cluster: it is busy already, or a slot is free."""
         running = self._recoveries.clusters
         if cluster_id in running:
             return True
@@ -343,7 +350,7 @@ class RecoveryApp:
         return is_started
 
     async def _survey(self) -> None:
-        """Decide about every cluster that may need something, and keep what the decisions wait for."""
+        """Evaluate every cluster that may need an action, and store the blockers in `waits`."""
         if not self._state.ready_in_part:
             return
         self._deposed_watcher.update()
@@ -389,14 +396,14 @@ class RecoveryApp:
 
     @property
     def has_new_clusters(self) -> bool:
-        """Whether clusters wait for this node to publish them. They are not protected yet: other work should wait."""
+        """Whether new clusters wait to be published by this node. They are unprotected, so other work should wait."""
         return bool(self._new_clusters) and self._state.ready_in_part and self.node.may_act
 
     def _awaits_publication(self, cluster_id: str) -> bool:
         return cluster_id in self._batch or (cluster_id in self._new_clusters and self.has_new_clusters)
 
     async def _publish_new_clusters(self) -> None:
-        """Fill the batch of running first publications, each by the readings of this moment."""
+        """Start publishing new clusters, up to `_BATCH_SIZE` at a time, each based on its current readings."""
         if not self.has_new_clusters or len(self._batch) == _BATCH_SIZE:
             return
         if monotonic_s() < self._batch_s + _BATCH_PAUSE_S and self._state.is_failing_over(utc_now()):
@@ -445,10 +452,10 @@ class RecoveryApp:
                 log.info("recovery.role_noted", extra=facts)
 
     def blocked(self, cluster: str) -> list[BlockedFinding]:
-        """Return everything that the decisions wait for, with the state of each gate; by cluster, then endpoint.
+        """Return the blockers of automatic actions, with the state of each gate; sorted by cluster and endpoint.
 
         Args:
-            cluster: Only this one: its id or exact alias; empty = all.
+            cluster: The ID or exact alias of one cluster; empty = all.
         """
         cluster_id, decisions = self._state.cluster_of(cluster), self.decisions
         due = (key for key in decisions.unsettled() if key not in self._urgent or not self.node.may_act)
@@ -456,13 +463,13 @@ class RecoveryApp:
         return decisions.with_gates([wait for wait in waits if cluster_id in ("", wait.blocked.cluster_id)])
 
     def note_refused(self, attempt: Attempt) -> None:
-        """Record a refused request; without a cluster, that of its instance is used."""
+        """Record a refused request. If it names no cluster, the cluster of its instance is used."""
         known = self._state.snapshot.instances.get(attempt.instance) if attempt.instance is not None else None
         cluster = attempt.cluster or (known.cluster_id if known is not None else "")
         self.attempts.note_refused(replace(attempt, cluster=cluster))
 
     def attempts_at(self, cluster: str) -> list[Attempt]:
-        """Return attempts without a recovery, of one cluster (ID or exact alias) or of all, newest first."""
+        """Return refused or blocked recovery attempts, newest first; `cluster`: an ID or alias, empty = all."""
         names = {cluster, self._state.cluster_of(cluster)}
         return [attempt for attempt in self.attempts.all() if not cluster or attempt.cluster in names]
 
@@ -487,7 +494,10 @@ class RecoveryApp:
         )
 
     def gates_ahead(self, primary: Instance, observation: Observation) -> list[Closed]:
-        """Return the gates of its cluster that would be closed if a primary failed now, and these nodes saw that."""
+        """Return the gates that would block a failover if the primary failed now, as seen by `observation`.
+
+        The circuit breaker and the detection hooks are not considered.
+        """
         dead = Finding(primary.cluster_id, "", primary.key, FindingKind.DEAD_PRIMARY, True, primary.server_uuid)
         dead = replace(dead, detect_time=utc_now(), observation=observation)
         return closed_gates(

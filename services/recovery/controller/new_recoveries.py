@@ -69,7 +69,7 @@ def requested_recovery(
 
 
 def adoption(node: RecoveryNode, record: ClusterRecord, successor: Instance, loss: Loss, owner: str) -> Recovery:
-    """Return a forced failover whose promotion an operator has already made."""
+    """Return the journal record for a promotion that an operator has made by hand, as a forced failover."""
     now, outcome = utc_now(), "declared the primary by an operator"
     return _new(
         node,
@@ -109,7 +109,7 @@ def requested_change(node: RecoveryNode, plan: ChangePlan, request: ChangeReques
 
 
 def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateState, ...]) -> Recovery:
-    """Return the automatic recovery that a decision calls for, on the condition that the record has not changed."""
+    """Return the automatic recovery for an action. It can register only if the cluster record is unchanged."""
     finding, snapshot = action.finding, node.state.snapshot
     record = node.state.primaries.get(finding.cluster_id)
     recovery = recovery_of_finding(node, finding, gates)
@@ -181,7 +181,10 @@ def _new(
 
 
 def _as_recorded(record: ClusterRecord | None, server_uuid: str) -> tuple[Loss, ExtraTransactions | None]:
-    """Return what a former primary can have acknowledged, as an unknown loss, and its errant transactions."""
+    """Return the loss and the errant transactions of a former primary, from the cluster record.
+
+    The loss has the state `UNKNOWN`, and carries the transactions that the server may have acknowledged to clients.
+    """
     member = record.member(server_uuid) if record is not None else None
     if member is None:
         return Loss(LossState.UNKNOWN), None

@@ -1,4 +1,4 @@
-"""This node as the application sees it: what it knows, what policy allows, and its connections to the outside."""
+"""The state, the policies and the external connections of this recovery node."""
 
 from __future__ import annotations
 
@@ -57,12 +57,12 @@ class PlanningTurns:
 
 @dataclass(frozen=True, slots=True)
 class RecoveryNode:
-    """What every part of the application needs.
+    """The dependencies that all parts of the controller share.
 
     Attributes:
         state: What this node knows; the code that updates it calls `RecoveryApp.consider` afterwards.
         apply_timeout: Default time for a candidate to apply its relay log.
-        has_replication_account: Its settings have one, or a query for one.
+        has_replication_account: The node's settings include a replication account, or a query for one.
         turns: Let one recovery plan at a time.
     """
 
@@ -99,9 +99,10 @@ class RecoveryNode:
         return Situation(cluster, failed, now, automatic=automatic, has_agent=has_agent, copy_hosts=copy_hosts)
 
     async def read_again(self, situation: Situation, *, with_subject: bool = False) -> Situation:
-        """Return a situation with full readings of the servers that respond, by default without its subject.
+        """Return the situation after discovery has fully probed its responding servers again.
 
-        Every refusal of a promotion passes here: discovery reads settings and accounts only once a minute. The readings
+        The server to recover (`situation.failed`) is probed only if `with_subject` is set. Every refusal of a promotion
+        is confirmed this way, because discovery otherwise reads settings and accounts only once a minute. The readings
         also reach the next decision, through the stream of discovery.
         """
         others = (server for server in situation.servers if with_subject or server.key != situation.failed)
@@ -138,9 +139,9 @@ class RecoveryNode:
         return published
 
     def downtime_ended_by_promotion(self, cluster_id: str, server: InstanceKey) -> Downtime | None:
-        """Return the present or scheduled downtime of a member that is not the primary yet; None if it has none.
+        """Return the current or scheduled downtime that promoting a member would end; None if there is none.
 
-        It was ordered for a replica. On the primary, it would prevent a failover and silence the alarm.
+        The downtime was set for a replica. On the primary, it would prevent a failover and silence the alarm.
         """
         member = self.state.member_at(cluster_id, server)
         if member is None or member.role is Role.PRIMARY:
@@ -160,6 +161,9 @@ class RecoveryNode:
         self.require_clusters()
 
     def require_clusters(self) -> None:
-        """Raise `DependencyUnavailable` after a start, while a repeated request would look like a new or wrong one."""
+        """Raise `DependencyUnavailable` until this node has loaded the topology, the journal and the directory.
+
+        Before that, a retried request would be mistaken for a new or an invalid one.
+        """
         if not {"topology", "records", "primaries"} <= self.state.synced:
             raise DependencyUnavailable("recovery", "this node has not read the clusters yet")

@@ -1,7 +1,7 @@
-"""Carries out the requests of planned work; the rules are in `core/procedures/planned_work`.
+"""Carries out planned maintenance, such as drains and rolling restarts; see `core/procedures/planned_work`.
 
-A request reads its clusters and makes their next moves until none is left, or until it has waited long enough. It keeps
-no state, so a client continues on any leader by repeating it.
+A request reads its clusters and runs their next *moves* (single actions, such as a switchover) until none is left or
+its wait expires. It keeps no state, so a client continues on any leader by repeating the request.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ _AGENT_CHECK_S: Final = 10
 _AGAIN_S: Final = 0.5
 _WAIT_FOR_WRITES: Final = timedelta(minutes=5)
 _SWITCHOVERS_AT_ONCE: Final = 4
-"""A site may have hundreds of primaries, and each switchover is slower while others run."""
+"""Limit on concurrent switchovers: a site may have hundreds of primaries, and switchovers slow each other."""
 
 NextMove = Callable[[JobContext], Move | None]
 
@@ -86,7 +86,7 @@ class Scope:
 
 @dataclass(slots=True)
 class Progress:
-    """What a request has done, and what it waits for; it is done if that is nothing."""
+    """What a request has done so far, and what it waits for. The request is complete if `waits_for` is empty."""
 
     effects: list[str] = field(default_factory=list)
     waits_for: str = ""
@@ -95,7 +95,7 @@ class Progress:
 
 @dataclass(slots=True)
 class _Job:
-    """The work of one request in one cluster; `probed` are the servers that it has had discovery read."""
+    """The work of one request in one cluster; `probed` are the servers that discovery was already asked to read."""
 
     cluster_id: str
     next_move: NextMove
@@ -170,7 +170,10 @@ class PlannedWorkRequests:
     async def roll(
         self, cluster: str, terms: roll.RollTerms, wait: timedelta, *, dry_run: bool = False
     ) -> tuple[Progress, Roll | None]:
-        """Return the progress with the recorded roll. If it waits for nothing, its current server is ready."""
+        """Advance a rolling restart; return its progress and its recorded state.
+
+        If `waits_for` is empty, the current server of the roll is ready for maintenance.
+        """
         job = _Job(self._record(cluster).cluster_id, partial(roll.roll, terms=terms))
         self._node.policies.require(job.cluster_id)
         progress = Progress()
@@ -187,7 +190,7 @@ class PlannedWorkRequests:
         return progress, state if state is not None and state.client_id == terms.client_id else None
 
     async def _require_writer(self, place: JobContext, leaving: Sequence[InstanceKey], terms: DrainTerms) -> None:
-        """Refuse work before it begins, if the routers would refuse its switchover."""
+        """Raise `WorkRefused` if the primary is to be drained, but the router check would refuse the switchover."""
         if place.primary.key in leaving and not terms.force:
             successor = terms.successor and place.server(terms.successor).key
             if problem := await self._app.requests.why_no_writer(place.situation, successor):
@@ -233,7 +236,7 @@ class PlannedWorkRequests:
         return await self._advance([job], wait, progress)
 
     async def _require_copy(self, place: JobContext, endpoint: InstanceKey, site: str, version: str) -> None:
-        """Refuse a blank server whose copy would be refused, before it gets accounts and settings."""
+        """Raise `WorkRefused` if a blank server could not be rebuilt, before it gets accounts and settings."""
         for _ in range(_AGENT_CHECK_S):
             if (host := self._node.agents.copy_host(endpoint)) is None or not host.obstacle:
                 break
@@ -310,10 +313,11 @@ class PlannedWorkRequests:
         return Progress([f"{record.alias} switches over to {drill.successor or 'its best replica'} at {when}"])
 
     async def hand_over(self, key: InstanceKey, request_id: str, owner: str) -> str:
-        """Replace a primary that is about to stop; return the outcome, empty = there is none yet.
+        """Switch over from a primary that is about to shut down; return the outcome, or empty while it is pending.
 
-        No operator has asked for the switchover, so whatever stops automatic work stops it, too. Routers do
-        not: the failover after the shutdown would leave the same ones behind, and might lose transactions.
+        No operator has requested this switchover, so whatever blocks automatic work, such as a pause, blocks it too. A
+        failed router check does not: the failover after the shutdown would have the same routing problem, and might
+        lose transactions.
         """
         if (own := self._state.records.get(request_id)) is not None:
             if own.open:
@@ -343,7 +347,7 @@ class PlannedWorkRequests:
         return ""
 
     async def update(self, cluster: str, change: Callable[[PlannedWork], PlannedWork]) -> PlannedWork:
-        """Change the planned work of a cluster without reading its servers; return it as it was before."""
+        """Update the planned work in a cluster record without reading servers; return the previous value."""
         while True:
             record = self._record(cluster)
             try:
@@ -356,7 +360,7 @@ class PlannedWorkRequests:
     # The moves.
 
     async def _advance(self, jobs: Sequence[_Job], wait: timedelta, progress: Progress | None = None) -> Progress:
-        """Make the moves of all jobs. A request that has done something returns early, so that clients can show it."""
+        """Run all jobs until they finish or `wait` expires. Return early after any effect, so clients can show it."""
         progress, deadline = progress or Progress(), utc_now() + wait
         with _keeping_effects(progress):
             while True:
@@ -372,7 +376,7 @@ class PlannedWorkRequests:
         return progress
 
     async def _run(self, job: _Job, progress: Progress) -> str:
-        """Make the moves that are possible now; return what the job then waits for, empty = it is done."""
+        """Run the actions of a job that are possible now; return what the job waits for, or empty if it is done."""
         effect_count = len(progress.effects)
         while not (running := self._running(job.cluster_id)):
             place = await self._workplace(job)
@@ -418,7 +422,7 @@ class PlannedWorkRequests:
         return f"{text}: {progress}" if progress else text
 
     async def _make(self, place: JobContext, move: Store | Switchover | Copy | CloseSessions | Change) -> Sequence[str]:
-        """Make one move, and return its effects."""
+        """Run one action of planned work, such as a switchover, and return its effects as messages."""
         record, requests, epoch = place.record, self._app.requests, Precondition(place.record.epoch)
         match move:
             case Store():
@@ -460,7 +464,7 @@ class PlannedWorkRequests:
         return [f"a switchover replaces {entry.endpoint} with {move.successor}: recovery {entry.recovery_id}"]
 
     async def _change(self, move: Change) -> str:
-        """Run a topology change; return why it has failed, empty = it has not."""
+        """Run a topology change; return the error message, or empty on success."""
         try:
             change = await self._app.requests.change(move.request)
         except ChangeRefused as refusal:
@@ -480,7 +484,7 @@ class PlannedWorkRequests:
     # The input.
 
     async def _workplace(self, job: _Job) -> JobContext:
-        """Read a cluster. The primary is first: its replicas may lack what it executes later."""
+        """Read the servers of a job's cluster. The primary is read first, so that replicas do not seem to lag."""
         node, record = self._node, self._record(job.cluster_id)
         known = node.situation(self._state.snapshot.known_as(record.endpoint))
         known = replace(known, cluster=node.policies.cluster(record.cluster_id, known.snapshot))
@@ -543,9 +547,10 @@ class PlannedWorkRequests:
 
 @contextmanager
 def _keeping_effects(progress: Progress) -> Iterator[None]:
-    """Keep an error from hiding what a request has done: no later request reports these effects.
+    """Report the completed effects of a request even if it fails, because no later request reports them.
 
-    An error after which clients repeat the request becomes the reason to wait. A refusal names the effects.
+    If there are effects, a transient error such as `NotLeader` becomes `progress.waits_for`, and a refusal lists them
+    in its message.
     """
     try:
         yield
@@ -560,7 +565,10 @@ def _keeping_effects(progress: Progress) -> Iterator[None]:
 
 
 def _with_replicas_of(work: PlannedWork, drained: Sequence[DrainedServer]) -> PlannedWork:
-    """Return the work with fewer replicas to move back; other requests may have changed the rest meanwhile."""
+    """Return `work` with only the lists of replicas to move back taken from `drained`.
+
+    Other requests may have changed the remaining fields meanwhile.
+    """
     left = {entry.endpoint: entry.replicas for entry in drained}
     return work.with_drained(
         *(replace(entry, replicas=left.get(entry.endpoint, entry.replicas)) for entry in work.drained)

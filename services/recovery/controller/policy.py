@@ -1,6 +1,6 @@
 """Decides what recovery may change: the policies in the registry, limited by the mode of this node.
 
-It is checked three times: by the gates before a recovery starts, when a new primary is chosen, and before each step
+Policy is checked three times: by the gates before a recovery, when a new primary is chosen, and before each step
 that changes a server. The modes `observe` and `advise` allow no such step, even if the recovery was requested.
 
 Operators set policies and acknowledge recoveries through `OperatorActions`, for all nodes at once.
@@ -56,7 +56,7 @@ class Policies:
     """Returns the effective policies from what this node knows."""
 
     def __init__(self, node_state: NodeState, defaults: Policy = DEFAULT_POLICY) -> None:
-        """Use `defaults` where no policy sets a field; no policy can exceed their mode."""
+        """Use `defaults` for fields that no policy sets. No policy can allow more than the mode of `defaults`."""
         self._node_state = node_state
         self._defaults = defaults
         self._topology: _CachedTopology | None = None
@@ -122,7 +122,7 @@ class Policies:
         return self.policy(cluster_id, instance).mode is Mode.ACT
 
     def why_not_reconciled(self, primary: Instance) -> str:
-        """Return what keeps primacy from applying the durability of a cluster; empty = nothing."""
+        """Return what blocks automatic changes of a server, such as a pause or a downtime; empty = nothing."""
         policy = self.policy(primary.cluster_id, primary.key)
         if policy.mode is not Mode.ACT:
             return f"the mode is `{policy.mode.value}`, and not `act`"
@@ -138,7 +138,7 @@ class Policies:
         """Return why a step may not run now; empty if it may.
 
         Args:
-            instance: The server that it changes; None = none.
+            instance: The server that the step changes; None = none.
         """
         if step.kind in HARMLESS or instance is None:
             return ""
@@ -181,7 +181,7 @@ class EffectiveState:
 
     Attributes:
         switch: The setting that disables all automatic recoveries; None = they are enabled.
-        paused_until: When the pause by the brake ends; None = automatic promotions are not paused.
+        paused_until: Until when the circuit breaker is tripped; None = automatic promotions are not paused.
     """
 
     policy: Policy
@@ -191,7 +191,7 @@ class EffectiveState:
 
 
 class OperatorActions:
-    """Stores decisions, and returns the effective ones."""
+    """Stores operators' acknowledgements of recoveries, and returns the effective policy of a scope."""
 
     def __init__(self, node_state: NodeState, policies: Policies, consensus: Consensus) -> None:
         self._node_state = node_state

@@ -21,7 +21,7 @@ _TICK_S, _RETRY_S, _PERIOD_S = 2.0, 60.0, 600.0
 
 
 async def why_hook_would_fail(node: RecoveryNode, cluster_id: str, servers: Iterable[InstanceKey]) -> str:
-    """Return the first failure of the check on some servers; empty if there is none, or no check."""
+    """Run the check of the `rebuild` hook for each server; return the first failure, or empty if there is none."""
     for check in _checks(node):
         for server in servers:
             facts = HookFacts(Recovery("", RecoveryKind.REBUILD, cluster_id, server, node=node.name))
@@ -36,7 +36,7 @@ def _checks(node: RecoveryNode) -> list[Hook]:
 
 
 class RebuildHookChecks:
-    """Checks the running servers that would not be cloned, one at a time.
+    """Periodically runs the check of the `rebuild` hook for each live server that would not be cloned.
 
     Attributes:
         failures: The result for each cluster, by its ID; empty = the check has passed.

@@ -52,9 +52,12 @@ log = logging.getLogger(__name__)
 _MAX_BREAKS: Final = 3
 """Maximum number of attempts to continue a recovery that fails with an internal error; then it is closed."""
 _FORBIDDEN: Final = timedelta(seconds=10)
-"""How long a refusal by consensus is remembered: it may be due to a downtime that ended only by this node's clock."""
+"""How long a recovery that consensus has forbidden counts as blocked.
+
+The refusal must expire: its cause may be a downtime that had ended by this node's clock, but not yet for consensus.
+"""
 NO_BLOCK: Final = timedelta()
-"""Block period of requested recoveries: none."""
+"""No failover cooldown, as for recoveries that an operator has requested."""
 
 
 HOUSEKEEPING_S: Final = 3.0
@@ -70,7 +73,7 @@ Work = Callable[[], Awaitable[None]]
 
 
 def _join(recovery: Recovery) -> None:
-    """Let the log lines and calls of this task belong to a recovery."""
+    """Attach the ID and the trace of a recovery to the log lines and RPCs of the current task."""
     trace_id, span_id = trace_ids(recovery)
     log_with(recovery_id=recovery.recovery_id, trace_id=f"{trace_id:032x}")
     continue_trace(trace_id, span_id)
@@ -88,10 +91,10 @@ class Recoveries:
         self._resting: set[str] = set()
         self._noting: set[str] = set()
         self._housekeeping: set[str] = set()
-        """Clusters whose work is short, was not requested, and keeps the primary."""
+        """Clusters with housekeeping in progress: short automatic work that keeps the primary, such as a fence."""
         self._registering: dict[str, RecoveryKind] = {}
         self._requested: dict[str, asyncio.Event] = {}
-        """By the ID of a requested recovery that has started: set when it is registered, or has failed before."""
+        """An event for each requested recovery, by ID; set when its registration has succeeded or failed."""
         self._running: dict[str, RecoveryRunner] = {}
         self._breaks: Counter[str] = Counter()
         self._forbidden: dict[tuple[str, InstanceKey], tuple[Registry, datetime, RecoveryForbidden]] = {}
@@ -134,7 +137,7 @@ class Recoveries:
         return True
 
     def note_beside(self, cluster_id: str, write: Work) -> None:
-        """Start a change of the record beside an open recovery. If it fails, the next decision repeats it."""
+        """Update the cluster record in the background while a recovery runs. The next decision retries a failure."""
 
         async def note() -> None:
             try:
@@ -231,14 +234,18 @@ class Recoveries:
             raise DependencyUnavailable("consensus", f"{error}{hint if until_end else ''}") from None
 
     async def wait_for_housekeeping(self, cluster_id: str, within_s: float) -> None:
-        """Wait while work on a cluster `ends_soon`. The caller of a request could not have known about such work."""
+        """Wait up to `within_s` for short work on a cluster (see `ends_soon`), which a client could not foresee."""
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
                 while self.ends_soon(cluster_id):
                     await asyncio.wait([self._working[cluster_id]])
 
     def ends_soon(self, cluster_id: str) -> bool:
-        """Return whether the work on a cluster is housekeeping, an injection, or has already ended for clients."""
+        """Return whether the running work on a cluster is about to end.
+
+        That applies to housekeeping such as a fence, to an injection of empty transactions, and to a recovery that
+        clients already see as ended.
+        """
         running = (runner.recovery for runner in self._running.values() if runner.recovery.cluster_id == cluster_id)
         return cluster_id in self._housekeeping or any(
             recovery.end_time or (recovery.change and recovery.change.kind is ChangeKind.INJECT_EMPTY)
@@ -246,16 +253,16 @@ class Recoveries:
         )
 
     async def publish_adopted(self, recovery: Recovery, primary: ClusterRecord, notes: Sequence[MemberRecord]) -> None:
-        """Publish a server that an operator has promoted, with a record in the journal that states the loss.
+        """Publish a server that an operator has promoted, with a journal record that states the lost transactions.
 
-        Under strict durability, its wait for replicas is enabled first. The hooks after a failover are called; this
-        returns when they have ended, or have run for a few seconds. If it is interrupted, the record is continued like
-        any failover after its promotion.
+        Under strict durability, semi-synchronous replication is enabled on the server first. The post-failover hooks
+        are called; this method returns when they have ended, or have run for a few seconds. After an interruption, the
+        recovery is resumed like any failover after its promotion.
 
         Raises:
             RecoveryOpen, RecordChanged: Nothing was done.
-            DeclarationRefused: The wait could not be enabled, so it was not published.
-            LeaseLost, JournalUnavailable, JournalRefused, StaleFencingToken: It may have been registered.
+            DeclarationRefused: Semi-synchronous replication could not be enabled, so the server was not published.
+            LeaseLost, JournalUnavailable, JournalRefused, StaleFencingToken: The recovery may have been registered.
         """
         node, result = self._node, asyncio.get_running_loop().create_future()
 
@@ -283,7 +290,10 @@ class Recoveries:
         await asyncio.wait([task], timeout=HOUSEKEEPING_S)
 
     async def _prepare_adopted(self, recovery: Recovery, guard: LeaseGuard) -> Recovery:
-        """Return an adoption with the steps that precede its publication; if one fails, close it and refuse it."""
+        """Run the steps that precede the publication of a manually promoted server; return the updated recovery.
+
+        If a step fails, close the recovery and raise `DeclarationRefused`.
+        """
         node = self._node
         cluster = node.policies.cluster(recovery.cluster_id, node.state.snapshot)
         machine = RecoveryMachine(recovery, node.apply_timeout, cluster, procedure=wait_before_publication)
@@ -311,8 +321,8 @@ class Recoveries:
         """Register a new recovery and run it to its end.
 
         Args:
-            block_period: How old the last promotion in its cluster must be.
-            registered: Called with the recovery as soon as it is registered.
+            block_period: The failover cooldown: the minimum age of the last promotion in the cluster.
+            registered: Receives the recovery as soon as it is registered.
             notes: Changes of the record of its cluster, written with the registration.
 
         Raises:
@@ -408,7 +418,7 @@ class Recoveries:
 
         Args:
             by: The more urgent recovery, as text.
-            promotes: Writes depend on it: see `Recovery.is_preemptible`. Otherwise only topology changes are cancelled.
+            promotes: Also cancel a recovery that `is_preemptible`, not only a topology change; writes are at stake.
         """
         for runner in self._running.values():
             is_less_urgent = runner.recovery.change is not None or (promotes and runner.recovery.is_preemptible)
@@ -422,7 +432,7 @@ class Recoveries:
                 runner.note_return(instance)
 
     def check_returned_primaries(self) -> None:
-        """Check whether a primary that is being replaced has come back."""
+        """Notify each running recovery whose failed server has been seen taking writes since the recovery began."""
         for runner in self._running.values():
             failed = self._node.state.snapshot.instances.get(runner.recovery.failed)
             if failed is not None and _takes_writes_since(failed, runner.recovery.start_time):
@@ -459,7 +469,7 @@ class Recoveries:
         return RecoveryRunner(self._node, machine, guard)
 
     def side_effects(self, cluster_id: str, failed: InstanceKey, options: RecoveryOptions | None = None) -> SideEffects:
-        """Return the side effects of a recovery of an instance, with the options of the request."""
+        """Return the hooks, external stores and routing options for a recovery, given the options of its request."""
         finding = self._node.state.findings.get(failed)
         policy = self._node.policies.policy(cluster_id, failed)
         hooks = self._node.side_effects.hooks
@@ -483,11 +493,11 @@ def _takes_writes_since(instance: Instance, begin: datetime | None) -> bool:
 _SLICE_S: Final = 0.005
 """Time after which other tasks may run. The lease is valid for 0.3 s at a time, and each renewal is a message."""
 _FREE_S: Final = 0.005
-"""A complete check that takes no longer is never delayed; this covers up to a thousand instances."""
+"""A survey of all clusters that takes at most this long needs no pause; this covers up to a thousand instances."""
 _REST: Final = 9
-"""A longer check is followed by a pause of this many times its duration, so checks use a tenth of the time."""
+"""A survey longer than `_FREE_S` is followed by a pause of this many times its duration: a 10% duty cycle."""
 _MAX_REST_S: Final = 3.0
-"""The limit of that pause. After a start every cluster is decided, which takes seconds, and a fence may be due next."""
+"""Longest pause between surveys. The first survey after a start takes seconds, and a fence may be due next."""
 
 _AT_ONCE: Final = 4
 """Maximum number of recoveries that make progress at the same time. With eight on two cores, none had ended when four
@@ -498,7 +508,7 @@ _IDLE_S: Final = 3.0
 class StartSlots:
     """Limits the number of recoveries that make progress at the same time.
 
-    One without a new step for three seconds is waiting for its servers, and does not delay others.
+    A recovery without a new step for three seconds is waiting for its servers, and does not delay others.
     """
 
     def __init__(self, clock_s: Callable[[], float] = monotonic_s) -> None:
@@ -543,7 +553,7 @@ class SurveyPace:
 
     @property
     def must_yield(self) -> bool:
-        """Whether this check has not let other tasks run recently; ask between any two pieces of work."""
+        """Whether the survey has used up its time slice, and must let other tasks run."""
         return monotonic_s() - self._begun_s >= _SLICE_S
 
     async def yield_to_loop(self, pause_s: float = 0.0) -> None:

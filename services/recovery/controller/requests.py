@@ -1,6 +1,6 @@
 """Requests of operators: plans, requested recoveries, and topology changes.
 
-A request bypasses the gates that protect from automatic mistakes (downtime, anti-flapping, a failed attempt), never
+A request bypasses the gates that protect from automatic mistakes (downtime, cooldown, a failed attempt), never
 those that prevent two writable servers (lease, policy, an open recovery).
 
 A request is for one epoch of its cluster: the one that the caller names, else the one at its arrival. Consensus checks
@@ -83,7 +83,10 @@ _READ_AGAIN_S: Final = 0.1
 _CHECK: Final = timedelta(seconds=4)
 """How long routers get to answer before a switchover. Two checks must fit into the timeout of a command."""
 _FORCED_CHECK: Final = timedelta(seconds=1.5)
-"""The same if the answer refuses nothing. The shutdown of a server waits 5 s for the start of its switchover."""
+"""How long routers get to answer before a forced switchover, which they cannot block.
+
+The shutdown of a server waits only 5 s for the start of its switchover.
+"""
 _LONG_CHANGES: Final = (ChangeKind.ENABLE_CLUSTER_GTID, ChangeKind.DRAIN_CLIENTS)
 
 
@@ -191,10 +194,10 @@ class Requests:
         return replace(planned, warning="; ".join(filter(None, warnings)))
 
     async def _with_writer(self, situation: Situation, options: RecoveryOptions, planned: Plan) -> Plan:
-        """Return a switchover after which applications have a writer, or a refusal.
+        """Check that the routers, such as ProxySQL, could send writes to the new primary; return the final plan.
 
-        Every planned promotion passes this check. If the request names no replica, the best one that the routers
-        reach is promoted.
+        Every planned promotion passes this check. If the request names no replica, the best one that the routers reach
+        is promoted. A failed check refuses the plan, or only adds a warning if the switchover is forced.
         """
         assert planned.successor is not None
         within = _FORCED_CHECK if options.force else _CHECK
@@ -228,7 +231,10 @@ class Requests:
         return await self._node.side_effects.routers.refusals(cluster_id, primary, successor, hooks, within)
 
     def _target(self, primary: Instance, options: RecoveryOptions, expected: Precondition) -> InstanceKey | None:
-        """Return the requested replica, else the expected one: under load, the best one differs from plan to plan."""
+        """Return the replica to promote: the requested one, else the one that the caller saw in its dry run.
+
+        Under load, the best candidate differs from one plan to the next.
+        """
         replica = None if expected.successor is None else self._state.snapshot.at(expected.successor)
         if options.successor is None and replica is not None and primary.key in replica.sources:
             return replica.key
@@ -283,7 +289,7 @@ class Requests:
         *,
         primary_donor: bool = False,
     ) -> Recovery:
-        """Replace the data of a server, and attach it in a cluster (empty: its own); return the registered recovery."""
+        """Start rebuilding a server as a replica in `cluster` (empty: its own); return the registered recovery."""
         if (known := await self._recoveries.requested(request_id)) is not None:
             return known
         self._node.require_may_act()
@@ -304,7 +310,10 @@ class Requests:
         return await self._start(recovery, epoch, wait_s)
 
     async def _wait_for_durability(self, cluster_id: str, copied: InstanceKey, deadline_s: float) -> None:
-        """Give a due reconciliation a moment to run: it would cancel the copy, which has deleted the data by then."""
+        """Wait briefly for a pending change of durability settings before a rebuild starts.
+
+        That change would otherwise cancel the rebuild after the data of the server has been deleted.
+        """
         while monotonic_s() < deadline_s and (record := self._state.primaries.get(cluster_id)) is not None:
             known = self._node.situation(record.endpoint, automatic=True)
             if not outranks_copy(known, copied) or self._policies.why_not_reconciled(known.primary):
@@ -326,7 +335,7 @@ class Requests:
         return await self._plan_copy(replace(situation, primary_donor=primary_donor), cluster_id)
 
     async def plan_rebuild_as_member(self, server: Instance, record: ClusterRecord) -> Plan:
-        """Return the plan for a server of another cluster, as if it were a detached, read-only member of this one."""
+        """Plan the rebuild of an outside server as if it were a detached, read-only member of this cluster."""
         member = replace(server, cluster_id=record.cluster_id, read_only=True, channels=())
         situation = self._node.situation(self._state.snapshot.known_as(record.endpoint))
         return await self._plan_copy(replace(situation.with_readings([member]), failed=server.key), record.cluster_id)
@@ -342,7 +351,7 @@ class Requests:
         return plan
 
     async def _plan_attachment(self, situation: Situation, target: InstanceKey | None) -> Plan:
-        """Plan a rejoin or a rebuild below the primary in the directory, which is read again with its replicas."""
+        """Plan a rejoin or rebuild under `target`, by default the published primary; re-read it and its replicas."""
         server, cluster = situation.failed, situation.cluster
         listed = cluster.record
         present = self._known_as(target or (listed.endpoint if listed is not None else None))
@@ -436,7 +445,7 @@ class Requests:
     async def plan_durability(
         self, primary: InstanceKey, durability: Durability | None, degrade_after: timedelta | None = None
     ) -> Plan:
-        """Plan the reconciliation of a cluster from new readings; None: with that value of its policy."""
+        """Plan the changes that enforce a durability, from new readings. Arguments of None default to the policy."""
         deadline_s = monotonic_s() + _RECONCILIATION_S
         while True:
             known = self._node.situation(self._instance(primary).key, automatic=True)
@@ -457,7 +466,7 @@ class Requests:
         return planned
 
     def _overlaps_reconciliation(self, known: Situation) -> bool:
-        """Return whether readings since a situation may show an IO thread that a reconciliation is restarting."""
+        """Return whether a reconciliation may have been restarting IO threads at or after the time of `known`."""
         return any(
             recovery.kind.reconciles and (recovery.end_time is None or recovery.end_time > known.now - _CONNECTING)
             for recovery in self._state.history_of(known.cluster_id)
@@ -479,7 +488,7 @@ class Requests:
     async def _confirmed_dry_run(
         self, situation: Situation, options: RecoveryOptions | None = None
     ) -> tuple[Situation, Plan]:
-        """Return a plan with the readings behind it. A refusal counts only if it remains after full readings."""
+        """Return a dry run and the readings it used. A refused plan is made again after full probes of the servers."""
         if (planned := self._dry_run(situation, options)).refusal is None:
             return situation, planned
         situation = await self._node.read_again(situation)
@@ -519,7 +528,10 @@ class Requests:
         return plan_change(replace(context, details=details))
 
     async def change(self, request: ChangeRequest) -> Recovery:
-        """Run a topology change, and return its record when it has ended; that of a long one, at its start."""
+        """Run a topology change, and return its record when it has ended.
+
+        Enabling GTIDs in a cluster and draining clients take long, so they return as soon as they are registered.
+        """
         known = await self._recoveries.requested(request.request_id)
         if known is not None and known.change is not None:
             return known

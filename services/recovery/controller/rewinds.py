@@ -1,4 +1,8 @@
-"""Answers the agent of a server that is about to start. The decision orders the rewind; see `Row.REWIND`."""
+"""Answers an agent that asks whether to rewind a server before it starts.
+
+A rewind cuts unacknowledged transactions (the *tail*) from the binary log of a former primary. The rule `Row.REWIND`
+orders it.
+"""
 
 from __future__ import annotations
 
@@ -20,14 +24,17 @@ _NO_MEMBER: Final = "it is not a member of a published cluster"
 
 
 class Rewinds:
-    """Its methods wait until they are cancelled: the agent limits the delay of a start."""
+    """Handles the rewind requests of agents. The methods have no timeout: the agent limits the delay of a start."""
 
     def __init__(self, app: RecoveryApp) -> None:
         self._app = app
         self._node = app.node
 
     async def search_for(self, server: InstanceKey) -> TailSearch | str:
-        """Return what to look for in the log of a server, or why it starts as it is; its failover is waited for."""
+        """Return what the agent must search for in a server's binary log, or why the server starts without a rewind.
+
+        If a failover from that server is running, wait for its end first.
+        """
         while True:
             cluster, member = self._member(server)
             if member is None:
@@ -41,7 +48,10 @@ class Rewinds:
             await asyncio.sleep(_POLL_S)
 
     async def refusal(self, server: InstanceKey, gtid_set: str) -> str:
-        """Have the cluster of a server decided, and return once its tail is refused, with the reason."""
+        """Trigger decisions about cutting `gtid_set` from a server's binary log; return only a reason for refusal.
+
+        If the rewind is ordered instead, the caller cancels this wait.
+        """
         while True:
             cluster, member = self._member(server)
             if member is None:

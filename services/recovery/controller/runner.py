@@ -58,7 +58,7 @@ _RETRY_S: Final = 0.02
 _WATCH_S: Final = 0.01
 """Interval of the lease checks: a running statement is aborted this soon after the lease is lost."""
 _INTERRUPT_S: Final = 1.0
-"""Interval at which a copy is interrupted until it ends: a server may not have begun it, or not answer in time."""
+"""Interval between attempts to interrupt a cancelled copy: the server may not have begun it, or may respond late."""
 _REVIEW_S: Final = 0.1
 """Interval at which a failover checks whether it still needs the replicas that it waits for."""
 _PROGRESS_S: Final = 2.0
@@ -67,7 +67,10 @@ _HANDED_OVER: Final = "leadership is being handed over"
 
 
 class PendingCommands:
-    """The intents and running commands of one recovery, with their holds.
+    """The proposed steps and running commands of one recovery, with their time limits.
+
+    An *intent* is the journal entry that announces a step. The step's *hold* is the time after that proposal within
+    which its statements must end.
 
     Times are nanoseconds of `CLOCK_BOOTTIME`.
     """
@@ -78,7 +81,7 @@ class PendingCommands:
         self._commands: dict[int, Command] = {}
 
     def propose(self, steps: Iterable[Step], now_ns: int) -> None:
-        """Record when intents are proposed: their holds start then."""
+        """Record when steps are proposed to the journal: their time limits (holds) start then."""
         for step in steps:
             if step.state is StepState.RUNNING:
                 self._proposed_ns[step.number] = now_ns
@@ -87,13 +90,13 @@ class PendingCommands:
         return step.number in self._proposed_ns
 
     def guard_for(self, step: Step, guard: LeaseGuard) -> LeaseGuard:
-        """Return the guard for a step, with its hold and that of an older executor on the same server."""
+        """Return the lease guard for a step, with its deadline and that of a former leader's step on the server."""
         proposed_ns, held = self._proposed_ns.get(step.number), self._held_until_ns
         hold_until_ns = None if step.hold is None or proposed_ns is None else proposed_ns + nanoseconds(step.hold)
         return guard.for_step(hold_until_ns, None if step.instance is None else held.get(step.instance))
 
     def expect_older_executors(self, recovery: Recovery, now_ns: int) -> None:
-        """Record where the executor of a former leader may still be running, and until when."""
+        """Record on which servers the statements of a former leader may still be running, and until when."""
         for step in recovery.steps:
             if step.state is StepState.RUNNING and step.hold is not None and step.instance is not None:
                 self._held_until_ns[step.instance] = now_ns + outlasting_ns(step.hold)
@@ -160,13 +163,13 @@ class RecoveryRunner:
         self._results: asyncio.Queue[StepResult | Instance | list[Instance]] = asyncio.Queue()
         """Results of commands, former primaries that admit writes again, and the readings for a resumption."""
         self._rollback: asyncio.Future[Recovery] | None = None
-        """Result for those who cancelled the recovery."""
+        """Gives the callers of `cancel` the recovery once its rollback has begun."""
         self._cancelled = ""
         self._hooks: list[asyncio.Future[StepResult]] = []
         """Running hooks and steps that a cancellation ends."""
         self._agent_copy: AgentCopy | None = None
         self._dispensable_waits: dict[int, asyncio.Timeout] = {}
-        """The waits for running freezes, by the number of the step."""
+        """The timeouts that can end the wait for a dispensable step, such as freezing a replica; by step number."""
 
     @property
     def recovery(self) -> Recovery:
@@ -228,7 +231,7 @@ class RecoveryRunner:
         await self._results.put(read)
 
     def conclude(self, published: Step) -> Actions:
-        """Return the actions for a promotion that was published without its procedure: only its hooks and stores."""
+        """Record the publication of a manual promotion; return the remaining actions: hooks and external stores."""
         self._machine.run.record(published)
         return self.start()
 
@@ -254,8 +257,8 @@ class RecoveryRunner:
         """Run these actions and all that follow from them. The record stays open.
 
         Raises:
-            LeaseLost: It was interrupted.
-            DomainError, JournalRefused: The same, because the journal refused a write.
+            LeaseLost: The recovery was interrupted by the loss of the lease.
+            DomainError, JournalRefused: The recovery was interrupted because the journal refused a write.
         """
         stopped: Exception | None = None
         try:
@@ -321,7 +324,7 @@ class RecoveryRunner:
         self._results.put_nowait(former)
 
     def _cancel(self, by: str) -> None:
-        """Start the rollback, and end waits: it begins when the running steps have ended."""
+        """Request the rollback, and abort waits and hooks. The rollback begins when the running steps have ended."""
         self._machine.cancel(by)
         if not self._cancelled:
             self._cancelled = f"cancelled by {by}"
@@ -353,7 +356,7 @@ class RecoveryRunner:
                 wait.reschedule(0)
 
     async def _require_lease(self) -> None:
-        """Wait until the lease is valid, because its extension may arrive late."""
+        """Wait briefly for a late extension of the lease; raise `LeaseLost` if the lease does not become valid."""
         latest_ns = self._guard.now_ns() + PATIENCE_NS
         while reason := self._guard.lost():
             if self._guard.now_ns() > latest_ns or not self._guard.may_be_extended:
@@ -365,7 +368,7 @@ class RecoveryRunner:
             self._rollback.set_result(self._machine.recovery)
 
     async def _hand_over(self, actions: Actions) -> NoReturn:
-        """Record the results of the last steps, and that planned ones do not start; then stop."""
+        """Stop for a leadership transfer: record ended steps, mark unstarted ones as skipped, raise `LeaseLost`."""
         ended = [step for step in actions.record if step.state.ended]
         intended = [command.step for command in actions.commands if self._pending.is_proposed(command.step)]
         skipped = [replace(step, state=StepState.SKIPPED, outcome=_HANDED_OVER) for step in intended]
@@ -474,7 +477,7 @@ class RecoveryRunner:
         return prepared
 
     async def _copy_by_hook(self, command: CopyByHookCommand, guard: LeaseGuard) -> StepResult:
-        """Call the `rebuild` hook. If it fails without a trace on its server, that server may keep its data."""
+        """Call the `rebuild` hook. If it fails and the data fingerprint is unchanged, report the step as not begun."""
         executor, server = self._node.executor, command.instance
         assert server is not None
         if self._cancelled:
@@ -497,7 +500,7 @@ class RecoveryRunner:
         return self._agent_copy.progress if self._agent_copy else self._node.executor.progress(server)
 
     async def _unless_needless(self, command: Command, guard: LeaseGuard) -> StepResult:
-        """Return the result of a dispensable step; the wait may be ended by `_end_needless_waits`."""
+        """Run a step that the recovery may do without. `_end_needless_waits` can abandon it if its server fails."""
         step = command.step
         assert step.instance is not None
         try:
@@ -510,7 +513,7 @@ class RecoveryRunner:
             self._dispensable_waits.pop(step.number, None)
 
     async def _guard_refusal(self, step: Step) -> StepResult | None:
-        """Apply the guards to a step with new readings; return its result if it must not be executed."""
+        """Run the safety checks of a step on new readings; return the refusal, or None if the step may run."""
         machine = self._machine
         machine.observe((), self._newest.snapshot(), self._now())
         await self._read(machine.to_read(step))
@@ -528,7 +531,7 @@ class RecoveryRunner:
             self._machine.observe(readings, self._newest.snapshot(), self._now())
 
     async def _unless_cancelled(self, step: Step, call: Coroutine[Any, Any, StepResult]) -> StepResult:
-        """Return the result of a hook or a step that the procedure waits for, or that a cancellation ended it."""
+        """Await a hook or a step and return its result; a failed result if the recovery is cancelled meanwhile."""
         hook = asyncio.ensure_future(call)
         self._hooks.append(hook)
         try:
@@ -600,7 +603,10 @@ class RecoveryRunner:
         self._pending.propose(actions.record, boottime_ns())
 
     async def _repeat(self, write: Callable[[], Awaitable[T]], *, begins: bool = False) -> T:
-        """Repeat a write until it is answered or the lease is lost; no step starts during a leadership transfer."""
+        """Retry a journal write until it is answered or the lease is lost.
+
+        A write that starts steps (`begins`) raises `LeaseLost` during a leadership transfer.
+        """
         while True:
             await self._require_lease()
             self._guard.check(0)

@@ -75,13 +75,16 @@ class NodeState:
     records: dict[str, JournalRecord] = field(default_factory=dict)
     primaries: dict[str, ClusterRecord] = field(default_factory=dict)
     restored: dict[str, tuple[MemberRecord, ...]] = field(default_factory=dict)
-    """By cluster id; see `Cluster.restored`."""
+    """The members from a restored backup of the consensus state, by cluster ID; see `Cluster.restored`."""
     registry: Registry = field(default_factory=Registry)
     conditions: dict[str, Sequence[Condition]] = field(default_factory=dict)
     errant_contents: dict[tuple[str, str], ErrantContent] = field(default_factory=dict)
-    """By server UUID and errant GTID set."""
+    """Whether errant transactions change data, by server UUID and errant GTID set."""
     writable_starts: dict[InstanceKey, int] = field(default_factory=dict)
-    """The last process of each server that is known to have started writable; any `SET` hides that on MariaDB."""
+    """The last mysqld process of each server that is known to have started writable.
+
+    It is remembered because on MariaDB any later `SET` hides the startup value.
+    """
     problem_times: dict[str, datetime] = field(default_factory=dict)
     publications: int = 0
     judgements: int = 0
@@ -116,7 +119,10 @@ class NodeState:
 
     @property
     def ready_in_part(self) -> bool:
-        """Whether that holds for the clusters in `snapshot`: a starting discovery sends each as soon as it is read."""
+        """Whether decisions are possible at least for the clusters in `snapshot`.
+
+        After a start, discovery sends each cluster as soon as it has been read.
+        """
         return self.ready or {"some clusters", "findings", "records", "primaries", "registry"} <= self.synced
 
     def is_ready_for(self, cluster_id: str) -> bool:
@@ -127,14 +133,14 @@ class NodeState:
     def staleness(self) -> timedelta | None:
         """The age of analysis' newest reading; None: not known.
 
-        It grows without a message: after a hang, a request may be served before any stream has timed out.
+        The age grows between messages: after a hang, a request may be served before any stream has timed out.
         """
         if self._newest_reading_ns is None:
             return None
         return timedelta(microseconds=(boottime_ns() - self._newest_reading_ns) / 1000)
 
     def note_staleness(self, staleness: timedelta | None) -> None:
-        """Record the age that analysis has reported just now."""
+        """Record the age of the newest reading, as analysis has just reported it."""
         self._newest_reading_ns = None if staleness is None else boottime_ns() - int(staleness.total_seconds() * 1e9)
 
     def holder_of_our_store(self) -> InstanceKey | None:
@@ -153,9 +159,10 @@ class NodeState:
         return self._versions[_WHOLE], self._versions[cluster_id]
 
     def shape_version_of(self, cluster_id: str) -> tuple[int, int]:
-        """Return a version like `version_of`, except that a probe which fails like the last one does not increase it.
+        """Return a version like `version_of`, except that repeated identical probe failures do not increase it.
 
-        Decisions wait for such probes. The verdict on health does not, and a server that is down has one each second.
+        Decisions depend on each failed probe. The health report does not, and a server that is down fails one probe
+        each second.
         """
         return self._versions[_WHOLE], self._versions[cluster_id] - self._repeated_failures[cluster_id]
 
@@ -247,7 +254,7 @@ class NodeState:
         self._topology.change_clusters(clusters, removed_clusters)
 
     def _note_stalls(self, newer: Iterable[Instance]) -> None:
-        """Update `stall_times`; call it before these readings replace the known ones."""
+        """Update since when semi-synchronous commits have stalled; call it before `newer` enters the topology."""
         for server in newer:
             if server.semi_sync.source_enabled or self.stall_times:
                 kept = self.stall_times.pop(server.key, None)
@@ -255,12 +262,15 @@ class NodeState:
                     self.stall_times[server.key] = since
 
     def _note_return(self, server: Instance) -> None:
-        """A server that responds again may end the wait of a failover, and the primary may have returned with it."""
+        """Update `gate_time` when an unreachable server responds again.
+
+        The server may unblock a failover, but the primary may have returned at the same time.
+        """
         if server.reading.last_check_valid and (seen_time := server.reading.last_seen_time) is not None:
             self._gate_times[server.cluster_id] = max(seen_time, self._gate_times.get(server.cluster_id, seen_time))
 
     def renew_topology(self, renewals: Iterable[ReadingUpdate]) -> Sequence[Instance]:
-        """Update the readings of unchanged instances, and return these; unknown instances are ignored."""
+        """Apply readings with only new times and positions; return the updated instances. Unknown ones are ignored."""
         known = ((self._topology.instance(update.key), update) for update in renewals)
         changed = [renewed(instance, newer) for instance, newer in known if instance is not None]
         self._keep_previous_readings(changed)
@@ -270,7 +280,10 @@ class NodeState:
         return changed
 
     def _keep_previous_readings(self, newer: Iterable[Instance]) -> None:
-        """Keep the readings that these replace. None is kept across a time in which commits may not have waited."""
+        """Keep an earlier reading of each semi-synchronous MariaDB source whose GTID position has changed.
+
+        No reading is kept across a period in which commits may not have waited for an acknowledgement.
+        """
         for server in newer:
             if server.semi_sync.source_enabled and server.flavor is Flavor.MARIADB:
                 before = self._topology.instance(server.key)
@@ -309,7 +322,10 @@ class NodeState:
             self.note_record(record, stored=first)
 
     def note_record(self, record: JournalRecord, *, stored: bool = False) -> None:
-        """Apply one record, unless a newer state of it is known; `stored`: it may have ended long ago."""
+        """Apply a journal record, unless a newer state of it is known.
+
+        `stored` marks the initial load: the recovery may have ended long ago, so `on_end` is not called.
+        """
         known = self.records.get(record.recovery.recovery_id)
         ends = not record.open and not stored and (known is None or known.open)
         if known is None or known.log_index <= record.log_index:
@@ -330,7 +346,7 @@ class NodeState:
                     self._note_gates([Scope(record.recovery.cluster_id)])
 
     def _note_end(self, recovery: Recovery) -> None:
-        """Let earlier readings of the servers that a recovery has changed no longer count."""
+        """Record the end time of a recovery for each server that it changed, so that older readings are ignored."""
         end_time = (recovery.end_time if self.leadership.local else None) or utc_now()
         changed = (step.instance for step in recovery.steps if step.instance is not None and step.hold is not None)
         self.changed_times.update(dict.fromkeys(changed, end_time))
@@ -356,9 +372,10 @@ class NodeState:
         return next((record for record in records if name in record.subclusters), None)
 
     def cluster_or_standby(self, name: str) -> str:
-        """Return the ID of a cluster like `cluster_of`, or given the name of one of its standbys.
+        """Return a cluster ID like `cluster_of`, but also accept the name of one of the cluster's standbys.
 
-        Only for requests that cannot be mistaken: `primacy failover dr` must not replace the primary that `dr` follows.
+        Use it only for unambiguous requests. For example, if `dr` is a standby, `primacy failover dr` must not replace
+        the primary from which `dr` replicates.
         """
         holder = self.with_subcluster(name)
         return self.cluster_of(name) if holder is None else holder.cluster_id
@@ -402,11 +419,11 @@ class NodeState:
         self.changed_times.update(dict.fromkeys(changed, utc_now()))
 
     def gate_time(self, cluster_id: str) -> datetime | None:
-        """Return when a gate of a cluster last changed, or one of its servers returned; None = not seen."""
+        """Return when a gate of a cluster, such as a pause, last changed, or a server returned; None = never seen."""
         return max(filter(None, map(self._gate_times.get, (_WHOLE, cluster_id))), default=None)
 
     def member_of_other(self, cluster_id: str, server_uuid: str) -> MemberRecord | None:
-        """Return a server as the record of another cluster has it."""
+        """Return the member entry of a server if a cluster other than `cluster_id` records it, else None."""
         record = self.primaries.get(self._cluster_ids.get(server_uuid, ""))
         return record.member(server_uuid) if record is not None and record.cluster_id != cluster_id else None
 
@@ -490,7 +507,7 @@ class NodeState:
 
 
 class ClusterCache(Generic[T]):
-    """Results for clusters, which are computed again when the cluster or the registry has changed, or after a while."""
+    """A per-cluster cache. An entry expires after `longest`, or when its cluster or the registry changes."""
 
     def __init__(self, node_state: NodeState, longest: timedelta) -> None:
         self._node_state = node_state
@@ -498,7 +515,7 @@ class ClusterCache(Generic[T]):
         self._kept: dict[Hashable, tuple[tuple[int, int], Registry, datetime, T]] = {}
 
     def get(self, key: Hashable, cluster_id: str, now: datetime, compute: Callable[[], T]) -> T:
-        """Return the result with a key, which names what it depends on besides the cluster."""
+        """Return the cached result, or compute it. `key` must identify every input other than the cluster's state."""
         registry, version = self._node_state.registry, self._node_state.version_of(cluster_id)
         kept = self._kept.get(key)
         if kept is None or not self._is_recent(kept[2], now) or kept[0] != version or kept[1] is not registry:

@@ -1,7 +1,8 @@
-"""Runs the verifications of replicas while this node leads; the rules are in `core/decision/verification.py`.
+"""Compares the rows of replicas with the primary's, on the leader; see `core/decision/verification.py`.
 
-Each cluster with a running verification has a task, which compares one chunk after another. Replicas at the same place
-share the reading of the primary. The record gets each result at once, and the place now and then, for the next leader.
+Each cluster with a running verification has a task, which compares one chunk of rows after another. Replicas at the
+same chunk share one read of the primary. Results are stored in the cluster record at once. The cursor is checkpointed
+periodically, so that the next leader can continue.
 """
 
 from __future__ import annotations
@@ -43,16 +44,16 @@ _SCHEDULE_S: Final = 2.0
 _CLUSTERS_PER_TURN: Final = 50
 _AGAIN_S: Final = 0.25
 _CHECKPOINT_S: Final = 30.0
-"""The most work that a change of the leader repeats. Each checkpoint is an entry in the log."""
+"""Interval between checkpoints, and so the most work that a new leader repeats. Each is an entry in the Raft log."""
 _PATIENCE_S: Final = 600.0
 """How long a verification waits for a replica that is down, lags or does not replicate."""
 _SHARED_WAIT_S: Final = 10.0
-"""How long the other replicas wait with it. Then they go first, at the cost of a second reading of the primary."""
+"""How long one slow replica may delay the others. Then they go ahead, at the cost of reading the primary twice."""
 _POLL_S: Final = 120.0
 """A request that is repeated within this time, before its caller has seen the result, begins no new verification."""
 _RETRY_S: Final = 1.0
 _MAX_AUTOMATIC: Final = 2
-"""No verification begins by itself while this many clusters are being read."""
+"""No automatic verification starts while this many clusters are being compared."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +87,7 @@ class Verifier:
         self._runs: dict[str, _Run] = {}
         self._requested = asyncio.Event()
         self._polls: dict[tuple[str, tuple[str, ...], str], _Poll] = {}
-        """By the target, the tables and the owner of a request."""
+        """The verifications that callers are still polling, by the target, tables and owner of the request."""
 
     async def begin(self, target: str, tables: tuple[str, ...], owner: str) -> VerifyProgress:
         """Begin to verify one replica or all of a cluster, unless this caller still awaits the same verification."""
@@ -113,7 +114,7 @@ class Verifier:
         self._polls = {request: poll for request, poll in self._polls.items() if request[0] != target}
 
     async def follow(self, target: str, begin_time: datetime, wait_s: float) -> VerifyProgress:
-        """Return the verifications that have begun since a time, when all have ended or the wait has."""
+        """Return the verifications begun at or after `begin_time`, once all have ended or `wait_s` has passed."""
         deadline_s = monotonic_s() + wait_s
         while True:
             cluster, replicas = self._replicas(target)
@@ -175,7 +176,7 @@ class Verifier:
                     await asyncio.wait_for(self._requested.wait(), _SCHEDULE_S)
 
     async def _schedule(self, cluster_id: str) -> bool:
-        """Record the verifications that are due or obsolete in a cluster; return whether one is running."""
+        """Record due verifications of a cluster as begun, and update obsolete ones; return whether any is running."""
         node, now = self._node, utc_now()
         record = node.state.primaries.get(cluster_id)
         policy_of = partial(node.policies.policy, cluster_id)
@@ -205,12 +206,12 @@ class _Run:
         self._comparer = comparer
         self._cluster_id = cluster_id
         self._progress: dict[Verification, Verification] = {}
-        """For a verification as it is recorded, how far it has come since."""
+        """Maps the last checkpoint of each verification to its current state in memory."""
         self._tables: dict[tuple[InstanceKey, datetime], list[Table]] = {}
-        """By the replica and the `begin_time` of a verification."""
+        """The tables to compare, by the replica and the `begin_time` of a verification."""
         self._absent_since_s: dict[InstanceKey, float] = {}
         self._waited_s: dict[Verification, float] = {}
-        """For a verification at its present place, the time of the attempts that its replica has held up."""
+        """How many seconds each verification has waited for its replica at the current chunk."""
         self._checkpoint_s = monotonic_s()
         self.waits_for = ""
 
@@ -239,7 +240,10 @@ class _Run:
             raise ComparisonWaits("a recovery is running")
 
     def _primary(self, cluster: Cluster) -> Instance:
-        """Return the primary if its rows are those of the cluster; else raise `ComparisonWaits`."""
+        """Return the primary as the reference for a comparison.
+
+        Raise `ComparisonWaits` during a recovery, or if the primary is unreachable, has just restarted or has drift.
+        """
         self._require_quiet()
         primary = cluster.primary
         if primary is None or primary.reading is None or primary.has_restarted or primary.record.drift:
@@ -247,7 +251,10 @@ class _Run:
         return primary.reading
 
     async def _step(self, cluster: Cluster, running: Verifications) -> Verifications:
-        """Advance those that are furthest behind, and return them. All meet again at the start of a table."""
+        """Advance the verifications that are furthest behind by one step, and return their new states.
+
+        Replicas at different cursors share the reads of the primary again from the start of a table.
+        """
         primary, members = self._primary(cluster), {member.record.endpoint: member for member in cluster.others}
         obstacles = {key: reason for key in running if (reason := rules.why_incomparable(cluster, members[key]))}
         now_s = monotonic_s()
@@ -299,7 +306,7 @@ class _Run:
         return chunks
 
     async def _keep(self, before: Verifications, advanced: Verifications) -> None:
-        """Keep what a step has compared, unless a request or a change of the cluster has overtaken it."""
+        """Keep the progress of a step, unless a request or a cluster change has altered the verification meanwhile."""
         cluster = _cluster(self._node, self._cluster_id)
         self._primary(cluster)
         known, stored = dict(self.known(cluster)), rules.recorded(cluster)
@@ -313,7 +320,7 @@ class _Run:
 
 
 def _outcomes(known: Verifications) -> object:
-    """Return what must not wait for a checkpoint."""
+    """Return the fields of verifications whose change is stored at once, instead of at the next checkpoint."""
     return {
         key: (verification.state, verification.differs, verification.primary, verification.process, verification.drift)
         for key, verification in known.items()
@@ -334,7 +341,7 @@ def _cluster(node: RecoveryNode, cluster_id: str) -> Cluster:
 
 
 async def _write(node: RecoveryNode, store: ClusterStore, cluster: Cluster, known: Verifications) -> bool:
-    """Store verifications together with their effect on drift; return False if that has to be repeated."""
+    """Store verifications and the resulting data drift in the cluster record; return False if a retry is needed."""
     token, before = node.token, rules.recorded(cluster)
     if token is None or cluster.record is None:
         return False

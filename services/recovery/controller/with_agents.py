@@ -30,7 +30,7 @@ _POLL_S: Final = 0.05
 
 
 async def complete_fence(command: FenceCommand, by_sql: StepResult, guard: LeaseGuard, agents: Agents) -> StepResult:
-    """Return the result of a fence after the agent has done what SQL could not."""
+    """Have the host's agent fence a server if fencing by SQL was not enough; return the combined result."""
     server = command.instance
     assert server is not None
     responded = by_sql if isinstance(by_sql, FenceResult) else None
@@ -57,7 +57,7 @@ async def complete_fence(command: FenceCommand, by_sql: StepResult, guard: Lease
 
 
 async def rescue(command: RescueCommand, guard: LeaseGuard, agents: Agents, executor: Executor) -> StepResult:
-    """Ask the agent which transactions a replica lacks, and let the replica fetch them."""
+    """Have a replica fetch the transactions it lacks from the failed primary's binary log, served by the agent."""
     assert command.instance is not None
     began_s, number, primary = monotonic_s(), command.step.number, command.primary
     replica = await executor.read(command.instance)
@@ -89,7 +89,10 @@ async def rescue(command: RescueCommand, guard: LeaseGuard, agents: Agents, exec
 
 
 async def kill(command: KillCommand, guard: LeaseGuard, agents: Agents, executor: Executor) -> StepResult:
-    """Let the agent kill a server whose commits wait. It acknowledges nothing meanwhile, so its fence can wait too."""
+    """Have the agent kill a server whose commits wait for a semi-synchronous acknowledgement.
+
+    Such a server confirms no commit to clients, so there is time to wait for its agent to reconnect.
+    """
     assert command.instance is not None
     server, waiting = command.instance.key, await executor.execute(command, guard)
     if not waiting.done:
@@ -113,7 +116,7 @@ async def rewind(command: RewindCommand, guard: LeaseGuard, agents: Agents, _: E
 
 
 async def check_rows(command: CheckRowsCommand, guard: LeaseGuard, agents: Agents, executor: Executor) -> StepResult:
-    """Fetch the transactions of a rewind from the agent, and compare their rows with those of the server."""
+    """Fetch the transactions that a rewind has cut from the binary log, and compare their rows with the server's."""
     assert command.instance is not None
     await _await_agent(command.instance.key, agents)
     try:
@@ -136,4 +139,4 @@ WITH_AGENT: Final[Mapping[type[Command], Callable[[Any, LeaseGuard, Agents, Exec
     RewindCommand: rewind,
     CheckRowsCommand: check_rows,
 }
-"""The steps that the executor cannot run alone."""
+"""The handlers of the steps that need the agent on a server's host, by command type."""
