@@ -23,11 +23,11 @@ class ProbeDepth(enum.Enum):
     """The amount of data that a probe reads."""
 
     BURST = 0
-    """The data that verdicts need: replication status, read-only variables, executed GTIDs."""
+    """The data that failure detection needs: replication status, read-only variables, executed GTIDs."""
     ROUTINE = 1
-    """Also replicas, binary log position and semi-synchronous state."""
+    """The data of `BURST`, plus replicas, binary log position and semi-synchronous state."""
     FULL = 2
-    """Also values that rarely change."""
+    """The data of `ROUTINE`, plus values that rarely change, such as the version and settings."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,7 @@ class ProbeFailure:
     Attributes:
         number: Error number of MySQL or the operating system; 0 = none (a timeout).
         partial: The server responded, but some values could not be read.
-        shutting_down: It has reported its shutdown on the last connection, and refuses a new one.
+        shutting_down: The server has reported its shutdown on the last connection, and refuses a new one.
     """
 
     kind: FailureKind
@@ -76,13 +76,13 @@ class ProbeResult(Value, frozen=True):
 
     @property
     def server_latency(self) -> timedelta:
-        """The part of that which is evidence about the server."""
+        """The duration of the probe, without the delay that this node has caused itself."""
         return timedelta(0, 0, max(self.finished_ns - self.started_ns - self.late_ns, 0) // 1000)
 
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """The limits that readings are compared with.
+    """The time limits after which a reading is outdated, or a probe is slow.
 
     Attributes:
         grace: How long after `poll` the last reading stays valid while a probe hangs.
@@ -117,7 +117,7 @@ class ForgottenMember:
 
 @dataclass(frozen=True, slots=True)
 class RecordedMember:
-    """A server in the record of a cluster; `role` None = one of a later version."""
+    """A server in the record of a cluster; `role` is None for a role that only a later primacy version knows."""
 
     server_uuid: str
     endpoint: InstanceKey
@@ -182,7 +182,7 @@ class Delta:
 
 @dataclass(frozen=True, slots=True)
 class Remembered:
-    """The content of the store at the start.
+    """The instances and cluster aliases that discovery loads from its store at startup.
 
     Attributes:
         aliases: The alias of each cluster by id.

@@ -27,7 +27,7 @@ LABELS: Final = "labels"
 LAG: Final = "lag"
 """Names of the queries; further queries for labels are numbered."""
 PATTERN_LABELS: Final = ("data_center", "region", "environment", "cluster_alias")
-"""Fields that the pattern can also derive from the host name."""
+"""The labels that the host name pattern can provide, as an alternative to a query."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +95,7 @@ class Classifiers:
         """Return the classification updated with query results; values of failed queries stay unchanged.
 
         Args:
-            answers: Rows by query name. For a label that they lack, or that is NULL, the pattern applies.
+            answers: Rows by query name. For a label that is missing or NULL, the host name pattern applies.
         """
         rows = [next(iter(rows), {}) for name, rows in answers.items() if name != LAG]
         if rows:
@@ -126,7 +126,7 @@ def _single(rows: Rows) -> str:
 
 
 def _seconds(text: str) -> timedelta | None:
-    """Return a number of seconds; a negative one, caused by a slow clock, becomes zero."""
+    """Parse a lag in seconds; None if it is invalid. A negative lag, caused by clock skew, becomes zero."""
     try:
         return reported_span(float(text))
     except (ValueError, OverflowError):
@@ -169,9 +169,10 @@ class Annotations:
         )
 
     def drop_stored_site(self, key: InstanceKey) -> None:
-        """Drop the restored site of an instance once the registry is known: it may have been set there, and deleted.
+        """Discard the site that was loaded from the local store for an instance, once the registry is available.
 
-        With `labels_query` it stays until that succeeds.
+        The site may have come from a registry entry that was deleted since. If `labels_query` is configured, the stored
+        site stays until that query succeeds.
         """
         if LABELS not in self._classifiers.queries:
             site = self._classifiers.by_patterns(key).data_center
@@ -201,7 +202,7 @@ class Annotations:
     def of_instance(
         self, instance: Instance, other_endpoints: Iterable[InstanceKey], cluster_id: str, now: datetime
     ) -> dict[str, Any]:
-        """Return the fields of an instance that come from here, by name."""
+        """Return the `Instance` fields that come from labels and the registry, such as site and downtime, by name."""
         known, registry = self.classification(instance.key), self.registry
         downtime = registry.downtime_of(cluster_id, instance.key, now)
         rule = registry.rule_of(instance.key)

@@ -33,7 +33,7 @@ class Clusters:
         self.healthy: set[str] = set()
 
     def derive(self, cluster_ids: Iterable[str]) -> tuple[dict[str, Cluster], frozenset[str]]:
-        """Derive clusters; return the changed and the removed ones."""
+        """Recompute these clusters from their members; return the changed clusters and the IDs of removed ones."""
         changed: dict[str, Cluster] = {}
         removed: set[str] = set()
         for cluster_id in sorted(cluster_ids):
@@ -64,7 +64,7 @@ class Clusters:
 
 
 def is_healthy(cluster: Cluster, members: Sequence[Instance]) -> bool:
-    """Return whether a cluster has one writable primary, and all others replicate, steadily and without a suspicion.
+    """Return whether a cluster has one writable primary, the others replicate, and none is suspect or unsteady.
 
     This excludes clusters whose commits may be waiting for semi-synchronous replicas.
     """
@@ -83,7 +83,7 @@ def is_healthy(cluster: Cluster, members: Sequence[Instance]) -> bool:
 def cluster_of(
     cluster_id: str, alias: str, members: Sequence[Instance], published: DirectoryEntry | None
 ) -> Cluster:  # fmt: skip
-    """Return a cluster.
+    """Build the summary of a cluster from its members: primary, alias, epoch and counts.
 
     Args:
         alias: Its alias, unless the directory has another. An alias that is the endpoint of a server changes with the
@@ -108,11 +108,13 @@ def cluster_of(
 
 
 def primary_of(members: Sequence[Instance], published: DirectoryEntry | None) -> InstanceKey | None:
-    """Return the primary; None = there is none, or it is ambiguous.
+    """Return the primary of a cluster; None if there is none, or if it is ambiguous.
 
-    It is the member with that role, unless this has a source. No other server takes its place, except in a replication
-    group, which elects its primary itself. There, and without a record, it is the only instance that was read and is
-    not a replica; of several, the recorded one, then the only one that responds, then the first of a Galera cluster.
+    If the cluster record names a primary, only that member qualifies, and only while it has no source.
+
+    Without a record, or in a replication group (which elects its own primary), the candidates are the instances that
+    were read and have no source. Among several, the recorded primary wins, then the only one that responds, then the
+    first member of a Galera cluster.
     """
     tops = [
         instance

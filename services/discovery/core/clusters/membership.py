@@ -64,11 +64,11 @@ class Records:
             self._published[entry.server_uuid] = cluster_id
 
     def cluster_of(self, server_uuid: str) -> str | None:
-        """Return the cluster whose record has a server, or else the forgotten one whose last primary it was."""
+        """Return the ID of the cluster that records a server, or of a forgotten cluster whose last primary it was."""
         return self._members[server_uuid][0] if server_uuid in self._members else self._published.get(server_uuid)
 
     def member(self, cluster_id: str, server_uuid: str) -> RecordedMember | None:
-        """Return a server as the record of a cluster has it; None = it is not a member of that cluster."""
+        """Return the entry of a server in the record of a cluster; None if the server is not a member."""
         recorded_id, member = self._members.get(server_uuid, ("", None))
         return member if recorded_id == cluster_id else None
 
@@ -84,9 +84,9 @@ class Records:
         return any(server.server_uuid.lower() == server_uuid for server in forgotten)
 
     def upstreams_entry(self, server_uuid: str) -> DirectoryEntry | None:
-        """Return the entry with the upstreams that a server may have.
+        """Return the cluster record that lists the upstreams (external sources) that a server may replicate from.
 
-        A primary that was forgotten can return with them, and must not count as a replica of their source.
+        A forgotten former primary can return with these channels, and must not count as a replica of their source.
         """
         return self.entry(self.cluster_of(server_uuid) or self._importers.get(server_uuid, ""))
 
@@ -177,7 +177,7 @@ class Membership:
         return None if is_copy else member.role
 
     def drift(self, instance: Instance) -> Drifts:
-        """Return the data drift that a record has of an instance."""
+        """Return the data drift that the cluster record lists for an instance."""
         member = self._records.member(self._records.cluster_of(instance.server_uuid) or "", instance.server_uuid)
         return () if member is None else member.drift
 
@@ -214,10 +214,10 @@ class Membership:
         return self._records.cluster_of(server_uuid) or ""
 
     def with_upstreams(self, server: Instance) -> Instance:
-        """Return a server with its channels from outside its cluster in `upstreams`.
+        """Return the server with its channels from external sources moved to `upstreams`.
 
-        These are the channels that the record lists, and any that a writable primary receives from. The positions are
-        left out: no rule compares them, and each would count as a change of the server.
+        These are the channels that the cluster record lists, and any from which the writable primary receives. Their
+        positions are cleared: no rule compares them, and each advance would count as a change of the server.
         """
         entry = self._records.upstreams_entry(server.server_uuid)
         if entry is None or not (entry.upstreams or server.upstreams or server.server_uuid == entry.server_uuid):
@@ -310,9 +310,10 @@ class Membership:
         return touched
 
     def _known_cluster(self, key: InstanceKey, top_uuid: str) -> str:
-        """Return the cluster whose record has an instance, or else its present one unless that is provisional.
+        """Return the recorded cluster of an instance, else its current one unless that is provisional; or empty.
 
-        Only a member keeps a tree in a cluster that has forgotten its topmost server.
+        If a cluster has forgotten the topmost server of a replication tree, only a recorded member keeps the tree in
+        that cluster.
         """
         instance = self._graph.get(key)
         recorded = self._records.cluster_of(instance.server_uuid) if instance is not None else None

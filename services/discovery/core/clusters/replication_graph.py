@@ -170,7 +170,7 @@ class Graph:
         return instance.sources if head is None else (*instance.sources, head)
 
     def is_co_primary(self, key: InstanceKey) -> bool:
-        """Return whether one of its sources replicates from it."""
+        """Return whether an instance and one of its sources replicate from each other."""
         instance = self._instances.get(key)
         sources = instance.sources if instance is not None else ()
         known = (self._instances.get(source) for source in sources if source != key)
@@ -303,10 +303,10 @@ def _above(sources: Iterable[InstanceKey], instance: InstanceKey, graph: Graph) 
 
 
 class LeftOverChannels:
-    """Determines the instances whose channels are left over, so that they are the tops of their trees."""
+    """Finds primaries that still have a channel from their time as a replica, as after a manual promotion."""
 
     def __init__(self, graph: Graph, published: Callable[[InstanceKey], str]) -> None:
-        """Create it without such instances.
+        """Create the detector, initially without candidates.
 
         Args:
             graph: The replication graph; `channels_left_over` of its instances is updated.
@@ -315,10 +315,10 @@ class LeftOverChannels:
         self._graph = graph
         self._published = published
         self._may_lead: set[InstanceKey] = set()
-        """Instances for which this depends on the state of others."""
+        """Candidates for `channels_left_over`; their result depends on the state of other instances."""
 
     def depend_on(self, instance: Instance) -> bool:
-        """Return whether the result for another instance may depend on whether the reading of this one is valid."""
+        """Return whether `channels_left_over` of another instance may depend on this one having a valid reading."""
         return bool(self._may_lead) and instance.read_only is False
 
     def forget(self, key: InstanceKey) -> None:
@@ -326,7 +326,7 @@ class LeftOverChannels:
         self._may_lead.discard(key)
 
     def take(self, keys: Iterable[InstanceKey]) -> set[InstanceKey]:
-        """Determine `channels_left_over` again; return the instances that a change of it affects.
+        """Recompute `channels_left_over`; return the instances in the replication trees that have changed.
 
         Args:
             keys: Instances with a new reading or a changed directory entry.

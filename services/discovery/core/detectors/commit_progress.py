@@ -1,4 +1,4 @@
-"""Determines `Instance.commit_wait` from successive probes of one server. No I/O, no clock."""
+"""Detects stalled commits (`Instance.commit_wait`) from successive probes of one server. No I/O, no clock."""
 
 from __future__ import annotations
 
@@ -13,9 +13,12 @@ from services.shared.topology.server import BlockingSession, CommitWait, WaitCau
 from services.shared.topology.value import altered
 
 _IDLE_DISK: Final = timedelta(milliseconds=800)
-"""A little less than the interval between two probes of a primary."""
+"""A disk without writes for this long counts as idle; a little less than the probe interval of a primary."""
 _TIME_PER_ROW: Final = timedelta(microseconds=200)
-"""Allowance for a large commit: no counter moves during its fsync, nor on MariaDB while it is written to the log."""
+"""Added to `_IDLE_DISK` for each row of a large commit.
+
+No counter advances during its fsync, nor on MariaDB while the transaction is written to the binary log.
+"""
 
 
 class CommitProgress:
@@ -60,9 +63,11 @@ class CommitProgress:
         return altered(instance, commit_wait=wait)
 
     def _by_disk_activity(self, cause: WaitCause, activity: Rows, now: datetime) -> WaitCause | None:
-        """Return the cause of a long commit (`STORAGE`) or of a long change of rows (`UNKNOWN`).
+        """Refine the suspected cause of a stall by the disk activity; None if the wait is harmless.
 
-        Both verdicts need evidence: that the disk has failed, and that a long change of rows is harmless.
+        `cause` is `STORAGE` for a long commit, or `UNKNOWN` for a long change of rows. A long commit, or pending I/O,
+        counts as a storage failure only if the disk is idle, and otherwise as `BUSY`. A long change of rows is harmless
+        only if the disk is being written or a row lock explains it.
         """
         disk, is_idle = activity[0] if activity else {}, self._is_disk_idle(activity, now)
         if cause is WaitCause.STORAGE or int(disk.get("pending") or 0):
@@ -79,7 +84,10 @@ class CommitProgress:
 
 
 def _blocker(rows: Rows, known: BlockingSession | None, now: datetime) -> BlockingSession | None:
-    """Return the session of a row. A known one keeps its time, so that the reading does not change with each probe."""
+    """Return the session that blocks commits, from the rows of `select_blocker`; None if there is none.
+
+    A known session keeps its start time, so that the reading does not change with each probe.
+    """
     if not rows or (connection_id := rows[0].get("id")) is None:
         return None
     if known is not None and known.connection_id == int(connection_id):

@@ -170,7 +170,7 @@ class Comparison:
 def _is_covered(replica: Instance, source: Instance) -> bool:
     """Return whether a source certainly has all transactions of a replica, ignoring those that the source originated.
 
-    Those change continuously and are still being replicated. The rest of both GTID sets is the same text as long as
+    The source's own transactions are always in transit. The rest of both GTID sets is the same text as long as
     there are no errant transactions, and comparing it takes a microsecond, regardless of the number of server UUIDs.
     """
     if replica.flavor is not source.flavor or not source.server_uuid:

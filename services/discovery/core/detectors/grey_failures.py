@@ -31,7 +31,7 @@ _BASELINE_WEIGHT: Final = 0.02
 _ENOUGH_PROBES: Final = 20
 _RISEN: Final = 4
 _NOTICEABLE_S: Final = 0.05
-"""A lower latency is never a problem, even if it was much lower before."""
+"""A probe latency below this value never counts as rising, however low the baseline is."""
 _SHOWN_EVERY: Final = timedelta(seconds=60)
 
 
@@ -96,7 +96,7 @@ class LatencyTrend(Value, frozen=True):
 
 
 def grey_state(instance: Instance, writes: GreyState | None, trend: LatencyTrend | None) -> GreyState | None:
-    """Return the grey state of an instance; None if nothing is unusual and there are no write probes."""
+    """Return the signs that an instance is impaired: write probe results, saturation, rising latency; or None."""
     saturated, rising = is_saturated(instance), trend is not None and trend.rising
     if not saturated and not rising and writes is None:
         return None

@@ -1,7 +1,8 @@
-"""Determines `Instance.state_before_writes` of a MariaDB server, once for each process. Pure.
+"""Determines the GTID state of a MariaDB server before its first own write, once per mysqld process. Pure.
 
-A power cut can restore the channel of a new primary, which then receives further transactions of its predecessor. That
-is harmless if it logs them before its own writes. Only the binary log shows this order; see `would_skip`.
+A power cut can restore the replication channel of a new primary, which then receives more transactions from the old
+primary. That is harmless if they are logged before the new primary's own writes. Only the binary log shows this order;
+see `Instance.state_before_writes` and `would_skip`.
 """
 
 from __future__ import annotations
@@ -17,13 +18,13 @@ from services.shared.topology.value import altered
 
 _MAX_EVENTS: Final = 500
 _MAX_FILE: Final = 16 << 20
-"""In bytes. Commits wait while MariaDB lists events, and a restart starts a new file."""
+"""Largest binary log to inspect, in bytes. Commits wait while MariaDB lists events; a restart starts a new file."""
 
 
 def select_first_events(old: Instance, new: Instance) -> str:
-    """Return the statement for the first events of the current file; empty = none is needed.
+    """Return the statement that lists the first events of the current binary log; empty if it is not needed.
 
-    They are needed as soon as a server has written in a domain that has another writer.
+    The events are needed once the server has written in a GTID domain that also has another server's transactions.
     """
     state, end = new.mariadb_gtid_state, new.binlog_position
     is_known = new.state_before_writes is not None and not has_restarted(old, new)
@@ -38,7 +39,7 @@ def select_first_events(old: Instance, new: Instance) -> str:
 
 
 def with_state_before_writes(old: Instance, new: Instance, events: Rows | None) -> Instance:
-    """Return a new reading with that state; `events` are the rows of `select_first_events`, None = not read."""
+    """Return `new` with `state_before_writes`; `events` are the rows of `select_first_events`, None = not read."""
     if events is not None:
         return altered(new, state_before_writes=_state_before_writes(new.server_id, events))
     is_outdated = new.state_before_writes is not None and has_restarted(old, new)

@@ -1,4 +1,4 @@
-"""Determines `Instance.read_only_write_time` from the probes over one connection. No I/O, no clock."""
+"""Detects local writes on a read-only server (`Instance.read_only_write_time`). No I/O, no clock."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class ReadOnlyWrites:
     def __init__(self) -> None:
         self._baseline: Instance | None = None
         self._unexplained = False
-        """The position advanced before the baseline, and the events did not show why."""
+        """Whether the server's own position had advanced at the baseline reading, without events that explain it."""
 
     def select_events(self, instance: Instance) -> str:
         """Return the statement for the events that have advanced the server's own position; empty = none is needed."""

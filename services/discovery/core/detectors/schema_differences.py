@@ -17,23 +17,23 @@ Objects = Mapping[ObjectName, Definition]
 _AFFECT_WRITES: Final = frozenset(
     {Kind.COLUMN, Kind.UNIQUE_KEY, Kind.FOREIGN_KEY, Kind.CHECK, Kind.PARTITION, Kind.TRIGGER, Kind.EVENT}
 )
-"""Applications notice an additional object of these kinds although they do not use it."""
+"""Kinds of objects that affect applications merely by existing, such as an extra unique key on a replica."""
 _HIDDEN_WITHOUT: Final = {
     "SELECT": (tuple(Kind), "the schema"),
     "TRIGGER": ((Kind.TRIGGER,), "triggers"),
     "EVENT": ((Kind.EVENT,), "events"),
 }
-"""The objects that a server lists only to an account with a privilege."""
+"""For each privilege, the kinds of objects that a server hides from an account without it, and their label."""
 
 
 @dataclass(frozen=True, slots=True)
 class Coverage:
-    """What cannot be compared between two servers.
+    """The parts of the schema that cannot be compared between two servers.
 
     Attributes:
         hidden: Kinds that are not compared at all.
         without_code: Kinds of which only the structure is compared.
-        gaps: The same for people, each with its reason.
+        gaps: Descriptions of these omissions for users, each with its reason.
     """
 
     hidden: frozenset[Kind] = frozenset()
@@ -42,7 +42,7 @@ class Coverage:
 
 
 def coverage_of(primary: Instance, replica: Instance, *summaries: SchemaSummary) -> Coverage:
-    """Return what the privileges in the summaries of both servers, and their versions, allow to compare."""
+    """Return the parts of the schema that cannot be compared, because of missing privileges or different versions."""
     if replica.flavor is not primary.flavor:
         return Coverage(frozenset(Kind), gaps=("the schema (the servers have different flavors)",))
     missing = {privilege for summary in summaries for privilege in summary.missing_privileges}
@@ -64,7 +64,7 @@ def coverage_of(primary: Instance, replica: Instance, *summaries: SchemaSummary)
 
 
 def expected_on(replica: Instance, objects: Objects, coverage: Coverage, ignored: Collection[str]) -> Objects:
-    """Return the comparable part of objects, without those that a filter of a replica or a pattern excludes."""
+    """Return the schema objects to compare, without hidden kinds, ignored tables, and those the replica filters."""
     filters = [channel.settings.filters for channel in replica.channels if channel.settings]
     return {
         name: definition._replace(code="") if name.kind in coverage.without_code else definition
@@ -75,7 +75,10 @@ def expected_on(replica: Instance, objects: Objects, coverage: Coverage, ignored
 
 
 def schema_differences(originals: Objects, copies: Objects) -> Iterator[Shortfall]:
-    """Yield the differences of a replica by name. The parts of a table that one server lacks are not listed."""
+    """Yield the mismatches between the schema of a primary (`originals`) and of a replica (`copies`), by name.
+
+    A table that only one server has is reported once, without its columns and indexes.
+    """
     unpaired = originals.keys() ^ copies.keys()
     tables = {(name.database, name.name) for name in unpaired if name.kind in (Kind.TABLE, Kind.VIEW)}
     shifted = {(name.database, name.name) for name in unpaired if name.kind is Kind.COLUMN}

@@ -14,17 +14,20 @@ from services.shared.topology.server import Flavor
 from services.shared.topology.value import altered
 
 MAX_PENDING: Final = 100
-"""The count of waiting sessions can stay too high, as after a reset of MariaDB's binary log during a wait."""
+"""Maximum number of tracked probes whose waiting commits are not yet acknowledged.
+
+The server's count of waiting sessions can stay too high, as after a reset of MariaDB's binary log during a wait.
+"""
 _COUNTS_ONLY_ACKNOWLEDGED: Final = (10, 11, 7)
 """Earlier releases of MariaDB count a killed commit as acknowledged (MDEV-32551)."""
 
 
 class SemiSyncWaits:
-    """Tracks the newest probe of which all waiting commits have been acknowledged.
+    """Bounds how long commits have been waiting for a semi-synchronous acknowledgement.
 
-    A server reports how many commits wait, but not for how long. They are acknowledged in order, so the n commits that
-    waited at a probe are complete when n more have been acknowledged. A smaller advance proves nothing: with
-    `AFTER_COMMIT`, many commits wait at once, each with its own timeout.
+    A server reports how many commits wait, but not for how long. Commits are acknowledged in order. For example, if a
+    probe sees 100 acknowledged and 3 waiting, then once 103 are acknowledged, no wait is older than that probe. A
+    smaller advance proves nothing: with `AFTER_COMMIT`, many commits wait at once, each with its own timeout.
     """
 
     def __init__(self) -> None:
@@ -61,7 +64,10 @@ class SemiSyncWaits:
 
 
 def _may_count_out_of_order(server: Instance) -> bool:
-    """Return whether a killed commit can count before an older one. With `AFTER_SYNC`, only the oldest one waits."""
+    """Return whether the server may count a killed commit as acknowledged while an older commit still waits.
+
+    This affects older MariaDB releases, except with `AFTER_SYNC`, where only the oldest commit waits.
+    """
     if server.flavor is not Flavor.MARIADB or server.semi_sync.wait_point == AFTER_SYNC:
         return False
     try:

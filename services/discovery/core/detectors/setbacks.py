@@ -1,8 +1,8 @@
-"""Compares two readings of a server to find transactions that it had and no longer has. Pure.
+"""Detects lost transactions (a `Setback`) by comparing two readings of one server. Pure.
 
-A server that returns from a snapshot assigns the GTIDs that it has lost to new transactions. A moment later all GTID
-sets agree again, and the rows do not. But a server starts a new binary log file at each start, and the head of that
-file lists the transactions that it had at that time.
+A server that is restored from a snapshot reuses the lost GTIDs for new transactions. For example, it had 1-100,
+restarts with 1-90, and commits ten more: all GTID sets agree again, but the rows do not. However, each start opens a
+new binary log file, whose header lists the transactions that the server had at that time.
 """
 
 from __future__ import annotations
@@ -29,13 +29,19 @@ _MAX_SET: Final = 100_000
 
 
 def needs_log_sizes(old: Instance, new: Instance) -> bool:
-    """Return whether the head of the current file proves nothing: it has no GTIDs, or may be newer than the restart."""
+    """Return whether `SHOW BINARY LOGS` is needed to detect lost transactions after a restart.
+
+    The header of the current file is not enough if the server had no GTIDs, or the log may have rotated since.
+    """
     before, after = old.binlog_position, new.binlog_position
     return bool(before and after and (not old.executed_gtid_set or after.file != _next_file(before.file)))
 
 
 def truncated_log_end(old: Instance, logs: Rows) -> BinlogPosition | None:
-    """Return the end of the file that a server wrote before a restart, if `SHOW BINARY LOGS` shows it to be shorter."""
+    """Return the new end of the binary log file that was current before a restart, if the file has shrunk.
+
+    `logs` are the rows of `SHOW BINARY LOGS`.
+    """
     before = old.binlog_position
     ends = (BinlogPosition(str(row["Log_name"]), int(row["File_size"])) for row in logs)
     # A file that was deleted by hand has the size 0.
@@ -68,7 +74,7 @@ def _next_file(file: str) -> str:
 
 
 def gtids_at_start(instance: Instance, log_head: Rows) -> str | None:
-    """Return the transactions that a server had before the file of `select_log_head`; None = unknown."""
+    """Return the GTID set that a server had at its restart, from the rows of `select_log_head`; None = unknown."""
     state = instance.mariadb_gtid_state
     unlogged = instance.purged_gtid_set if state is None else _applied_at_start(instance, log_head)
     logged = listed_earlier_gtids(log_head)
@@ -91,14 +97,17 @@ def _applied_at_start(instance: Instance, log_head: Rows) -> str:
 
 
 def may_be_set_back(old: Instance, new: Instance) -> bool:
-    """Return whether `setback_of` can find anything; this is cheap enough for every probe."""
+    """Return whether a server may have lost transactions: a cheap precheck for `setback_of`."""
     return old.setback is not None or _log_went_back(old, new) or has_restarted(old, new)
 
 
 def setback_of(
     old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime, *, primary: bool
 ) -> Setback | None:
-    """Return `Instance.setback` for a new reading; `primary`: the server was the primary of its cluster until now."""
+    """Return the transactions that a server has lost, as of a new reading; None if there is no unresolved loss.
+
+    `primary` means that the server was the primary of its cluster until now.
+    """
     if old.server_uuid != new.server_uuid or new.group is not None:
         return None
     replicas = list(replicas)
@@ -113,7 +122,7 @@ def setback_of(
 def _remaining(
     setback: Setback, old: Instance, new: Instance, replicas: Iterable[Instance], *, primary: bool
 ) -> Setback | None:
-    """Return a setback with what the server has done since; None: it has ended without harm."""
+    """Update a known loss of transactions, such as by marking its GTIDs as reused; None if it is resolved."""
     if setback.reused:
         return setback
     if _has_written(new, setback.gtid_set) and not (setback.of_replica and _only_replicates(old, new)):
@@ -134,14 +143,20 @@ def _remaining(
 
 
 def _only_replicates(old: Instance, new: Instance) -> bool:
-    """Return whether a MySQL replica has even its own GTIDs from its source, as the empty ones after a rebuild."""
+    """Return whether a MySQL replica can have received GTIDs with its own UUID only through replication.
+
+    An example is the empty transactions that it receives after a rebuild.
+    """
     was_seen_writable = old.setback is not None and not old.read_only
     has_started = any(not channel.never_started for channel in new.channels)
     return new.flavor is Flavor.MYSQL and bool(new.super_read_only) and has_started and not was_seen_writable
 
 
 def _is_no_copy(old: Instance, new: Instance) -> bool:
-    """Return whether a member without a channel has lost data. A copy removes errant transactions on purpose."""
+    """Return whether transactions missing on a member without a channel are a real loss, and not due to a rebuild.
+
+    A rebuild removes errant transactions on purpose.
+    """
     is_empty = not new.executed_gtid_set
     return old.role is Role.REPLICA or (is_empty and old.role in (Role.LEFT, Role.FENCED, Role.DEPOSED))
 
@@ -149,9 +164,9 @@ def _is_no_copy(old: Instance, new: Instance) -> bool:
 def _newest(
     old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime, *, primary: bool
 ) -> Setback | None:
-    """Return the known setback of a server, extended by one that lies between the two readings.
+    """Return the known lost transactions of a server, plus any that it lost between the two readings.
 
-    A setback whose GTIDs were used again is kept apart, because the record may have settled it.
+    An earlier loss whose GTIDs were reused is kept separately, because the cluster record may already have resolved it.
     """
     known, is_new_process = old.setback, has_restarted(old, new)
     if primary:
@@ -170,7 +185,7 @@ def _newest(
 
 
 def _has_written(server: Instance, lost: str) -> bool:
-    """Return whether a server has given the number of a lost transaction to one of its own."""
+    """Return whether a server has reused the GTID of a lost transaction for a transaction of its own."""
     if server.flavor is not Flavor.MARIADB:
         own = MysqlGtidSet.parse(lost).only_uuids([server.server_uuid])
         return bool(own & MysqlGtidSet.parse(server.executed_gtid_set))
@@ -180,9 +195,10 @@ def _has_written(server: Instance, lost: str) -> bool:
 
 
 def _has_skipped(server: Instance, lost: str) -> bool:
-    """Return whether a MariaDB server has passed lost transactions of a domain in which it writes.
+    """Return whether a MariaDB server's position has moved past lost transactions in a domain in which it writes.
 
-    Its applier skips those with its own server ID. Imports have other domains, and arrive again unchanged.
+    Its applier skips transactions with its own server ID, so they may still be missing. Transactions from upstreams
+    have other domains, and arrive again unchanged.
     """
     state, settings = server.mariadb_gtid_state, server.settings
     if state is None:
@@ -211,7 +227,7 @@ def _detect(old: Instance, new: Instance, replicas: Iterable[Instance], now: dat
 
 
 def _received_from_source(replica: Instance, channel: ReplicationChannel) -> str:
-    """Return what a channel has received, without what its source is known not to have had.
+    """Return the retrieved GTID set of a channel; on MySQL, without the errant transactions of the replica.
 
     MySQL keeps the retrieved set when the source changes while the applier runs.
     """

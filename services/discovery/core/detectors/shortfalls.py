@@ -1,7 +1,8 @@
-"""Compares the profile of each replica with that of its primary, which is known to serve. No I/O, no clock.
+"""Finds mismatches (`Shortfall`) in accounts and settings between each replica and its primary. No I/O, no clock.
 
-Two servers are never read at the same moment, and a new account needs time to replicate. So a difference counts only
-if a later comparison finds it again, after the replica has applied what the primary had at the first one.
+The primary is the reference, because applications are known to work with it. Two servers are never read at the same
+moment, and a new account needs time to replicate. So a mismatch counts only if a later comparison finds it again, after
+the replica has applied the GTID set that the primary had at the first comparison.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class SchemaResult:
 
 
 class Confirmations:
-    """Holds back each difference until replication lag cannot explain it.
+    """Withholds each mismatch between a replica and its primary until replication lag cannot explain it.
 
     Attributes:
         has_new: The last comparison has found a difference for the first time.
@@ -56,14 +57,17 @@ class Confirmations:
         self.has_new = False
 
     def begin(self, members: Collection[InstanceKey]) -> None:
-        """Begin a comparison, and forget all other servers."""
+        """Begin a comparison, and discard the tracked mismatches of servers that are not in `members`."""
         self._first_found = {key: gtids for key, gtids in self._first_found.items() if key in members}
         self.has_new = False
 
     def confirmed(
         self, replica: Instance, differences: Iterable[Shortfall], applied: str, of_primary: str
     ) -> list[Shortfall]:
-        """Return the differences that count, given the GTID sets of a replica and its primary at this comparison."""
+        """Return the mismatches of a replica that are already published, or that lag can no longer explain.
+
+        `applied` and `of_primary` are the executed GTID sets of the replica and the primary at this comparison.
+        """
         current = {_id(shortfall): shortfall for shortfall in differences}
         earlier, published = self._first_found.get(replica.key, {}), set(map(_id, replica.shortfalls))
         self._first_found[replica.key] = {which: earlier.get(which, of_primary) for which in current}
@@ -75,10 +79,10 @@ class Confirmations:
 
 
 class ClusterComparison:
-    """The comparisons of one cluster.
+    """Compares the accounts and settings of a cluster's members with those of its primary.
 
     Attributes:
-        schemas: The last comparison of each schema, which the caller updates. Its differences are shortfalls, too.
+        schemas: The last comparison of each schema, which the caller updates. Its differences are reported too.
     """
 
     def __init__(self, own_users: Collection[str]) -> None:
@@ -94,7 +98,7 @@ class ClusterComparison:
         return self._confirmations.has_new
 
     def schema_of(self, replica: Instance) -> SchemaComparison:
-        """Return the last comparison of a replica's schema, with more differences than an instance can carry."""
+        """Return the last schema comparison of a replica, with up to 100 mismatches; an `Instance` lists only 20."""
         schema = self.schemas.get(replica.key, SchemaResult(gaps=("the schema (it was not read yet)",)))
         definers = (shortfall for shortfall in replica.shortfalls if shortfall.lack is Lack.DEFINER)
         return SchemaComparison(replica.key, _bounded([*definers, *schema.differences], _MAX_REPORTED), schema.gaps)
@@ -106,7 +110,7 @@ class ClusterComparison:
         results: Mapping[InstanceKey, Profile | str],
         now: datetime,
     ) -> dict[InstanceKey, tuple[Shortfall, ...]]:
-        """Return the shortfalls of the members for which there is a new result.
+        """Return the mismatches and failed checks of each member in `results`; none if the primary has no result.
 
         Args:
             results: The profile of each server that has responded, or the error with which it has refused the query.
@@ -139,7 +143,7 @@ class ClusterComparison:
         return shortfalls
 
     def _accounts_in_use(self, primary: Profile, members: Sequence[Instance]) -> list[str]:
-        """Return the accounts that applications would take to a new primary.
+        """Return the accounts that applications would need on a new primary.
 
         Recovery checks its own account and those of replication. Without the Performance Schema, which is off by
         default on MariaDB, short sessions leave no trace, so every account that may insert counts too.
@@ -159,7 +163,10 @@ class ClusterComparison:
         return in_use
 
     def _remaining(self, primary: Instance, own: Profile) -> list[Shortfall]:
-        """Return what a primary has lacked since it was a replica. The last profile of a failed server still counts."""
+        """Return the mismatches that a primary had as a replica and still has, such as a missing account.
+
+        The last profile of a failed server, such as the old primary, still serves as a reference.
+        """
         subjects = [shortfall.subject for shortfall in primary.shortfalls]
         differing = {
             _id(shortfall) for other in self._profiles.values() for shortfall in _differences(own, other, subjects)
@@ -172,7 +179,7 @@ class ClusterComparison:
 
 
 def published_schema(server: Instance) -> SchemaResult:
-    """Return the differences that stay in force while the schema of a server cannot be read."""
+    """Return the last published schema mismatches of a server; they apply while its schema cannot be read."""
     return SchemaResult([shortfall for shortfall in server.shortfalls if shortfall.lack in OF_SCHEMA])
 
 
@@ -185,7 +192,7 @@ def _id(shortfall: Shortfall) -> _Difference:
 
 
 def _bounded(shortfalls: Iterable[Shortfall], count: int = _MOST) -> tuple[Shortfall, ...]:
-    """Return as much as an instance can carry: a server can report any number of names, of any length."""
+    """Return at most `count` mismatches, notes last, with truncated texts: a server's output has no size limit."""
     first = sorted(shortfalls, key=lambda shortfall: shortfall.lack is Lack.NOTE)[:count]
     return tuple(Shortfall(one.lack, one.text[:_MAX_TEXT], one.subject[:_MAX_TEXT]) for one in first)
 
@@ -237,7 +244,10 @@ def _is_system(scope: str) -> bool:
 def _of_definers(
     own: Profile, primary: Profile, definers: Mapping[str, str], of_primary: Collection[str]
 ) -> Iterator[Shortfall]:
-    """Yield the definers without which objects fail on a server, unless they fail on the primary, too."""
+    """Yield a mismatch for each `DEFINER` account that a server lacks, or that lacks grants it has on the primary.
+
+    Roles are ignored, and so is a definer that the primary's objects use although it is missing there too.
+    """
     for name, example in sorted(definers.items()):
         expected, is_role = primary.accounts.get(name), not name.partition("@")[2]
         if is_role or (expected is None and name in of_primary):

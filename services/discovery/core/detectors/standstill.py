@@ -1,4 +1,4 @@
-"""Finds replicas that stand still although they report no problem, as with a full disk. No I/O, no clock."""
+"""Detects stalled replicas: they apply nothing but report no error, as with a full disk. No I/O, no clock."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _STANDSTILL: Final = Shortfall(Lack.STANDSTILL, "it has stopped applying transac
 
 
 class Standstills:
-    """The replicas that stand still. That outlasts the failure of their source, and ends when they apply again."""
+    """Tracks stalled replicas. A replica stays marked if its source fails, until it applies transactions again."""
 
     def __init__(self) -> None:
         self._behind_since: dict[InstanceKey, datetime] = {}
@@ -26,7 +26,7 @@ class Standstills:
         return (_STANDSTILL,) if key in self._still else ()
 
     def note(self, before: Instance, replica: Instance, source: Instance | None, now: datetime) -> bool:
-        """Apply a new reading of a server, with the last one of its only source; return whether `of` has changed."""
+        """Apply a new reading of a replica with one source; return whether it has become or ceased to be stalled."""
         key, was_still = replica.key, replica.key in self._still
         has_moved = _applied(before) != _applied(replica)
         if source is None or not _lacks(replica, replica.channels[0].executed_position, source):
@@ -53,7 +53,10 @@ def _applied(replica: Instance) -> object:
 
 
 def _lacks(replica: Instance, position: BinlogPosition | None, source: Instance) -> bool:
-    """Return whether both measures show more on a source: filters leave gaps in GTIDs, and some events have none."""
+    """Return whether the source is ahead of a replica both by binary log position and, where comparable, by GTIDs.
+
+    Neither is enough alone: replication filters leave gaps in GTID sets, and some events have no GTID.
+    """
     if position is None or source.binlog_position is None or not source.binlog_position.follows(position):
         return False
     if source.allows_anonymous or source.flavor is not replica.flavor:
@@ -65,7 +68,10 @@ def _lacks(replica: Instance, position: BinlogPosition | None, source: Instance)
 
 
 def _hides_it(before: Instance, replica: Instance, source: Instance) -> bool:
-    """Return whether neither a stop, a delay, a long transaction nor its source explains a standstill."""
+    """Return whether a replica's lack of progress has no visible cause.
+
+    Visible causes are stopped threads, a configured delay, a long transaction, and a stalled or unreachable source.
+    """
     channel = replica.channels[0]
     if not (before.replicating and channel.replicating) or channel.sql_delay:
         return False

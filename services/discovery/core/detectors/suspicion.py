@@ -1,6 +1,6 @@
 """A burst: frequent probes after a suspicion about an instance, until its state is clear. A state machine without I/O.
 
-The subject, its sources and all its replicas are probed immediately, and then repeatedly at short intervals. Each
+The suspect instance (the *subject*), its sources and its replicas are probed at once, then at short intervals. Each
 target is probed independently, so that a slow one does not delay the others. The results are the evidence, one item per
 observer. The burst ends when
 
@@ -35,11 +35,11 @@ _SUBJECT_KINDS: Final = {
     FailureKind.LOST: EvidenceKind.LOST,
     FailureKind.TIMEOUT: EvidenceKind.TIMED_OUT,
 }
-"""The evidence for each kind of failure of the subject; any other failure proves that it responds."""
+"""The evidence for each kind of failed probe of a suspect server; any other failure proves that it responds."""
 
 
 def evidence_of(result: ProbeResult, subject: InstanceKey, known: Instance | None) -> Evidence | None:
-    """Return the evidence that a probe provides about a subject; None if the probed server is not its replica.
+    """Return what a probe shows about the suspect `subject`; None unless it probed that server or its replica.
 
     Args:
         result: The result of a probe of the subject or a related server.
@@ -113,11 +113,11 @@ WAITS_MS: Final = (10, 15, 15, 20, 25, 40, 60, 80, 100, 100, 100, 100, 100, 150,
 sockets were closed, so the first pauses determine how soon the failure is detected."""
 _MS: Final = timedelta(milliseconds=1)
 SETTLED_WAIT_MS: Final = 100
-"""Pause for a target that provides no further evidence."""
+"""Pause between probes of a server whose state is already clear, such as a replica that has lost its source."""
 
 
 class Burst:
-    """The state of one burst."""
+    """The state of one burst: the rapid probes that confirm or refute the suspected failure of `subject`."""
 
     def __init__(self, subject: InstanceKey, started_ns: int, length_ns: int, hung_length_ns: int) -> None:
         """Start a burst.
@@ -159,7 +159,7 @@ class Burst:
             self._settled.discard(result.key)
 
     def _note_silence(self, result: ProbeResult) -> None:
-        """Record how soon after its probe a replica will count as silent."""
+        """Record how soon after this probe the heartbeats of a replica will be overdue."""
         channels = result.outcome.channels if isinstance(result.outcome, Instance) else ()
         soon = [time_to_silence(channel) for channel in channels if channel.source == self.subject]
         ahead = [int(left / _MS) + 1 for left in soon if left is not None and left >= timedelta()]
@@ -169,7 +169,7 @@ class Burst:
             self._silence_ms.pop(result.key, None)
 
     def is_over(self, now_ns: int, replicas: Collection[InstanceKey]) -> bool:
-        """Return whether the state of the subject is clear, or the time is up.
+        """Return whether the suspect server has responded or is confirmed down, or the burst has timed out.
 
         Args:
             replicas: The known replicas of the subject; one without a result counts as receiving.

@@ -302,7 +302,7 @@ def observe(
     Args:
         previous: The instance from earlier probes of the same server; values that were not read now are copied from it.
         now: Wall time of this node at the end of the probe.
-        signs: The signs of life over the same connection; None if the server itself reports when it last received from
+        signs: The contact times of this connection; None if the server itself reports when it last received from
             its sources.
     """
     read_only, super_read_only = read_only_of(rows.dynamic)
@@ -342,13 +342,17 @@ def observe(
 
 
 def _skip_trace(rows: Rows, flavor: Flavor, process: int) -> str:
-    """Return a time or a number, which consensus stores. MariaDB's number starts again with each process."""
+    """Return a marker that changes when a replica may have skipped a transaction; consensus stores it.
+
+    On MySQL, it is the time of the last applier conflict. On MariaDB, it is the count of replication starts, prefixed
+    with the process because a restart resets the count.
+    """
     trace = re.sub(r"[^0-9:. -]", "", str(rows[0]["trace"] or "")[:_MAX_TRACE_LENGTH]) if rows else ""
     return f"{process}/{trace}" if trace and flavor is Flavor.MARIADB else trace
 
 
 def with_membership(previous: Instance, newer: Instance) -> Instance:
-    """Return a reading in which a member that reports no group is an offline member of its former one.
+    """Return the new reading; a server that no longer reports its replication group stays an offline member of it.
 
     After a restart, MySQL shows no member until group replication is started, and MariaDB may run without Galera. The
     data still belongs to the group, until the server replicates from a source or is forgotten.
@@ -448,7 +452,7 @@ def server_uuid(key: InstanceKey, row: Row) -> str:
 
 
 def _short(value: object) -> str:
-    """Return a text from a server, shortened: the history stores each change of it."""
+    """Truncate a text that a server reports, because the history stores every change of it."""
     return str(value)[:_MAX_NAME]
 
 

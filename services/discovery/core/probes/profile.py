@@ -13,7 +13,7 @@ from services.shared.mysql.auth_plugins import HAS_ACTIVE_PLUGIN
 from services.shared.mysql.dialect import Dialect, literal
 
 LIMITS: Final = ("max_connections", "max_allowed_packet")
-"""Settings in which a higher value serves as well."""
+"""Settings for which a higher value on a replica than on the primary is not a mismatch."""
 OF_SERIES: Final = ("sql_mode", "character_set_server", "collation_server")
 """Settings whose defaults and spellings change with an upgrade."""
 _SETTINGS: Final = {
@@ -26,7 +26,7 @@ _PRIVILEGES: Final = (
     "GROUP_CONCAT(IF(PRIVILEGE_TYPE IN ('SELECT', 'INSERT', 'UPDATE', 'DELETE', 'EXECUTE', 'CREATE', 'ALTER', 'DROP',"
     " 'INDEX', 'LOCK TABLES', 'CREATE TEMPORARY TABLES'), PRIVILEGE_TYPE, NULL))"
 )
-"""Those that applications use. The administrative ones differ between versions."""
+"""SQL that lists only the privileges that applications use. Administrative privileges differ between versions."""
 _NAME: Final = "CONCAT(CONVERT({} USING utf8mb4), '@', CONVERT({} USING utf8mb4))"
 EVERYWHERE: Final = "*.*"
 
@@ -42,7 +42,7 @@ class Account:
         state: `locked` or `expired`; empty = neither.
         missing_plugin: Its authentication plugin, if that is not active.
         digest: Equal for equal passwords; empty: the hash has a salt, so it cannot be compared.
-        grants: With those of its roles; None: they are not visible.
+        grants: Its privileges, including those of its roles; None: they are not visible.
     """
 
     state: str = ""
@@ -53,12 +53,12 @@ class Account:
 
 @dataclass(frozen=True, slots=True)
 class Profile:
-    """The result of `select_profile`.
+    """The accounts, settings and certificate expiry of one server, as read by `select_profile`.
 
     Attributes:
         accounts: By `user@host`.
         users: The names that have had sessions; without `has_history`, only those that have one now.
-        expire_time: That of its TLS certificate; None = it shows none.
+        expire_time: When the TLS certificate expires; None = the server reports none.
         replicators: The accounts with `REPLICATION SLAVE`.
     """
 
@@ -78,7 +78,7 @@ def select_profile(dialect: Dialect) -> str:
 
 
 def _select(kind: str, name: str, value: str = "''", detail: str = "''", *, rows: str = "DUAL") -> str:
-    """Return a part of the union. System tables have various collations, which a union cannot mix."""
+    """Return one `SELECT` of the profile's `UNION`, in one collation: those of the system tables cannot be mixed."""
     columns = {"name": name, "value": value, "detail": detail}
     converted = (f"CONVERT({sql} USING utf8mb4) COLLATE utf8mb4_bin AS {column}" for column, sql in columns.items())
     return f"SELECT {literal(kind)} AS kind, {', '.join(converted)} FROM {rows}"  # noqa: S608

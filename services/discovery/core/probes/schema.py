@@ -21,23 +21,26 @@ from services.shared.mysql.privileges import Task, missing_privileges
 
 _BUCKET_COUNT: Final = 64
 _MAX_BATCH_ROWS: Final = 10_000
-"""Half of the rows that a result may have."""
+"""Target number of rows per statement: half of the limit for one result."""
 _BY_VERSION: Final = re.compile(
     r"(?:(?<=int)|(?<=year))\(\d+\)(?!.*zerofill)|(?<=utf8)mb3|DEFAULT_GENERATED ?| /\* mariadb-5\.3 \*/"
 )
-"""What only the version of a server adds to a type, such as a display width."""
+"""Matches the parts of a column type that depend only on the server version, such as the width in `int(11)`."""
 _BY_DUMP: Final = re.compile(
     r"""(?:\b_[a-z0-9]+)?('(?:[^'\\]|\\.)*+'?|"(?:[^"\\]|\\.)*+"?|`[^`]*+`?)"""
     r"|/\*.*?(?:\*/|\Z)|(?:--(?=\s)|\#)[^\n]*|NO_AUTO_CREATE_USER,?|\s+",
     re.DOTALL,
 )
-"""Comments, spaces and the character sets of literals, which depend on the client. The group is quoted text."""
+"""Matches what a dump and restore may change in SQL code: comments, spaces and the character sets of literals.
+
+Group 1 captures quoted text, which is kept.
+"""
 _CONVERSION: Final = re.compile(r"convert\(| using \w+\)")
-"""A server adds these to a stored expression, depending on the character set of the session."""
+"""Matches the `CONVERT(... USING ...)` that a server adds to stored expressions for some session character sets."""
 
 
 class Kind(enum.Enum):
-    """A kind of object. The value is its name for people."""
+    """A kind of schema object. The value is its name in messages."""
 
     DATABASE = "database"
     TABLE = "table"
@@ -71,12 +74,12 @@ class ObjectName(NamedTuple):
 
 
 class Definition(NamedTuple):
-    """Digests of an object, without what a dump and a restore change.
+    """Digests of the definition of a schema object, ignoring what a dump and a restore change.
 
     Attributes:
-        structure: Of what every version describes alike, such as types.
-        code: Of bodies, defaults and other SQL text, which can be compared only within one release series.
-        position: Of a column in its table, from 1; otherwise 0.
+        structure: Digest of what every version describes alike, such as types.
+        code: Digest of bodies, defaults and other SQL text, which can be compared only within one release series.
+        position: Position of a column in its table, from 1; otherwise 0.
     """
 
     structure: str
@@ -86,7 +89,7 @@ class Definition(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class SchemaSummary:
-    """The result of `select_summary`.
+    """The checksums of a server's schema, one per bucket of objects, as read by `select_summary`.
 
     Attributes:
         gtid_set: What the server had executed before the reading.
@@ -107,7 +110,7 @@ class SchemaSummary:
 
 @dataclass(frozen=True, slots=True)
 class SchemaObjects:
-    """The result of `select_objects`: the objects by bucket, and what the server had executed after the reading."""
+    """The schema objects that `select_objects` has read, by bucket, and the executed GTID set afterwards."""
 
     gtid_set: str
     buckets: Mapping[int, Mapping[ObjectName, Definition]]
@@ -142,7 +145,7 @@ class _Source:
 
 
 def _joined(*expressions: str, separator: str = "\\n") -> str:
-    """Return expressions as one text. System tables have various collations, which a statement cannot mix."""
+    """Return SQL that concatenates expressions in one collation: those of the system tables cannot be mixed."""
     texts = (f"IFNULL(CONVERT({sql} USING utf8mb4) COLLATE utf8mb4_bin, 'NULL')" for sql in expressions or ("''",))
     return f"CONCAT_WS('{separator}', {', '.join(texts)})"
 
@@ -246,7 +249,7 @@ def _select_position(dialect: Dialect) -> str:
 
 @lru_cache(maxsize=16)
 def select_summary(dialect: Dialect) -> tuple[str, ...]:
-    """Return the statements whose results `summary_of` takes."""
+    """Return the statements that read the grants, the GTID position and the schema checksums, for `summary_of`."""
 
     def select(source: _Source) -> str:
         name = _joined(source.database, source.name, separator=".")
@@ -260,7 +263,7 @@ def select_summary(dialect: Dialect) -> tuple[str, ...]:
 
 
 def summary_of(dialect: Dialect, grants: Rows, position: Rows, groups: Rows) -> SchemaSummary:
-    """Return a summary; raise `LookupError`, `TypeError` or `ValueError` for rows of another shape."""
+    """Parse the results of `select_summary`; malformed rows raise `LookupError`, `TypeError` or `ValueError`."""
     checksums, row_counts = Counter[int](), Counter[int]()
     for group in groups:
         checksums[int(group["bucket"])] += int(group["crc"])
@@ -272,7 +275,7 @@ def summary_of(dialect: Dialect, grants: Rows, position: Rows, groups: Rows) -> 
 
 
 def select_objects(dialect: Dialect, row_counts: Mapping[int, int]) -> list[str]:
-    """Return the statements for `objects_of`, given the wanted buckets with their expected numbers of rows."""
+    """Return the statements that read the schema objects of some buckets, given each bucket's expected row count."""
 
     def select(source: _Source, buckets: Collection[int]) -> str:
         return (

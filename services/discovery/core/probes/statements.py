@@ -96,16 +96,22 @@ _SELECT_LAST_CONFLICT: Final = (
     " AND DATA LIKE '% SQL for channel %' AND DATA REGEXP 'execut|on query|cannot be converted'"
     f" AND RIGHT(DATA, 6) NOT IN {tuple(f'{number:06}' for number in sorted(NO_CONFLICT_ERRORS))}"
 )
-"""MySQL: when an applier last failed at a transaction. Only its text tells such a line from one of a receiver."""
+"""MySQL: when an applier last failed on a transaction, from the error log.
+
+Only the message text distinguishes an error of the SQL thread from one of the IO thread.
+"""
 _SELECT_STARTS_AFTER_SKIP: Final = (
     "SELECT (SELECT CONCAT(SUM(VARIABLE_VALUE)) FROM information_schema.GLOBAL_STATUS"
     " WHERE VARIABLE_NAME IN ('Com_start_slave', 'Com_start_all_slaves')) AS trace"
     " FROM information_schema.SYSTEM_VARIABLES"
     " WHERE VARIABLE_NAME = 'sql_slave_skip_counter' AND GLOBAL_VALUE_ORIGIN = 'SQL'"
 )
-"""MariaDB counts no skips. It shows only that the counter was ever set, so each later start may have been one."""
+"""MariaDB: counts `START SLAVE` statements, if `sql_slave_skip_counter` was ever set.
+
+MariaDB does not count skipped transactions, so each later start may have skipped one.
+"""
 _SELECT_THREAD_STARTS: Final = "SHOW GLOBAL STATUS LIKE 'Com_start%'"
-"""MariaDB: shows when the statement above has to be repeated. That one needs a temporary table on disk."""
+"""MariaDB: a cheap check for when to repeat `_SELECT_STARTS_AFTER_SKIP`, which needs a temporary table on disk."""
 
 _GRANTS: Final = {
     "dynamic": "SELECT",
@@ -144,7 +150,7 @@ _PERFORMANCE_SCHEMA: Final = frozenset(
 
 
 def select_dynamic(dialect: Dialect) -> str:
-    """Return the statement for values that change continuously or determine verdicts."""
+    """Return the statement that reads the read-only variables and the GTID state, which every probe needs."""
     if dialect.mariadb:
         names = {
             "read_only": "read_only",
@@ -276,7 +282,7 @@ def further_statements(
 
 
 def gap(name: str, number: int, problem: str, user: str, *, mariadb: bool) -> ReadingGap:
-    """Return the gap that a rejected statement leaves, with its remedy."""
+    """Describe a probe statement that the server has rejected, with the `GRANT` that would permit it."""
     return ReadingGap(name, number, problem[:1024], remedy(name, user, mariadb=mariadb))
 
 

@@ -1,10 +1,10 @@
-"""Compares the response to a routine probe with the previous one, as bytes. No I/O, no clock.
+"""Compares the raw response to a routine probe with the previous one, to avoid parsing it. No I/O, no clock.
 
-A response is *unchanged* if its cells are equal, except for those that move on a healthy server, and if these move as
-they should. A column that is not listed here counts as a change. Of a GTID set, only the number of the primary's newest
-transaction may move, so a write on a replica is a change.
+A response is *unchanged* if all its values are equal, except for those that advance normally on a healthy server, such
+as log positions. A difference in any column that is not listed here is a change. In a GTID set, only the number of the
+primary's newest transaction may advance, so a write on a replica is a change.
 
-Unchanged responses are not parsed. At most two are kept: parsed in order, they give the reading that all would give.
+At most two unchanged responses are kept. Parsing them in order gives the same reading as parsing all of them.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _GTID_SETS: Final = frozenset(
     {"executed", "binlog_pos", "replica_pos", "binlog_state", "Retrieved_Gtid_Set", "Gtid_IO_Pos"}
 )
 _CONTACT: Final = ("Read_Source_Log_Pos", "Read_Master_Log_Pos", "heartbeats", "Slave_received_heartbeats")
-"""One of these changes whenever a replica receives anything."""
+"""Columns of which at least one changes whenever a replica receives an event or a heartbeat."""
 _MOVING: Final = _GTID_SETS | {
     *_CONTACT,
     "File", "Position", "age_us", "whole", "idle",
@@ -38,11 +38,11 @@ _MOVING: Final = _GTID_SETS | {
     "Master_last_event_time", "Slave_last_event_time", "Master_Slave_time_diff",
 }  # fmt: skip
 _BY_VALUE: Final = ("status", "commit_waits")
-"""Results that have a row for each counter or session, so that no column can be left out."""
+"""Results with a row per counter or session. They are compared by value, because no column can be ignored."""
 _NO_LAG: Final = (b"0", b"1")
 """Servers report lag in whole seconds, so an up-to-date replica occasionally reports one."""
 _OVERDUE_PERIODS: Final = 1.5
-"""Heartbeat periods without contact that are a change; fewer than make the source suspect."""
+"""After this many heartbeat periods without contact, a response counts as changed, before the source is suspect."""
 _MISSHAPEN: Final = (ResultsBroken, LookupError, ValueError)
 
 
@@ -62,7 +62,10 @@ def origin_of(primary: Instance) -> bytes:
 
 
 def split_newest(gtid_set: bytes, origin: bytes) -> tuple[object, int]:
-    """Return a GTID set without the last number of an origin, and that number; 0 = it has none."""
+    """Split a GTID set into its stable part and the last transaction number of `origin` (0 if there is none).
+
+    For example, `uuid:1-57` with the origin `uuid:` gives the number 57.
+    """
     before, _, after = gtid_set.partition(origin)
     own, _, others = after.partition(b",")
     older = own.rstrip(b"0123456789")
@@ -70,7 +73,7 @@ def split_newest(gtid_set: bytes, origin: bytes) -> tuple[object, int]:
 
 
 class Baseline:
-    """What the responses of a primary, or of a replica with one channel, are compared with until one is a change.
+    """The reference for detecting unchanged probe responses of a primary, or of a replica with one channel.
 
     Attributes:
         newest: The number of the last transaction of `origin` that the server has executed.
@@ -99,7 +102,7 @@ class Baseline:
         """Keep a response if it is unchanged, and return whether it is. After a change, only `take` may be called.
 
         Args:
-            least: What `newest` must have reached. A replica that is stuck, or receives too slowly, reports no lag.
+            least: The transaction number that the server must have reached: a stalled replica may report no lag.
         """
         cells, counters, least = dict(self._cells), self._counters, max(least, self.newest)
         try:
@@ -119,12 +122,12 @@ class Baseline:
         return True
 
     def take(self) -> list[Response]:
-        """Return the kept responses, oldest first, and keep them no longer."""
+        """Remove and return the unparsed responses, oldest first."""
         earlier, last, self._earlier, self._last = self._earlier, self._last, None, None
         return list(filter(None, (None if earlier is last else earlier, last)))
 
     def _has_same_shape(self, results: Mapping[str, LazyRows]) -> bool:
-        """Record the cells that move; return whether all others are as they first were."""
+        """Record the values that may advance, such as positions; return whether all others match the baseline."""
         before, self._rows = self._rows, results
         for name, rows in results.items():
             if rows is before.get(name) or name in _BY_VALUE:

@@ -10,7 +10,7 @@ from services.shared.topology.key import InstanceKey
 
 
 class FirstRound:
-    """Reads cluster by cluster, those with a record first, so that each is protected without waiting for the others.
+    """Orders the first probes by cluster, recorded clusters first, so that each is protected as early as possible.
 
     Attributes:
         unread: The endpoints whose first probe has not ended.
@@ -23,7 +23,7 @@ class FirstRound:
         self._initial: deque[InstanceKey] = deque()
 
     def begin(self) -> None:
-        """Queue the stored instances and the seeds, by the records that are known now."""
+        """Queue the stored instances and the seeds, those of recorded clusters first."""
         topology, published = self._topology, self._topology.published_endpoints
 
         def place(key: InstanceKey) -> tuple[bool, str, InstanceKey]:
@@ -34,7 +34,7 @@ class FirstRound:
         self._initial.extend(sorted(self.unread, key=place))
 
     def put_ahead(self, key: InstanceKey) -> None:
-        """Queue an endpoint of a cluster that is being read."""
+        """Queue an endpoint ahead of the stored instances and seeds, because its cluster is being read."""
         self._reported.append(key)
 
     @property
@@ -46,7 +46,7 @@ class FirstRound:
         return (self._reported or self._initial).popleft()
 
     def has_read(self, cluster_id: str) -> bool:
-        """Return whether the rest of the round is not expected to add a member to a cluster.
+        """Return whether a cluster is complete: no remaining first probe is expected to add a member.
 
         Each member, and each endpoint that one reports, has been probed. Only a record or a healthy primary lists all
         members: any unread seed may be a replica of a dead primary.

@@ -66,7 +66,7 @@ def why_not_in_topology(topology: Topology, probed: Instance) -> str:
 
 
 def _why_denied(topology: Topology, probed: Instance) -> str:
-    """Return why the source of a new replica does not confirm that it replicates; empty = it does, or is not known.
+    """Return a refusal if the claimed source of a new replica is known to send it no binary log; else empty.
 
     Any account that may replicate can register servers at a primary, and a hostile replica can report any number of
     others. Each would take part in the next failover.
@@ -95,7 +95,7 @@ class Forgotten:
         self._until_ns: dict[InstanceKey, int] = {}
 
     def add(self, key: InstanceKey, until_ns: int) -> None:
-        """Forget an endpoint until a boot time."""
+        """Ignore an endpoint until `until_ns`, in nanoseconds of `CLOCK_BOOTTIME`."""
         self._until_ns[key] = until_ns
 
     def remove(self, key: InstanceKey) -> None:
@@ -115,7 +115,7 @@ Network = IPv4Network | IPv6Network
 
 @dataclass(frozen=True, slots=True)
 class IgnoreFilters:
-    """Patterns that match any part of `host:port`, and patterns for account names.
+    """The filters that exclude servers from discovery: patterns for any part of `host:port`, and for accounts.
 
     Attributes:
         allowed: Networks, and patterns for whole host names. Other endpoints that a server reports are ignored;
@@ -147,7 +147,7 @@ class IgnoreFilters:
         return _first(self.replicas, str(key), "ignored by ignore_replicas")
 
     def excludes(self, key: InstanceKey, named_by: Instance) -> bool:
-        """Return whether an operator has excluded an endpoint that an instance reports, and not only not allowed it."""
+        """Return whether an ignore pattern matches a reported endpoint; absence from `allowed` does not count."""
         patterns = (*self.instances, *(() if key in named_by.sources else self.replicas))
         return any(pattern.search(str(key)) for pattern in patterns)
 
@@ -189,13 +189,16 @@ MAX_OF_CLUSTER: Final = 200
 at any number of addresses, and report hundreds more at each."""
 AT_ONCE: Final = 50
 PER_SECOND: Final = 2
-"""How many of them are added immediately, and how many more each second. The first probe of a server takes ten times
-the CPU time of later ones, so many at once would delay the failovers of all clusters."""
+"""How many reported endpoints of a cluster are added immediately, and how many more each second.
+
+The first probe of a server takes ten times the CPU time of later ones, so many at once would delay the failovers of all
+clusters.
+"""
 OnRefused = Callable[[InstanceKey, str], None]
 
 
 class Frontier:
-    """The endpoints at the border of the known topology."""
+    """Tracks the endpoints that were reported or requested, but are not part of the topology yet."""
 
     def __init__(
         self, topology: Topology, filters: IgnoreFilters, seeds: Iterable[InstanceKey], on_refused: OnRefused
@@ -300,7 +303,7 @@ class Frontier:
         self._asked_for.discard(key)
 
     def forget(self, key: InstanceKey, until_ns: int) -> None:
-        """Drop an endpoint, and ignore references to it until a boot time."""
+        """Stop probing an endpoint, and ignore references to it until `until_ns` (`CLOCK_BOOTTIME`)."""
         self._forgotten.add(key, until_ns)
         self.drop(key)
 
@@ -355,7 +358,7 @@ class Frontier:
         return allowed[:room]
 
     def unread(self, instance: Instance, failures: Mapping[InstanceKey, ProbeFailure]) -> tuple[UnreadEndpoint, ...]:
-        """Return the endpoints that an instance names, and at which no instance is known."""
+        """Return the sources, replicas and group members that an instance reports but discovery does not know."""
         unread = []
         for key in self._unknown_neighbours(instance):
             if not self._is_further(key):
@@ -393,9 +396,9 @@ class Frontier:
         return f"a replica of {named_by.key} that no operator has accepted: `primacy discover {key}` adds it"
 
     def _is_anchored(self, instance: Instance) -> bool:
-        """Return whether the endpoints that an instance reports are added.
+        """Return whether discovery follows the endpoints that an instance reports.
 
-        They are not if the instance itself is only known from a report, and does not replicate with any known instance.
+        They are ignored if the instance is itself known only from a report, and replicates with no known instance.
         """
         endpoints = {instance.key, *instance.other_endpoints}
         asked_for = not (endpoints.isdisjoint(self._seeds) and endpoints.isdisjoint(self._known_first))
@@ -405,7 +408,7 @@ class Frontier:
         return bool(self._topology.replicas(instance.key))  # It is in another cluster while its group is not known.
 
     def _refuse(self, key: InstanceKey, reason: str) -> bool:
-        """Record that an endpoint is ignored, if there is a reason; return whether there is."""
+        """Record an endpoint as ignored unless `reason` is empty; return whether the endpoint is ignored."""
         if reason and key not in self._refused and len(self._refused) < MAX_REFUSED:
             self._refused[key] = reason
             self._on_refused(key, reason)

@@ -40,10 +40,13 @@ _LATE_SHARE: Final = 0.1
 _FASTER, _SLOWER = 0.2, 0.5
 """How much the intervals shrink or grow during one round of probes that are all on time or all late."""
 _AT_EASE: Final = 2.0
-"""The same after a tenth of a round in which every probe was on time: the overload, such as the loss of a data centre,
-is then over. With `_FASTER` alone, readings stayed old for a minute."""
+"""Replaces `_FASTER` once every probe has been on time for a tenth of a round.
+
+The overload, such as after the loss of a data centre, is then over. With `_FASTER` alone, readings stayed old for a
+minute.
+"""
 _MANY: Final = 1000
-"""A fleet of at least this size needs longer than an interval to start."""
+"""In a fleet larger than this, the first round of probes takes longer than one poll interval."""
 MAX_PRIMARIES_PER_S: Final = 300
 """Maximum number of routine probes of healthy primaries per second; with more primaries, their interval grows. A killed
 primary is detected by its closed connections, so this delays only the detection of one that hangs."""
@@ -51,11 +54,13 @@ MAX_AWAITED_PER_S: Final = 50
 """Members that do not respond are probed without backoff, because one that starts writable is a second writer until it
 is read. They share this number of probes per second; with more of them, their interval grows up to the backoff."""
 _BATCH, _EARLY_NS, _BATCHED_FLEET = 32, 60_000_000, 200
-"""In a fleet of at least this size, a smaller batch of probes is filled with those that are due within this time.
-Probes cost less together than after a wake-up each. None starts later because of this."""
+"""From `_BATCHED_FLEET` instances on, a batch is filled up to `_BATCH` with probes that are due within `_EARLY_NS`.
+
+Batched probes cost less than one wake-up each. Batching never delays a probe.
+"""
 _DEFAULT_FAILURE_TIMEOUT: Final = Policy().failure_timeout
 _FEW: Final = 50
-"""Minimum fleet size for this calculation, because a single late probe would weigh too much in a smaller fleet."""
+"""Lower bound of the fleet size when `stretch` is adjusted: one late probe would weigh too much in a small fleet."""
 
 
 _Heap = list[tuple[int, InstanceKey]]
@@ -146,11 +151,11 @@ class Schedule:
 
         Args:
             now_ns: When the probe ended.
-            answered: Whether it succeeded.
+            answered: Whether the probe succeeded.
             chance: A uniform random number in 0..1, for the jitter.
-            primary: Whether it accepted writes when it was last read.
-            awaited: Whether it is a member of a cluster, and has not responded.
-            failure_timeout: That of a primary, by its policy.
+            primary: Whether the instance accepted writes when it was last read.
+            awaited: Whether the instance is a member of a cluster, and has not responded.
+            failure_timeout: For a primary, the failure timeout of its policy.
         """
         failures = 0 if answered else self._failures.get(key, 0) + 1
         self._failures[key] = failures
@@ -168,7 +173,10 @@ class Schedule:
         self.at(key, now_ns + self._pause_ns[key])
 
     def _primary_poll_ns(self, failure_timeout: timedelta | None) -> float:
-        """Return the interval for a primary. It adds to the failure timeout, so it shrinks in proportion to that."""
+        """Return the probe interval of a primary, which adds to the time needed to detect a failure.
+
+        A failure timeout below the default shortens it in proportion: half the timeout gives half the interval.
+        """
         share = 1.0 if failure_timeout is None else min(failure_timeout / _DEFAULT_FAILURE_TIMEOUT, 1.0)
         return self._pace.primary_poll_ns * share
 
@@ -226,7 +234,7 @@ class Pool(enum.IntEnum):
     """The pools of probes, the most important first."""
 
     BURST = 0
-    """Probes of a burst, on which a verdict depends."""
+    """The rapid probes that confirm or refute a suspected failure."""
     PRIMARY = 1
     """Routine probes of primaries, even if the last probe failed."""
     ROUTINE = 2

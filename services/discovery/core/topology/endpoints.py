@@ -41,7 +41,7 @@ def is_same_server(known: Instance, probed: Instance) -> bool | None:
 
 
 def _facts(instance: Instance) -> tuple[object, ...]:
-    """Return the values that a process always reports unchanged."""
+    """Return the values that are constant for one mysqld process: host name, port, server ID and flavor."""
     port = instance.settings.port if instance.settings is not None else None
     return instance.hostname, port, instance.server_id, instance.flavor
 
@@ -111,11 +111,12 @@ class Endpoints:
         self._answering.discard(endpoint)
 
     def _is_known_instance(self, key: InstanceKey, probed: Instance) -> bool:
-        """Return whether the server at an endpoint is the known instance with the same identity.
+        """Return whether `probed` is the known instance `key`, reached at another endpoint.
 
-        If the process may have ended, this is uncertain. Then the result is true if the endpoint led to the instance
-        before, from here or, on MariaDB, from a replica. On MySQL it is also true if the instance no longer responds,
-        because it may have moved. A copy of its data directory looks the same until the next probe.
+        The readings cannot prove this if mysqld may have restarted between them. The result is then true if the
+        endpoint led to the instance before, from this node or, on MariaDB, from a replica. On MySQL it is also true if
+        the instance no longer responds, because it may have moved. A copy of its data directory looks the same until
+        the next probe.
         """
         known = self._instances[key]
         same = is_same_server(known, probed)
@@ -129,7 +130,7 @@ class Endpoints:
         return any(channel.source == key and channel.endpoint == probed.key for channel in channels)
 
     def server_at(self, probed: Instance) -> InstanceKey | None:
-        """Return the instance with another main endpoint whose server has responded; None = there is none."""
+        """Return the main endpoint of the probed server, if it is already known under another endpoint; else None."""
         named = self._named.get(identity_of(probed) or (), set()) - {probed.key}
         return next((key for key in sorted(named) if self._is_known_instance(key, probed)), None)
 
@@ -216,7 +217,7 @@ class Endpoints:
         return with_sources(replica, self, self._listing(replica) if replica.flavor is Flavor.MARIADB else ())
 
     def _listing(self, replica: Instance) -> Collection[Instance]:
-        """Return the instances that list a replica with its server id and an endpoint of it, if a source is unread."""
+        """Return the instances that list a replica by server ID and endpoint; empty if all its sources were read."""
         if all(self.uuid_of(self.known_as(channel.endpoint)) for channel in replica.channels):
             return ()
         known = self.at(replica.key) or replica

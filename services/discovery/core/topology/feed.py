@@ -163,7 +163,7 @@ class Gathered:
         return len(self._changed) + len(self._renewed)
 
     def take(self, cluster_ids: Collection[str]) -> Delta:
-        """Return the changes of some clusters, and all removals; only the rest stays."""
+        """Remove and return the changes of these clusters, together with all removals."""
         changed = {key: server for key, server in self._changed.items() if server.cluster_id in cluster_ids}
         renewed = {key: server for key, server in self._renewed.items() if server.cluster_id in cluster_ids}
         clusters = {
@@ -188,14 +188,14 @@ class Gathered:
 
 
 class ShownPart:
-    """The clusters that clients have while the first round runs: those that were read completely."""
+    """The part of the topology that clients see during the first round of probes: the completely read clusters."""
 
     def __init__(self) -> None:
         self.cluster_ids: set[str] = set()
         self.keys: set[InstanceKey] = set()
 
     def add(self, cluster: Cluster, members: Iterable[Instance]) -> Delta:
-        """Show a cluster; return what clients lack of it."""
+        """Make a cluster visible to clients; return the cluster and members that they have not received yet."""
         new = {member.key: member for member in members if member.key not in self.keys}
         clusters = {} if cluster.cluster_id in self.cluster_ids else {cluster.cluster_id: cluster}
         self.keys.update(new)
@@ -203,7 +203,7 @@ class ShownPart:
         return Delta(new, changed_clusters=clusters)
 
     def of(self, delta: Delta) -> Delta:
-        """Return the part of a change for clients. An instance that moves to a cluster that they lack is removed."""
+        """Return the visible part of a change. An instance that moves to a hidden cluster is reported as removed."""
         left = (key for key, instance in delta.changed.items() if instance.cluster_id not in self.cluster_ids)
         removed, ended = delta.removed.union(left) & self.keys, delta.removed_clusters & self.cluster_ids
         self.keys -= removed

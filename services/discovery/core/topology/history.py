@@ -119,7 +119,10 @@ class Chronicle:
         return events
 
     def _has_room(self, key: InstanceKey, count: int, now: datetime) -> bool:
-        """Return whether events of an instance are kept: a hostile server can change its state in each probe."""
+        """Count new events of an instance, and return whether they are within its rate limit.
+
+        A hostile server could otherwise fill the history by changing its state in each probe.
+        """
         since, before = self._counted.get(key, (now, 0))
         if now - since >= _PERIOD:
             since, before = now, 0

@@ -18,11 +18,11 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
 _UNCONFIRMED: Final = frozenset({"replicas", "dump_threads"})
-"""Statements without which a source does not know its replicas."""
+"""The probe statements that list replicas. If one fails, the source cannot confirm or deny a replica."""
 
 
 def why_foreign(topology: Topology, probed: Instance) -> str:
-    """Return why the claims of a server about its place are refused; empty = they are accepted, or have not changed.
+    """Return why the identity, source or group that a server reports is rejected; empty if accepted or unchanged.
 
     Args:
         topology: The known topology, without this reading.
@@ -82,7 +82,7 @@ def _why_not_this_server(
     keys: Iterable[InstanceKey | None],
     named_by: Collection[Instance],
 ) -> str:
-    """Return why a server is not the known one that has the same identity; empty = it may be, or no other has it."""
+    """Return a refusal if a server claims, without confirmation, the identity of a server in another cluster."""
     own = (probed.key, topology.endpoints.known_as(probed.key))
     twins = (topology.instances.get(key) for key in keys if key is not None and key not in own)
     for twin in twins:
@@ -109,9 +109,10 @@ def _why_no_replica(
 
 
 def _why_importer(topology: Topology, probed: Instance) -> str:
-    """Return why a new server is no replica of its source, but an importing member of another cluster that has moved.
+    """Return a refusal if a new MariaDB replica seems to be a member of another cluster at a new address.
 
-    The identity of a MariaDB server includes its address. Two replicas of one source cannot share a server ID.
+    The identity of a MariaDB server includes its address, so a moved server looks new. It is recognized by having the
+    server ID and the upstream (external source) of that member: two replicas of one source cannot share a server ID.
     """
     if probed.flavor is not Flavor.MARIADB or topology.endpoints.server_at(probed) is not None:
         return ""
@@ -136,7 +137,7 @@ def _why_no_member(topology: Topology, probed: Instance, homes: Collection[str])
 
 
 def _confirms(source: Instance, replica: Instance) -> bool:
-    """Return whether a source sends its binary log to a replica, or does not know its replicas."""
+    """Return whether a source sends its binary log to a replica; also true if its replicas could not be listed."""
     if any(gap.what in _UNCONFIRMED for gap in source.reading.gaps):
         return True
     reports = [report for report in source.replica_reports if not report.idle]

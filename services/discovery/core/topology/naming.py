@@ -29,7 +29,7 @@ class NameMethod(enum.Enum):
     CNAME = "cname"
     """The canonical name from DNS."""
     IP = "ip"
-    """Its lowest IPv4 address, or else its lowest IPv6 address."""
+    """The lowest IPv4 address of the host, or else its lowest IPv6 address."""
 
 
 @dataclass(frozen=True, slots=True)

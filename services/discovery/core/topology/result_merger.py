@@ -113,7 +113,7 @@ class ResultMerger:
         return changes.delta()
 
     def _take_further(self, home: InstanceKey, result: ProbeResult, probed: Instance) -> Delta:
-        """Apply the reading of an instance from an additional endpoint if its main endpoint does not respond."""
+        """Register an additional endpoint of an instance; use its reading only if the main endpoint fails."""
         changes, now = Gathered(), result.finish_time
         left = self._endpoints.known_as(result.key)
         readers = [replica.key for replica in self._topology.replicas(left)]
@@ -154,7 +154,7 @@ class ResultMerger:
         return changes.delta()
 
     def _forget_unread(self, sources: Iterable[InstanceKey], now: datetime) -> Delta:
-        """Remove those of some former sources that were never read and have no replicas."""
+        """Remove each of these former sources that was never read and has no replicas left."""
         changes = Gathered()
         for source in sources:
             left = self._topology.instances.get(source)

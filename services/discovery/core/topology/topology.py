@@ -150,7 +150,7 @@ class Topology:
         return self._aged((key,))
 
     def apply_kept(self, result: ProbeResult) -> Delta:
-        """Apply a result that was parsed some time after `note_unchanged`; it may have expired since."""
+        """Apply a probe result whose parsing was deferred by `note_unchanged`; an expired reading stays expired."""
         delta = self._apply(result)
         if result.key not in self._expired or isinstance(result.outcome, ProbeFailure):
             return delta
@@ -197,10 +197,10 @@ class Topology:
         return self._publish((key,), now)
 
     def _is_primary(self, instance: Instance) -> bool:
-        """Return whether an instance is a primary, so that the loss of its transactions is a setback.
+        """Return whether an instance counts as a primary for the detection of lost transactions.
 
-        A lone server without a role may be about to get a copy instead. While the recorded primary has a source, the
-        record may be behind a switchover, so a member that writes without a source counts too.
+        A standalone server without a role does not: its data may be about to be replaced by a copy. While the recorded
+        primary has a source, the record may lag behind a switchover, so a writable member without a source counts too.
         """
         cluster = self.clusters.get(instance.cluster_id)
         if cluster is None or instance.role is Role.PRIMARY:
@@ -210,7 +210,10 @@ class Topology:
         return cluster.instance_count > 1 and cluster.primary == instance.key
 
     def _as_recent(self, instance: Instance) -> Instance:
-        """Return an instance as if its reading were not outdated, if it is steady."""
+        """Return a steady instance with its outdated reading marked as current; any other instance unchanged.
+
+        The reading also stays outdated if `channels_left_over` of another instance may depend on it.
+        """
         if not (instance.reading.outdated and instance.steady):
             return instance
         return instance if self._left_over.depend_on(instance) else with_age(instance, outdated=False)
@@ -253,7 +256,7 @@ class Topology:
         return self._publish((key,), now) if self._writes[key] != before else Delta()
 
     def note_unread(self, key: InstanceKey, endpoints: tuple[UnreadEndpoint, ...], now: datetime) -> Delta:
-        """Record the endpoints that a known instance names, and at which no instance is known."""
+        """Record the sources, replicas and group members that an instance reports but discovery does not know."""
         self._unread[key] = endpoints
         return self._publish((key,), now)
 
@@ -264,13 +267,13 @@ class Topology:
         ).verify_ignore_tables
 
     def note_shortfalls(self, shortfalls: Mapping[InstanceKey, tuple[Shortfall, ...]], now: datetime) -> Delta:
-        """Record what a comparison of known instances has found."""
+        """Record the mismatches in accounts, settings and schema that were found for known instances."""
         changed = {key: found for key, found in shortfalls.items() if found != self._compared(self.instances[key])}
         self._shortfalls.update(changed)
         return self._publish(changed, now)
 
     def _compared(self, published: Instance) -> tuple[Shortfall, ...]:
-        """Return the result of the last comparison, which may be from before the start of this process."""
+        """Return the last mismatches found for an instance, which may be from before discovery restarted."""
         stored = tuple(shortfall for shortfall in published.shortfalls if shortfall.lack is not Lack.STANDSTILL)
         return self._shortfalls.get(published.key, stored)
 
@@ -370,7 +373,7 @@ class Topology:
         return replace(self._publish(affected, now, touched={*left, *placed}), removed=frozenset({key}))
 
     def set_directory(self, entries: Iterable[DirectoryEntry], now: datetime) -> Delta:
-        """Apply new or changed records of clusters; an instance with another role is a changed one."""
+        """Apply new or changed cluster records. An instance whose role has changed is included in the delta."""
         entries = tuple(entries)
         affected = self._membership.take_entries(entries)
         affected |= self._annotations.take_drains(entries) & self.instances.keys()
@@ -390,7 +393,7 @@ class Topology:
         return self._publish((key,), now)
 
     def apply_registry(self, registry: Registry, now: datetime) -> Delta:
-        """Apply the registry entries; only their instances are derived again, because each failover changes some."""
+        """Apply a new registry. Only affected instances are recomputed, because each failover changes the registry."""
         before, self._annotations.registry = self._annotations.registry, registry
         self._next_registry_change = registry.next_change(now)
         # If no item has changed, a downtime began or ended.
@@ -426,7 +429,7 @@ class Topology:
         return recorded(self.instances[key].server_uuid) or recorded(elsewhere.server_uuid)
 
     def renew(self, key: InstanceKey, now: datetime) -> Delta:
-        """Derive an instance again after a change that no server reports."""
+        """Recompute the derived fields of an instance after a change that no probe shows, such as a new endpoint."""
         return self._publish((key,), now) if key in self.instances else Delta()
 
     def point(self, replica: Instance, now: datetime) -> Delta:
@@ -570,7 +573,7 @@ class Topology:
         reading: Reading | None = None,
         touched: Iterable[str] = (),
     ) -> Delta:
-        """Derive instances and their clusters; return the differences from the published state.
+        """Recompute the derived fields of instances and their clusters; publish them, and return the changes.
 
         Args:
             raw: The one instance with a new reading, without derived values; the others are unchanged.
