@@ -387,7 +387,7 @@ class Seen(NamedTuple):
 
     Attributes:
         instance: The server; for a result about a whole cluster, the server to examine first.
-        advice: Only work by hand. Recovery advises what primacy can do, because it can rehearse that.
+        advice: Only work by hand. Recovery advises what primacy can do, because it can check that by a dry run.
     """
 
     instance: InstanceKey

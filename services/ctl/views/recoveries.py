@@ -48,7 +48,7 @@ _AUTOMATIC: Final = "automatic"
 _NEVER_FLAPPING: Final = frozenset(
     (pb.RECOVERY_KIND_SWITCHOVER, pb.RECOVERY_KIND_REJOIN, pb.RECOVERY_KIND_REBUILD, pb.RECOVERY_KIND_FORCED_FAILOVER)
 )
-"""Kinds that do not begin a hold."""
+"""Kinds that do not begin a failover cooldown."""
 
 
 def recoveries_lines(recoveries: Sequence[pb.Recovery]) -> list[Line]:

@@ -161,7 +161,7 @@ LET_ACT: Final = "primacy policy set SCOPE --mode act --reason WHY"
 
 
 def standing_lines(standing: policy_pb2.GetPolicyResponse) -> list[Line]:
-    """Return each part of the policy, then the global switch and the brake on automatic recoveries."""
+    """Return each part of the policy, then the global switch and the circuit breaker on automatic recoveries."""
     values = values_of(standing.effective)
     rows = [(strong(option_name(name)), value_text(values.get(name)), _source(standing, name)) for name in FIELDS]
     return [*columns(rows), _switch(standing), _circuit_breaker(standing.brake)]

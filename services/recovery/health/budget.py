@@ -1,4 +1,4 @@
-"""Limits the time of rehearsals, which take milliseconds each."""
+"""Limits the time of dry runs, which take milliseconds each."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 from services.shared.runtime.clock import monotonic_s
 
 SHARE: Final = 0.05
-"""The share of the passing time by which a budget grows."""
+"""The share of the elapsed time by which a budget grows."""
 BURST_S: Final = 0.5
 """The most that can be saved up; a new budget has this much."""
 

@@ -186,7 +186,7 @@ def group_conditions(
 
     Args:
         leader: The current leader, which is newer than the status in the view; empty: there is none.
-        paused_until: The end of the pause by the brake; None: there is no pause.
+        paused_until: Until when the circuit breaker is tripped; None: it is not.
     """
     no_quorum = _quorum_problem(view, leader)
     problems = [

@@ -1,8 +1,8 @@
 """Keeps the verdict on health up to date; the rules are in the other modules of this package.
 
 A cluster is assessed when its evidence changes, and at its deadline, because gates open and alarms begin without an
-event. New positions are no evidence. A rehearsal takes milliseconds, so rehearsals have a budget of CPU time and pause
-for failovers and first publications. A cluster that waits for its rehearsal is not ready. Rehearsals for advice have a
+event. New positions are no evidence. A dry run takes milliseconds, so dry runs have a budget of CPU time and pause
+for failovers and first publications. A cluster that waits for its dry run is not ready. Dry runs for advice have a
 budget of their own, for the time in which they block the event loop.
 """
 
@@ -85,14 +85,14 @@ log = logging.getLogger(__name__)
 
 _TICK_S: Final = 0.5
 _LATE_S: Final = 0.05
-"""If a pause ends later than this, the rehearsals of a fleet of more than a few clusters wait for the next one."""
+"""If a pause ends later than this, the dry runs of a fleet of more than a few clusters wait for the next one."""
 _TURNS_PER_TICK: Final = 8
 _SLICE_S: Final = 0.003
 """Time after which other tasks may run."""
 _LONG_PAUSE_S: Final = 0.03
 """The least pause after a slice while more urgent work is running. On a starved node, a slice takes much longer."""
 _DRY_RUN_INTERVAL_S, _DRY_RUN_INTERVAL_S_PER_SERVER = 5.0, 0.18
-"""Least interval of rehearsals while only positions change: in a small fleet, and in a large one."""
+"""Least interval of dry runs while only positions change: in a small fleet, and in a large one."""
 _MAX_UNREAD: Final = 120
 _NO_DRY_RUN: Final = Advice.of(WaitUntil("primacy has checked its advice in a dry run"))
 
@@ -103,7 +103,7 @@ class _Interval(float, enum.Enum):
     CHANGING = 0.0
     """Until the next tick: an alarm is about to begin, or the story counts seconds or steps."""
     TROUBLED = 5.0
-    """A hold may end, or a drain become overdue."""
+    """A failover cooldown may end, or a drain become overdue."""
     HEALTHY = 50.0
     """The history of the lag needs a sample in each minute."""
 
@@ -150,7 +150,7 @@ class HealthMonitor:
 
     Attributes:
         clusters: By ID. They change together with `fleet`, and with the message to watchers.
-        assessment_count, dry_run_count: How often a cluster was assessed, and its failover rehearsed.
+        assessment_count, dry_run_count: How often a cluster was assessed, and had a failover dry run.
     """
 
     def __init__(
@@ -183,9 +183,9 @@ class HealthMonitor:
         """Those of `_blocked` that have a recovery or need a decision, and are not about to be handled."""
         self._waits: Mapping[str, Sequence[Wait]] = {}
         self._unadvised: dict[str, None] = {}
-        """Clusters whose advice was not rehearsed, because a failover was running or the budget was spent."""
+        """Clusters whose advice had no dry run, because a failover was running or the budget was spent."""
         self._rejoining: dict[str, tuple[object, Sequence[InstanceKey]]] = {}
-        """The servers whose rejoin has passed its last rehearsal, with the version of their cluster."""
+        """The servers whose rejoin has passed its last dry run, with the version of their cluster."""
         self._agents: Mapping[str, Reports] = {}
         self._routes: Mapping[str, Sequence[RouterReport]] = {}
         self._assessed: dict[str, _Assessed] = {}
@@ -193,7 +193,7 @@ class HealthMonitor:
         self._dry_runs: dict[str, _CachedDryRun] = {}
         self._lags = defaultdict[str, LagHistory](LagHistory)
         self._waiting: dict[str, None] = {}
-        """Clusters that wait for a rehearsal, longest first."""
+        """Clusters that wait for a dry run, longest first."""
         self._dry_run_budget, self._advice_budget = Budget(thread_cpu_s), Budget(monotonic_s)
 
     async def run(self) -> NoReturn:
@@ -228,7 +228,7 @@ class HealthMonitor:
     async def advise(self, problems: Sequence[tuple[str, Problem]]) -> list[Advice]:
         """Return the advice for problems, each with the ID of its cluster; empty = that of its server.
 
-        While nothing can be rehearsed, the advice is the work by hand that analysis knows of, or else to wait.
+        While no dry run is possible, the advice is the work by hand that analysis knows of, or else to wait.
         """
         advice = []
         for named, problem in problems:
@@ -473,7 +473,7 @@ class HealthMonitor:
     def _with_advice(
         self, cluster_id: str, conditions: list[Condition], earlier: Sequence[Condition], budget: Budget | None
     ) -> list[Condition]:
-        """Return the conditions of analysis with what primacy can do; without a rehearsal, they keep their advice."""
+        """Return the conditions of analysis with what primacy can do; without a dry run, they keep their advice."""
         if not any(cause.instance for cause in causes_of(conditions)):
             return conditions
         conditions = deepcopy(conditions)
@@ -515,9 +515,9 @@ class HealthMonitor:
     def _rehearsal(
         self, cluster_id: str, primary: Instance, policy: Policy, topology: TopologySnapshot
     ) -> _CachedDryRun | None:
-        """Return a valid rehearsal, a new one if the budget allows.
+        """Return a valid dry run, a new one if the budget allows.
 
-        A refusal stands until the next rehearsal, unless it is about another policy or other servers.
+        A refusal stands until the next dry run, unless it is about another policy or other servers.
         """
         version, now_s = self._state.shape_version_of(cluster_id), monotonic_s()
         interval_s = max(_DRY_RUN_INTERVAL_S, len(topology.instances) * _DRY_RUN_INTERVAL_S_PER_SERVER)

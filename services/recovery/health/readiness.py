@@ -78,7 +78,7 @@ _REASONS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class WorstCases:
-    """The part of a rehearsal that assumes the worst, and therefore does not depend on the present positions.
+    """The part of a dry run that assumes the worst, and therefore does not depend on the present positions.
 
     Attributes:
         inputs: What it depends on and can change while the version of the cluster stays the same.
@@ -92,7 +92,7 @@ class WorstCases:
 
 @dataclass(frozen=True, slots=True)
 class DryRun:
-    """The result of a rehearsal.
+    """The result of a dry run.
 
     Attributes:
         plan: The failover after a crash; None: no replica would be promoted.
@@ -108,7 +108,7 @@ def dry_run_failover(situation: Situation, side_effects: SideEffects, earlier: D
     """Run the automatic failover of a primary against a model of the servers, and examine its worst cases.
 
     Args:
-        earlier: The last rehearsal, if only times and positions have changed since.
+        earlier: The last dry run, if only times and positions have changed since.
     """
     # A real failover reads the servers again, so the age of readings must not count here; `Monitored` reports it.
     renewed = [with_age(server, outdated=False) for server in situation.servers if server.reading.outdated]

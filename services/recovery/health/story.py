@@ -89,7 +89,7 @@ class ClusterFacts:
         policy: That of its primary, which may differ from that of the cluster.
         history: Its recoveries in the journal, oldest first.
         blocked: The recoveries that writes or a failover depend on, and that wait for an operator or a gate.
-        rejoining: The servers that are down, and whose rejoin has passed its rehearsal.
+        rejoining: The servers that are down, and whose rejoin has passed its dry run.
         has_replication_account: The settings of this node have one.
         findings: Those of analysis, by server.
     """
@@ -184,7 +184,7 @@ class _Present(NamedTuple):
 
 
 def story_of(health: pb.ClusterHealth, facts: ClusterFacts) -> pb.Story:
-    """Return the story of a cluster, given its six conditions and its rehearsal."""
+    """Return the story of a cluster, given its six conditions and its dry run."""
     causes = causes_of(health.conditions)
     present = _with_closure(_without_writes(health, causes, facts) or _with_writes(health, causes, facts), facts)
     why = dict.fromkeys(sentence for problem in present.why for sentence in problem.sentences)
@@ -265,7 +265,7 @@ def _without_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts
     why = [leading, *([_Problem([_down_sentence(down, facts)])] if down else ())]
     if facts.running and (facts.running.kind.concerns_replicas or str(facts.running.failed) == health.primary):
         return _Present(writes, now, [*why, *running], running)
-    # Only the leader plans a recovery, so another node has only its rehearsal to explain why none starts.
+    # Only the leader plans a recovery, so another node has only its dry run to explain why none starts.
     needs_failover = facts.down(health.primary) is not None
     refusals = [_evidence(other) for other in causes if needs_failover and other.reason in _PREVENT_FAILOVER]
     expired = [] if needs_failover else _expired_certificate(health.primary, causes, facts)
@@ -446,13 +446,13 @@ def _will_rejoin(endpoint: str, facts: ClusterFacts) -> bool:
 
 
 def _would_be_cloned(endpoint: str, facts: ClusterFacts) -> bool:
-    """Return whether a rebuild can be promised, too. A hook cannot be rehearsed, and its restart ends the fence."""
+    """Return whether a rebuild can be promised, too. A hook has no dry run, and its restart ends the fence."""
     server = facts.down(endpoint)
     return facts.policy.rebuild_automatically and server is not None and is_cloned(dialect_of(server), facts.policy)
 
 
 def _of_hold(cause: Condition, facts: ClusterFacts) -> _Problem:
-    """Return the hold after a failover. It needs an operator only if it is all that remains, and does not end soon."""
+    """Return the failover cooldown. It needs an operator only if it is all that remains, and does not end soon."""
     ended = [(facts.now - recovery.end_time, recovery) for recovery in facts.history if recovery.end_time]
     healable = healable_promotions(ended, facts.history, facts.policy.block_period)
     is_whole = all(

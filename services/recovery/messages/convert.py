@@ -289,7 +289,7 @@ def _source(stored: registry_pb2.Policy) -> policy_pb2.PolicySource:
 
 
 def standing_to_proto(standing: EffectiveState) -> policy_pb2.GetPolicyResponse:
-    """Return the effective policy of a scope as message, with the global switch and the brake."""
+    """Return the effective policy of a scope as message, with the global switch and the circuit breaker."""
     switch, brake = standing.switch, standing.brake
     return policy_pb2.GetPolicyResponse(
         effective=policy_to_proto(standing.policy),

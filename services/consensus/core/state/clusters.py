@@ -204,7 +204,7 @@ class ClusterRecords:
         return self._store(index, replace(self._records[cluster_id], drain=drain))
 
     def set_closure(self, index: int, cluster_id: str, closure: Closure | None) -> tuple[Change, ...]:
-        """Close the writes of a cluster that has members, or open them with None; its primary is then owed them."""
+        """Freeze writes in a cluster that has members; None ends the freeze, so its primary must be made writable."""
         record = self.get(cluster_id)
         members = tuple(
             replace(member, owes_writes=closure is None) if member.role is Role.PRIMARY else member

@@ -121,7 +121,7 @@ def allowed(known: DecisionInput, server: InstanceKey, advice: Advice) -> Advice
 
 
 def gate_before(known: DecisionInput, kind: RecoveryKind, server: InstanceKey) -> Advice:
-    """Return how to open the first lasting gate of an automatic procedure; none if all are open."""
+    """Return how to open the first permanent gate of an automatic procedure; none if all are open."""
     context = known.gate_context(finding := known.action(Row.OTHER_FINDING, kind, server, "").finding)
     if context.registry.recoveries_off is not None:
         return Advice.of(advised.enable_recoveries())

@@ -1,6 +1,6 @@
 """What the promotion of a replica would lead to. Pure.
 
-`outcome` answers that for the choice of a new primary, for a switchover and for the rehearsal. Durability uses the same
+`outcome` answers that for the choice of a new primary, for a switchover and for the dry run. Durability uses the same
 rules to decide which replicas acknowledge. See `docs/concepts/choice.md`.
 
 Replicas are compared by the transactions that they have *received*: as GTID sets, or by file and offset if they do not
@@ -499,8 +499,8 @@ def why_no_acknowledger(replica: Instance, primary: Instance, siblings: Iterable
     """Return why a server should not acknowledge commits as a direct replica of a primary; empty if it should.
 
     It acknowledges only if a failover could use a transaction that no other server has: by promoting it, or with it as
-    the donor. Only its configuration counts. A passing state such as lag must not stop the commits of the primary;
-    the rehearsal reports it instead.
+    the donor. Only its configuration counts. A transient state such as lag must not stop the commits of the primary;
+    the dry run reports it instead.
     """
     policy = cluster.policy
     if policy.durability is Durability.ASYNC:

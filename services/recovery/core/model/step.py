@@ -194,7 +194,7 @@ class RecoveryKind(enum.Enum):
 
     @property
     def counts_as_promotion(self) -> bool:
-        """Whether it counts for anti-flapping and the brake: only the replacement of a dead primary does."""
+        """Whether it counts for the cooldown and the circuit breaker: only replacing a dead primary does."""
         return self in (RecoveryKind.DEAD_PRIMARY, RecoveryKind.DEAD_CO_PRIMARY)
 
     @property

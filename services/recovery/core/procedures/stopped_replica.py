@@ -1,4 +1,4 @@
-"""Starts the replication of a replica that has stopped for a passing reason; see `cluster/stops.py`. Pure."""
+"""Starts the replication of a replica that has stopped for a transient reason; see `cluster/stops.py`. Pure."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ class Inventory:
     """The tables of applications on a server.
 
     Attributes:
-        has_rows: Only for the tables that have lasting rows of their own, and could be read.
+        has_rows: Only for the tables that have persistent rows of their own, and could be read.
         before, after: The server, read before and after its tables.
     """
 

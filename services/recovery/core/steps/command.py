@@ -126,7 +126,7 @@ class Command:
     promotes: ClassVar[bool] = False
     """Whether it makes a new primary, after which nothing is rolled back."""
     probes: ClassVar[bool] = False
-    """Whether it also finds out if its server responds. One that does not is unreadable, and is owed no statements."""
+    """Whether the step also probes its server. An unreachable one counts as unreadable, with no pending statements."""
     shows_progress: ClassVar[bool] = False
     """Whether it may take long, so that the journal shows how far it is."""
     is_dispensable: ClassVar[bool] = False
