@@ -228,7 +228,11 @@ def _completes_promotion(cluster: Cluster, recovery: Recovery) -> bool:
     return successor.origin is Origin.PRIMACY and successor.admits(Account.APPLICATION)
 
 
+def is_unrequested(recovery: Recovery) -> bool:
+    """Return whether no person has asked for a recovery, or has promoted its successor by hand."""
+    return recovery.started_by == AUTOMATIC and recovery.requested_successor is None
+
+
 def is_automatic_failover(recovery: Recovery) -> bool:
     """Return whether a recovery replaces a failed primary by itself; the adoption of a promoted server does not."""
-    is_unasked = recovery.started_by == AUTOMATIC and recovery.requested_successor is None
-    return is_unasked and recovery.kind is RecoveryKind.DEAD_PRIMARY
+    return is_unrequested(recovery) and recovery.kind is RecoveryKind.DEAD_PRIMARY

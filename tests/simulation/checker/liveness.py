@@ -20,7 +20,7 @@ from typing import Final
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from tests.faults.claims import Violation
-from tests.simulation.checker.gates import is_automatic_failover, retry_pause_s
+from tests.simulation.checker.gates import is_automatic_failover, is_unrequested, retry_pause_s
 from tests.simulation.checker.limits import Obstacle
 from tests.simulation.checker.orders import Policy
 from tests.simulation.checker.tally import Check
@@ -110,7 +110,7 @@ class Liveness:
         since_s = self._truth.world.now_s - max(policy.block_period for policy in orders.policies).total_seconds()
         counted = [failover for failover in self._failovers if not orders.is_acknowledged(*failover)]
         return len(counted) >= min(orders.brakes) or any(
-            end_s > since_s and is_automatic_failover(recovery)
+            end_s > since_s and is_unrequested(recovery)
             if recovery.state.succeeded
             else recovery.state is RecoveryState.CANCELLED and orders.cancelled_s
             for recovery, end_s in counted
