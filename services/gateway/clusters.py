@@ -34,6 +34,8 @@ _LATE_READ_S: Final = 3.0
 """The same on a node that is late, which more probes would only slow down further."""
 _ON_TIME_S: Final = 0.3
 """Discovery returns a cluster from memory in about 2 ms. If it takes longer than this, the node is late."""
+_MAX_ELECTION_S: Final = 10.0
+"""Overload lengthens the election timeout up to this, so a leader returns later than the processor time does."""
 _TIMEOUT_S: Final = 2.0
 _UNUSED_S: Final = 120.0
 """A cluster is followed for this long after the last request."""
@@ -85,6 +87,9 @@ class ClusterFollower:
         self.evaluated = asyncio.Event()
         self.used_at = self._began_at = monotonic_s()
         self._followed_at = self._leaderless_at = self._late_at = float("-inf")
+        self._late_since: float | None = None
+        """When the first of consecutive slow reads ended; None = the last read was on time."""
+        self._election_due_at = float("-inf")
         self._commits_strictly = False
         self._probes: dict[str, asyncio.Task[None]] = {}
         self._current_at: dict[str, float] = {}
@@ -163,8 +168,7 @@ class ClusterFollower:
         try:
             response: pb.GetTopologyResponse = await self._discovery.GetTopology(request, timeout=_TIMEOUT_S)
         finally:
-            if monotonic_s() - requested_at > _ON_TIME_S:
-                self._late_at = monotonic_s()
+            self._note_read(requested_at)
         if self.members is None:
             self._directory.notify_change()
         self.members = {plain(member.endpoint): member for member in response.snapshot.instances}
@@ -195,7 +199,7 @@ class ClusterFollower:
         lost_before = datetime.min.replace(tzinfo=UTC)
         if contact_at is not None:
             lost_before = snapshot_time - timedelta(seconds=monotonic_s() - contact_at) - tolerated
-        grace = _GRACE if self._commits_strictly or self._is_late() else timedelta()
+        grace = _GRACE if self._commits_strictly or self._is_late() or self._awaits_election() else timedelta()
         evidence = evidence_about(self._primary, snapshot, max_age=tolerated, grace=grace, lost_before=lost_before)
         if evidence.followed_time is not None:
             self._followed_at = requested_at - (snapshot_time - evidence.followed_time).total_seconds()
@@ -214,6 +218,22 @@ class ClusterFollower:
     async def _refresh(self, endpoint: str) -> None:
         with contextlib.suppress(grpc.aio.AioRpcError):  # A failed probe shows in the readings.
             await self._discovery.Refresh(pb.RefreshRequest(instance=endpoint), timeout=_TIMEOUT_S)
+
+    def _note_read(self, requested_at: float) -> None:
+        """Record whether a read was slow. An election gets as long as reads were slow in a row, so one adds nothing."""
+        now = monotonic_s()
+        if now - requested_at <= _ON_TIME_S:
+            self._late_since = None
+            return
+        self._late_at = now
+        if self._late_since is None:
+            self._late_since = now
+        self._election_due_at = max(self._election_due_at, now + min(now - self._late_since, _MAX_ELECTION_S))
+
+    def _awaits_election(self) -> bool:
+        """Return whether a recent overload still explains why this node has no leader."""
+        contact_at = self._directory.leader_contact_at
+        return contact_at is not None and contact_at < self._late_at and monotonic_s() < self._election_due_at
 
     def _is_late(self) -> bool:
         """Return whether this node has been too slow of late to blame a server for a missed probe."""
