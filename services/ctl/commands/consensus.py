@@ -12,6 +12,7 @@ from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 import typer
 from primacy.consensus.v1 import consensus_pb2 as pb
+from primacy.recovery.v1 import health_pb2
 
 from services.ctl.arguments import (
     PlanOption,
@@ -19,7 +20,7 @@ from services.ctl.arguments import (
     parse_optional_span,
     parse_request_id,
 )
-from services.ctl.client import GET_STATUS, GROUP, CallFailed, Suite
+from services.ctl.client import GET_STATUS, GROUP, HEALTH, CallFailed, Suite
 from services.ctl.failure import CtlError, Exit
 from services.ctl.program import end_as, run_program
 from services.ctl.session import CommandSession, OptionGroup, Output, command
@@ -118,8 +119,21 @@ async def status(session: CommandSession[pb.GetStatusResponse]) -> Exit:
     code 5 if there is a problem.
     """
     response = await leader_status(session.suite)
+    if not response.blockers:  # During an outage, a further call would only delay the answer.
+        response.warnings.extend(await _disk_warnings(session.suite))
     session.show(lambda: group_lines(response), response)
     return Exit.WRONG if response.blockers else Exit.OK
+
+
+async def _disk_warnings(suite: Suite) -> list[str]:
+    """Return the disks that recovery reports as nearly full, if it responds. A store is `ok` until a write fails."""
+    call = HEALTH.call(lambda stub: stub.GetHealth, health_pb2.GetHealthRequest(page_size=1))
+    try:
+        health = await suite.first(call, await suite.current() or suite.nodes)
+    except CtlError:
+        return []
+    causes = (cause for condition in health.fleet.conditions for cause in (condition, *condition.further_causes))
+    return [cause.evidence for cause in causes if cause.reason == "node-disk-nearly-full"]
 
 
 class Members(TypedDict):

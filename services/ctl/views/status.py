@@ -74,7 +74,7 @@ def health_lines(
         full: Show every cluster, and every condition with its evidence.
     """
     verdict, summary = verdict_of(response, of_cluster=of_cluster)
-    clusters = sorted(response.clusters, key=lambda cluster: (-cluster.verdict, not _accepts(cluster), cluster.name))
+    clusters = sorted(response.clusters, key=_display_order)
     stated = tuple(cluster.story.action for cluster in clusters[:1])
     problems = {cause.evidence: cause for cause in _not_true(response.fleet.conditions)}
     first = problems.pop(summary, None)
@@ -91,7 +91,7 @@ def health_lines(
     for number, cluster in enumerate(clusters):
         word = line(_verdict(cluster.verdict if lines else verdict), ": ")
         is_plain = bool(lines) and cluster.verdict == health_pb2.VERDICT_HEALTHY
-        story = _story_lines(cluster, line() if is_plain else word, with_extras=full or len(clusters) == 1, full=full)
+        story = _story_lines(cluster, line() if is_plain else word, with_agents=full or len(clusters) == 1, full=full)
         if number and not full and len(lines) + len(story) + len(group) > _SCREEN:
             counts = Counter(enum_word(health_pb2.Verdict, other.verdict) for other in clusters)
             total = f"{len(clusters)} clusters: " + ", ".join(f"{count} {word}" for word, count in counts.items())
@@ -108,6 +108,12 @@ def health_lines(
     return lines + (_group_lines(response.fleet, now) if full else wrapped(group))
 
 
+def _display_order(cluster: health_pb2.ClusterHealth) -> tuple[int, bool, bool, str]:
+    """Return a sort key: the worst clusters first, then healthy ones with a remark, as the last are only counted."""
+    has_remark = cluster.verdict == health_pb2.VERDICT_HEALTHY and bool(cluster.rebuild_obstacle)
+    return -cluster.verdict, not _accepts(cluster), not has_remark, cluster.name
+
+
 def _is_stated(cause: Condition, actions: Sequence[str]) -> bool:
     return bool(cause.advice.options) and advice_from_proto(cause.advice).recommended.text in actions
 
@@ -116,7 +122,7 @@ def _scope(cause: Condition) -> Cell:
     return warn("All clusters" if cause.type in (Condition.TYPE_MONITORED, Condition.TYPE_FAILOVER_READY) else "Nodes")
 
 
-def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_extras: bool, full: bool) -> list[Line]:
+def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_agents: bool, full: bool) -> list[Line]:
     story, shortened = cluster.story, partial(_without_domain, [member.endpoint for member in cluster.members])
     body = [line(shortened(sentence)) for sentence in story.why[1:]]
     if story.action:
@@ -128,9 +134,9 @@ def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_extra
         body += to_do_lines(story.advice, full=True, label="Optional") if full else []
     if story.earlier:
         body.append(line(dim("Earlier: "), shortened(story.earlier)))
-    if with_extras:
-        has_outage = story.writes not in (health_pb2.Story.WRITES_WORK, health_pb2.Story.WRITES_CLOSED)
-        body += _rebuild_lines(cluster) if full or not has_outage else []
+    has_outage = story.writes not in (health_pb2.Story.WRITES_WORK, health_pb2.Story.WRITES_CLOSED)
+    body += _rebuild_lines(cluster) if full or not has_outage else []
+    if with_agents:
         body += _agents_lines(cluster, full=full)
     heading = strong(heading_of(cluster.name, cluster.primary))
     return wrapped([line(verdict, heading, f": {shortened(_first_line(story))}"), *indent(body)])

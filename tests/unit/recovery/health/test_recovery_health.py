@@ -15,6 +15,8 @@ from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1 import node_report_pb2
 
 from lab.nodes.registry_items import policy_item
+from services.ctl.text import plain
+from services.ctl.views.status import health_lines
 from services.recovery.api.recovery_server import HealthServicer
 from services.recovery.clients.nodes import hook_problems
 from services.recovery.controller.loop import RecoveryApp
@@ -23,7 +25,7 @@ from services.recovery.core.model.hooks import Hook, HookPoint, Hooks, RunProgra
 from services.recovery.core.servers.record import ClusterRecord
 from services.recovery.health.accounts import ReplicationUser, account_problems
 from services.recovery.health.budget import Budget
-from services.recovery.health.group import GroupView, why_blind
+from services.recovery.health.group import GroupView, disk_nearly_full, why_blind
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.health.readiness import login_failed
 from services.recovery.health.sentences import Sentence
@@ -357,3 +359,25 @@ def test_summary_of_a_healthy_fleet_counts_the_clusters_without_a_failover() -> 
     )
     fleet = fleet_health([Condition(status=Condition.STATUS_TRUE)], [cluster_health("id", "shop", [gate])])
     assert fleet.summary.endswith("are healthy, but 1 has no automatic failover")
+
+
+def status_text(monitor: HealthMonitor, *others: pb.ClusterHealth) -> str:
+    response = pb.GetHealthResponse(fleet=monitor.fleet, clusters=[*others, *monitor.clusters.values()])
+    return "\n".join(map(plain, health_lines(response, NOW)))
+
+
+async def test_status_warns_of_the_disk_of_another_node() -> None:
+    scene, problem = Scene(), disk_nearly_full("node2", "/data", 100 << 20)
+    scene.view = replace(scene.view, peers={"node2": report("node2", problems=[problem])})
+    await scene.verdict()
+    await scene.verdict(after_s=5)
+    assert status_text(scene.monitor).startswith("WARNING: node2 has only 100 MiB free in /data")
+
+
+@pytest.mark.parametrize("other_count", [0, 1, 50])
+async def test_status_shows_a_failed_check_of_the_rebuild_hook(other_count: int) -> None:
+    scene = Scene()
+    scene.monitor = HealthMonitor(scene.node.app, lambda: scene.view, lambda: scene.now, {CLUSTER: "no SSH key"})
+    await scene.verdict()
+    others = (pb.ClusterHealth(name=f"a{number}", verdict=pb.VERDICT_HEALTHY) for number in range(other_count))
+    assert "a rebuild would fail: no SSH key" in status_text(scene.monitor, *others)
