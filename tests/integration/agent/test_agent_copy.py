@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 from primacy.recovery.v1 import recovery_pb2 as pb
+from primacy.recovery.v1.health_pb2 import ReplicaVerdict
 
 from lab import Flavor, Fleet, Lab, LabInstance
 from lab.eventually import eventually
@@ -71,7 +72,12 @@ async def is_cleaned_up(server: LabInstance) -> bool:
     return not DataDirectory(server.data).workspace.exists()
 
 
-@pytest.mark.core
+async def are_replicas_ready(suite: Suite, primary: LabInstance) -> bool:
+    (cluster,) = (await suite.node(1).health(primary.endpoint)).clusters
+    assert {replica.grade for replica in cluster.replicas} == {ReplicaVerdict.GRADE_READY}, cluster.replicas
+    return True
+
+
 async def test_replica_is_rebuilt_under_writes_and_is_then_the_donor_of_a_blank_server(
     lab: Lab, tmp_path: Path
 ) -> None:
@@ -108,6 +114,7 @@ async def test_replica_is_rebuilt_under_writes_and_is_then_the_donor_of_a_blank_
                 # Until the primary writes there itself, `gtid_current_pos` and its backups lack this domain.
                 await p.execute("SET gtid_domain_id = 3", "FLUSH QUERY CACHE")
                 await suite.caught_up()
+                await eventually(lambda: are_replicas_ready(suite, p), within=90)
         (copy,) = (
             step for step in (await newest(suite, pb.RECOVERY_KIND_REBUILD)).steps if step.kind == pb.STEP_KIND_COPY
         )
