@@ -118,7 +118,7 @@ class Policy:
     detach_lost_replicas: bool = _field(True, "Keep lost replicas from connecting to the former primary.")
     recover_read_only_primary: bool = _field(False, "Report a read-only primary, and make it writable.")
     reopen_restarted_primary: bool = _field(True, "Make a primary writable that is read-only after a restart.")
-    start_stopped_replication: bool = _field(True, "Start replication that has stopped for a passing reason.")
+    start_stopped_replication: bool = _field(True, "Start replication that has stopped for a transient reason.")
     rejoin_automatically: bool = _field(True, "Attach servers that a failover left behind, if nothing is lost by it.")
     rebuild_automatically: bool = _field(False, "Export and replace the data of those that cannot be attached.")
     rebuild_unacknowledged: bool = _field(
