@@ -25,12 +25,13 @@ def month(flavor: Flavor = Flavor.MYSQL) -> Scenario:
 
 @pytest.mark.quick
 def test_half_of_the_seeds_have_the_recommended_policy_and_at_most_two_faults_at_a_time() -> None:
-    page = (Path(__file__).parents[2] / "docs/how-to/install.md").read_text()
+    guides = Path(__file__).parents[2] / "docs/how-to"
+    pages = (guides / "install.md").read_text() + (guides / "two-servers.md").read_text()
 
     months = [scenario for scenario in map(draw, range(100)) if scenario.day is Day.ORDINARY]
 
     assert len(months) == 50
-    assert all(f"policy set shop {scenario.layout.fleet_policy} --reason" in page for scenario in months)
+    assert all(f"policy set shop {scenario.layout.fleet_policy} --reason" in pages for scenario in months)
     assert {len(events) for scenario in months for events in scenario.incidents} == {1, 2}
 
 

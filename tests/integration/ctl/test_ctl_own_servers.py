@@ -36,7 +36,7 @@ async def test_trial_needs_only_the_read_only_account(lab: Lab, tmp_path: Path) 
         return all(endpoint in shown.out for endpoint in fleet.endpoints)
 
     node = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "services.ctl", *up, "--data", tmp_path / "data", "--base-port", str(base_port)),
+        *(sys.executable, "-m", "services.ctl", *up, "--data", f"{tmp_path}/data", "--base-port", str(base_port)),
         env={**os.environ, "PRIMACY_CONSENSUS_ALLOW_VOLATILE_STORE": "true"},  # Test directories may be on tmpfs.
     )
     try:

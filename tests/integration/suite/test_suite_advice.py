@@ -177,8 +177,9 @@ async def test_status_names_the_session_at_the_head_of_the_queue(lab: Lab, flavo
                 write = f"INSERT INTO app.writes (id) VALUES ({row_id})"
                 writing = await begin(write, p.execute(write, timeout_s=200))
 
-                kill = f"KILL {blocker.thread_id()}"
-                await status_with(operator, "writes FAIL", f"session {blocker.thread_id()} of root, age", kill)
+                session_id = blocker.thread_id()  # type: ignore[no-untyped-call]
+                kill = f"KILL {session_id}"
+                await status_with(operator, "writes FAIL", f"session {session_id} of root, age", kill)
                 await p.execute(kill)
                 await asyncio.gather(blocking, backup, return_exceptions=True)
                 await writing

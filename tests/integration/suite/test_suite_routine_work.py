@@ -130,7 +130,7 @@ def reading_log(source: LabInstance, file: str) -> Iterator[None]:
             (COMMAND.COM_BINLOG_DUMP, struct.pack("<IHI", 4, 0, server_id) + file.encode()),
         ):
             connection._execute_command(command, body)  # type: ignore[attr-defined]
-            connection._read_packet()  # type: ignore[attr-defined]
+            connection._read_packet()  # type: ignore[no-untyped-call]
         yield
 
 

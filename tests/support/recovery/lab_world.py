@@ -322,6 +322,9 @@ class Meddler:
         self.software = executor.software
         self.privileged_clients = executor.privileged_clients
         self.uncloned_tables = executor.uncloned_tables
+        self.gtid_position_at = executor.gtid_position_at
+        self.data_fingerprint = executor.data_fingerprint
+        self.donor_login = executor.donor_login
         self.keep_sessions = executor.keep_sessions
         self.await_answer = executor.await_answer
         self.running = executor.running

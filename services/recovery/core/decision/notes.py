@@ -133,9 +133,8 @@ def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
         if key is None:
             continue
         member = _member(before, run.server(key))
-        if step.kind is StepKind.CONFIGURE and (
-            step.operations_of(RelaxFlushing) or step.operations_of(RestoreFlushing)
-        ):
+        changes_flushing = any(isinstance(operation, RelaxFlushing | RestoreFlushing) for operation in step.operations)
+        if step.kind is StepKind.CONFIGURE and changes_flushing:
             notes.append(member)
         elif member.server_uuid and member.role is not Role.PRIMARY:
             changed = _with_changed_data(member, run.recovery) if key == run.recovery.failed else member
