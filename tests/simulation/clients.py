@@ -165,12 +165,15 @@ class Application:
     def _is_held(self) -> bool:
         return self._router is not None and self._router.is_holding and not (self._session and self._session.is_open)
 
-    async def write(self, key: InstanceKey, transfer_s: float = 0.0, length_s: float = 0.0) -> None:
+    async def write(
+        self, key: InstanceKey, transfer_s: float = 0.0, length_s: float = 0.0, pooled_s: float = 0.0
+    ) -> None:
         """Try to insert a row; after an error, the next attempt uses a new connection.
 
         Args:
             transfer_s: How long a replica takes to receive the transaction.
             length_s: How long it runs before its commit.
+            pooled_s: For how long a new connection counts as having been open in a pool.
         """
         session, row, is_routed, has_begun = self._session, next(self._rows), self._router is not None, False
 
@@ -185,6 +188,7 @@ class Application:
             if session is None or not session.is_open or session.server.key != key:
                 self.disconnect()
                 session = self._session = await connect(self._world, self._host, key, self._account, _CONNECT_S)
+                session.connected_s -= pooled_s
                 session.read_only &= self._world.now_s >= self._overrides_until_s
             write = await session.execute(partial(statement, session), _TIMEOUT_S + length_s)
         except MysqlError:

@@ -33,6 +33,8 @@ from tests.simulation.workstation import Workstation
 _OTHER_CLUSTER: Final = "q@dc2 -> s@dc3"
 _IMPORTED_DOMAIN: Final = 7
 _A_DAY_S: Final = 86_400.0
+_POOLED_S: Final = 60.0
+"""The age of the connection of a single routed transaction, which comes from a pool."""
 _ROUTED_PAUSE_S, _STALE_PAUSE_S = 0.3, 0.7
 _START_S: Final = 20.0
 
@@ -226,7 +228,7 @@ class Fleet:
         router = self.routed[0][0] if routed else None
         application = self.application_in(self.world.sites[self.clusters[0].client if routed else server.host], router)
         if router is None or (router.primary() == server.key and not router.is_holding):
-            writing = self.world.spawn(application.write(server.key, transfer_s, length_s))
+            writing = self.world.spawn(application.write(server.key, transfer_s, length_s, _POOLED_S if routed else 0))
             writing.add_done_callback(lambda _: application.disconnect())
 
     def write_directly(self, server: Server) -> None:
