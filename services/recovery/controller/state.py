@@ -21,7 +21,7 @@ from services.recovery.core.decision.attempts import EVERY, RecoveryFilter
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery
-from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.safety.degradation import stall_time
 from services.recovery.core.safety.loss import previous_reading, with_actual_loss
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, Pause
@@ -267,7 +267,10 @@ class NodeState:
         The server may unblock a failover, but the primary may have returned at the same time.
         """
         if server.reading.last_check_valid and (seen_time := server.reading.last_seen_time) is not None:
-            self._gate_times[server.cluster_id] = max(seen_time, self._gate_times.get(server.cluster_id, seen_time))
+            self._advance_gate_time(server.cluster_id, seen_time)
+
+    def _advance_gate_time(self, cluster_id: str, time: datetime) -> None:
+        self._gate_times[cluster_id] = max(time, self._gate_times.get(cluster_id, time))
 
     def renew_topology(self, renewals: Iterable[ReadingUpdate]) -> Sequence[Instance]:
         """Apply readings with only new times and positions; return the updated instances. Unknown ones are ignored."""
@@ -350,6 +353,10 @@ class NodeState:
         end_time = (recovery.end_time if self.leadership.local else None) or utc_now()
         changed = (step.instance for step in recovery.steps if step.instance is not None and step.hold is not None)
         self.changed_times.update(dict.fromkeys(changed, end_time))
+        # A rollback may reach a primary that has returned before a probe does; older probes then prove no failure.
+        restore = recovery.last_step(StepKind.RESTORE, recovery.failed)
+        if restore is not None and restore.state is StepState.DONE and restore.start_time is not None:
+            self._advance_gate_time(recovery.cluster_id, min(restore.start_time, end_time))
 
     def is_named(self, alias: str, *, other_than: str) -> bool:
         """Return whether another cluster has an alias, by the registry, the directory or a subcluster."""
