@@ -15,7 +15,7 @@ from services.shared.topology.role import Role
 
 
 class State(enum.Enum):
-    """What has happened to a member since the record last confirmed it."""
+    """The state of a member, from comparing its last probe with the server UUID and mysqld process on record."""
 
     SAME_PROCESS = "same process"
     """The member responds, and its mysqld process is the recorded one."""
@@ -40,7 +40,11 @@ ABSENT: Final = (State.OTHER_SERVER, State.SILENT)
 def classify(
     record: MemberRecord, instance: Instance | None, reading: Instance | None, other_server: Instance | None
 ) -> State:
-    """Return the state of a member; the arguments are the attributes of `Member`."""
+    """Return the state of a member, such as restarted or unreachable, by comparing its record with its last probe.
+
+    `instance` is the last probe result, however old. `reading` is the same if it is successful and current, else None.
+    `other_server` is a server with another UUID that responds at the member's address.
+    """
     if other_server is not None:
         return State.OTHER_SERVER
     if reading is None:
@@ -56,7 +60,7 @@ def classify(
 
 
 def new_setback(record: MemberRecord | None, server: Instance) -> Setback | None:
-    """Return the transactions that a server has lost since the record last confirmed its process; None = none."""
+    """Return the transactions that a server has lost in restarts after the mysqld process in `record`; None = none."""
     setback, confirmed = server.setback, 0 if record is None else record.process or record.last_process
     if setback is None or _is_settled(setback.process, confirmed, server):
         return None
@@ -64,10 +68,11 @@ def new_setback(record: MemberRecord | None, server: Instance) -> Setback | None
 
 
 def _is_settled(set_back: int, confirmed: int, server: Instance) -> bool:
-    """Return whether the record already accounts for a loss of transactions.
+    """Return whether primacy has already handled a loss of transactions that `server` showed after a restart.
 
-    It does if the mysqld process that showed the loss (`set_back`) is the confirmed process or an earlier one. A
-    process is identified by its start time; 0 = not known.
+    `set_back` is the start time of the mysqld process that showed the loss. `confirmed` is the start time of the last
+    process that primacy has checked and recorded; 0 = not known. The loss is handled if the checked process is the same
+    one or a later one.
     """
     if set_back == server.process:  # A clock that was set back makes a new process look older.
         return match_process(server, confirmed) is ProcessMatch.SAME
@@ -75,7 +80,7 @@ def _is_settled(set_back: int, confirmed: int, server: Instance) -> bool:
 
 
 def lost_of_record(record: MemberRecord, reading: Instance) -> GtidSet | None:
-    """Return the transactions that the primary had when it was confirmed, and lacks now; None: none are recorded."""
+    """Return the transactions in the primary's recorded GTID position that it lacks now; None: none are recorded."""
     had = parsed(reading.flavor, record.position) if record.role is Role.PRIMARY and record.position else None
     if had is None:
         return None

@@ -41,20 +41,23 @@ from services.shared.topology.snapshot import TopologySnapshot
 
 @dataclass(frozen=True)  # No slots: derived values are stored in `__dict__`.
 class Cluster:
-    """What a node knows about one cluster.
+    """What a primacy node knows about one MySQL cluster: stored roles, probe results and policy.
 
     Attributes:
-        record: None: the cluster is not published.
-        snapshot: The readings. It has the whole fleet, because a server may have a source in another cluster.
-        hands_off: Servers that must not be changed, and so are never promoted, with the reason.
-        remembered: The semi-sync state of the cluster, as last stored in the registry; empty = none.
-        changed_times: When each server was last changed, claimed, or given another primary, by this node's clock.
-        previous_readings: Of each semi-synchronous MariaDB source, the last reading before its present position, or
-            before the commits that still wait.
-        group_version: The active `GroupVersion`; no plan or note may use a feature of a newer one.
-        stall_times: Since when each strict source has lacked acknowledgements; see `degradation.stall_time`.
-        restored: The members that a restore of the consensus group has kept, until the cluster is published again.
-        chosen_standby, adopted, leaving: What a plan assumes instead of the record; see the last three methods.
+        record: The primary and the members, as stored through Raft; None: no primary has been recorded yet.
+        snapshot: The probe results of the whole fleet, because a server may have a source in another cluster.
+        hands_off: Servers that primacy must not change, and so never promotes, with the reason.
+        remembered: The semi-sync state of the cluster, as primacy last stored it; empty = none.
+        changed_times: By server, when primacy last changed it, its promotion began, or it got another primary, by this
+            node's clock. Earlier probes are outdated.
+        previous_readings: For each semi-sync MariaDB source, the last probe result before its present GTID position, or
+            before the commits that still await an acknowledgement.
+        group_version: The feature level that is active on all primacy nodes; newer features must not be used.
+        stall_times: Since when each source that uses semi-sync without a timeout has lacked acknowledgements.
+        restored: Member records from a backup of primacy's state, kept until the cluster has a record again.
+        chosen_standby: The standby (group of disaster-recovery replicas) from which a plan may promote; empty = none.
+        adopted: A member of a standby that an operator has promoted by hand, and that a plan may therefore choose.
+        leaving: Servers that a plan treats as out of service, although the record does not.
     """
 
     cluster_id: str = ""
@@ -96,7 +99,7 @@ class Cluster:
 
     @cached_property
     def contenders(self) -> list[Member]:
-        """The `claimed` and `rival` members: they may have been promoted, but are not the published primary."""
+        """The members that compete with the primary: being promoted (`claimed`), or in a split brain (`rival`)."""
         return self.with_role(Role.CLAIMED, Role.RIVAL)
 
     @property
@@ -118,7 +121,7 @@ class Cluster:
         return None if record is None else self.member_of(record)
 
     def record_at(self, key: InstanceKey) -> MemberRecord | None:
-        """Return the record of `member_at`, without the search for its reading."""
+        """Return the record of the member that responds at an endpoint, else of the one recorded there, or None."""
         return None if self.record is None else self.record.member_at(self.snapshot, key)
 
     def role_of(self, key: InstanceKey) -> Role | None:
@@ -126,7 +129,7 @@ class Cluster:
         return None if record is None else record.role
 
     def saved_flushing(self, key: InstanceKey) -> SavedFlushing | None:
-        """Return the settings to restore on a server; None = its flushing is not relaxed."""
+        """Return the log flush settings that a server had before primacy relaxed them; None = they are not relaxed."""
         record = self.record_at(key)
         return None if record is None else record.saved_flushing
 
@@ -135,7 +138,10 @@ class Cluster:
         return next((record for record in records if record.server_uuid == server.server_uuid), None)
 
     def member_of(self, record: MemberRecord) -> Member:
-        """Return a member with its reading. Only the primary must be at its recorded address."""
+        """Return a member's record combined with its last probe result.
+
+        The primary is looked up only at its recorded address. Any other member is also found elsewhere by its UUID.
+        """
         snapshot, at_address = self.snapshot, self.snapshot.at(record.endpoint)
         key = at_address.key if at_address is not None else record.endpoint
         instance = at_address if at_address is not None and at_address.server_uuid in ("", record.server_uuid) else None
@@ -187,7 +193,7 @@ class Cluster:
 
     @cached_property
     def replaced(self) -> frozenset[InstanceKey]:
-        """The `deposed`, `fenced`, `diverged` and `copying` servers, which must not take writes."""
+        """The servers that must not take writes: former primaries not yet rejoined, and those to be rebuilt."""
         return frozenset(self.addresses_of(*REPLACED))
 
     @cached_property
@@ -220,9 +226,9 @@ class Cluster:
 
     @property
     def records_skip_traces(self) -> bool:
-        """Whether the group version lets the record store skip traces; see `skips.py`.
+        """Whether all primacy nodes support recording the last sign that a replica has skipped a transaction.
 
-        Without a stored trace, the same sign of a skipped transaction would cause drift again and again.
+        Without that record, each probe would report the same sign as a new skip.
         """
         return self.group_version >= GroupVersion.V0_2
 
@@ -260,7 +266,7 @@ class Cluster:
 
     @cached_property
     def inherited(self) -> Mapping[InstanceKey, str]:
-        """See `ClusterRecord.inherited`."""
+        """By former primary, which of its transactions its successor had when promoted, as a GTID set."""
         return {} if self.record is None else self.record.inherited
 
     @property
@@ -303,9 +309,9 @@ class Cluster:
         return self.record is not None and self.record.closure is not None
 
     def is_serving(self, server: Instance) -> bool:
-        """Return whether a server is writable, or is the responding primary of a cluster with a write freeze.
+        """Return whether a server is writable, or is the responding primary while an operator has frozen writes.
 
-        Under a write freeze, a restarted primary counts only once the record has confirmed it: it may have lost data.
+        In the second case, a restarted primary qualifies only once primacy has checked it for lost transactions.
         """
         primary = self.primary if self.is_closed else None
         is_confirmed = (
@@ -314,35 +320,35 @@ class Cluster:
         return server.writable or (is_confirmed and server.reading.last_check_valid)
 
     def is_in_place(self, server: Instance) -> bool:
-        """Return whether a server is serving as a primary, so that others may be attached to it and configured."""
+        """Return whether a server heads the topology as a primary, and is writable unless writes are frozen."""
         return self.is_serving(server) and server.is_top
 
     @property
     def is_led(self) -> bool:
-        """Whether a current reading shows the recorded primary serving as a primary; see `is_in_place`."""
+        """Whether a current probe shows the recorded primary atop the topology, writable unless writes are frozen."""
         return self.primary is not None and self.primary.reading is not None and self.is_in_place(self.primary.reading)
 
     @property
     def is_repairable(self) -> bool:
-        """Whether members may be compared and rejoined: the primary is serving, and no member is `claimed`."""
+        """Whether primacy may repair replicas now: the primary is in service, and no member is being promoted."""
         return self.is_led and not self.with_role(Role.CLAIMED)
 
     # Standbys, and servers that are never promoted.
 
     @cached_property
     def subclusters(self) -> Mapping[InstanceKey, str]:
-        """The subcluster of each member; empty: the cluster has no standby."""
+        """The name of each member's group: the primary's, or a disaster-recovery one; empty if there are no groups."""
         parts = (record for record in self._records if record.subcluster)
         names = {self.snapshot.known_as(record.endpoint): record.subcluster for record in parts}
         return names if self.adopted is None else {**names, self.adopted: self.active_subcluster}
 
     @cached_property
     def active_subcluster(self) -> str:
-        """The only subcluster whose members may be promoted."""
+        """The name of the group of servers that may be promoted, as opposed to the disaster-recovery groups."""
         return self.chosen_standby or ("" if self.record is None else self.record.active_subcluster)
 
     def standby_of(self, key: InstanceKey | None) -> str:
-        """Return the standby that a server belongs to; empty = none."""
+        """Return the name of the standby (group of disaster-recovery replicas) that has a server; empty = none."""
         name = "" if key is None else self.subclusters.get(key, "")
         return "" if name == self.active_subcluster else name
 
@@ -379,7 +385,7 @@ class Cluster:
 
     @property
     def degrade_time(self) -> datetime | None:
-        """See `ClusterRecord.degrade_time`."""
+        """Since when the primary may have committed without semi-sync acknowledgements; None = it is not degraded."""
         return None if self.record is None else self.record.degrade_time
 
     @property
@@ -402,7 +408,7 @@ class Cluster:
 
     @cached_property
     def waits_in_doubt(self) -> Mapping[InstanceKey, datetime]:
-        """By server, when a fence may have disabled its semi-sync wait since the registry last stored the state."""
+        """By server, when fencing it may have disabled semi-sync, if after primacy last stored the semi-sync state."""
         return self._effect_times(EffectKind.WAIT_IN_DOUBT)
 
     def _effect_times(self, kind: EffectKind) -> dict[InstanceKey, datetime]:
@@ -435,14 +441,15 @@ class Cluster:
         return replace(self, leaving=frozenset(leaving))
 
     def within_subcluster_of(self, key: InstanceKey) -> Cluster:
-        """Return the cluster as if the subcluster of a server were the active one, whose members may be promoted."""
+        """Return the cluster as if promotions chose from the group (subcluster) of server `key`, not the primary's."""
         return replace(self, chosen_standby=standby) if (standby := self.standby_of(key)) else self
 
     def for_successor(self, successor: InstanceKey | None, *, automatic: bool) -> Cluster:
-        """Return the cluster for the promotion of a server that an operator has named, or has promoted by hand.
+        """Return the cluster with the restrictions lifted that would forbid promoting an operator's chosen successor.
 
-        Only this lifts the ban on a standby, and with it the limits on the site. An automatic recovery merely adopts
-        the server, so it may promote no other member of the standby instead.
+        This matters only for a successor in a standby (group of disaster-recovery replicas), and also lifts the limits
+        on data center and region. With `automatic`, primacy merely completes a manual promotion, so the other members
+        of the standby stay excluded.
         """
         if successor is None or not self.standby_of(successor):
             return self

@@ -43,7 +43,10 @@ def _shown_by(server: Instance, record: MemberRecord | None) -> Iterator[Drift]:
 
 
 def drift_by_restart(record: MemberRecord, server: Instance) -> Iterator[Drift]:
-    """Yield the drift of a restart with relaxed flushing: tables and binary log may have lost different commits."""
+    """Yield a suspicion of data drift if a server has restarted while primacy had relaxed its flush settings.
+
+    Its tables and its binary log may then have lost different commits.
+    """
     if record.saved_flushing and match_process(server, record.saved_flushing.process) is ProcessMatch.OTHER:
         yield Drift(Cause.UNFLUSHED_BACKLOG)
 
@@ -82,7 +85,10 @@ def _has_received_affected(candidate: Instance, drift: Drift) -> bool:
 
 
 def after_promotion(primary: MemberRecord) -> Drifts:
-    """Return the drift that all other members get from a primary with drift, whose rows are now the reference."""
+    """Return the data drift (why rows may differ despite equal GTIDs) to record for all members but a new primary.
+
+    The promoted server's rows are now the reference, so if that server had drift, the other members differ from it.
+    """
     return merged(*(_beside(drift, primary.position) for drift in primary.drift))
 
 
@@ -93,16 +99,20 @@ def _beside(drift: Drift, position: str) -> Drift:
 
 
 def rewound(record: MemberRecord | None) -> str:
-    """Return the GTID set that a rewind was ordered to cut; empty: none, or its rows are known to be gone."""
+    """Return the GTID set that primacy has ordered to be cut from a former primary's binary log.
+
+    The result is empty if there was no such order, or the row changes of those transactions are known to be gone.
+    """
     drifts = () if record is None else record.drift
     return next((drift.gtid_set or "" for drift in drifts if drift.cause is Cause.REWOUND), "")
 
 
 def needs_row_check(record: MemberRecord | None, server: Instance) -> bool:
-    """Return whether only a check of a server's rows can show that its rewind has taken effect.
+    """Return whether only a check of rows can prove that transactions cut from a server's binary log were rolled back.
 
-    MariaDB commits a waiting transaction whose session is killed, and takes its GTIDs from the binary log alone. MySQL
-    also keeps them in InnoDB, so that the usual comparison finds a committed one.
+    MariaDB takes its GTIDs from the binary log alone, so they no longer show a cut transaction that had committed, as
+    one waiting for semi-sync does when its session is killed. MySQL also keeps GTIDs in InnoDB, so comparing GTIDs is
+    enough.
     """
     is_rewound = record is not None and bool(rewound(record)) and record.role is not Role.COPYING
     return is_rewound and server.flavor is Flavor.MARIADB

@@ -26,7 +26,7 @@ class ErrantContent(enum.Enum):
 
 
 def is_worth_reading(replica: Instance) -> bool:
-    """Return whether a server has errant transactions that could be injected."""
+    """Return whether a responding MySQL replica has errant GTIDs, few enough to inject as empty ones on the primary."""
     if replica.flavor is not Flavor.MYSQL or replica.role is not Role.REPLICA or not replica.reading.last_check_valid:
         return False
     try:

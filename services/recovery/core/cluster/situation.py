@@ -289,7 +289,7 @@ class Situation:
 
     @property
     def is_fenced_from_outside(self) -> bool:
-        """Whether its agent or a fencing hook has stopped the primary, instead of SQL."""
+        """Whether the primary was fenced by primacy's agent on its host or by a fencing hook, not through SQL."""
         return self.is_fenced and not isinstance(self.fence, FenceResult)
 
     @property
@@ -311,13 +311,13 @@ class Situation:
         return tuple(by_key[key] for key in sorted(by_key))
 
     def without_imports(self, transactions: GtidSet) -> GtidSet:
-        """Return a GTID set without the transactions of upstreams, which a new primary can fetch from there again."""
+        """Return a GTID set without transactions from outside the cluster, which a new primary can fetch again."""
         if not (self.cluster.upstreams or self.primary.upstreams):
             return transactions
         return written_by((*self.servers, replace(self.primary, server_uuid=self.failed_uuid)), transactions)
 
     def as_writer(self, server: Instance) -> Instance:
-        """Return a server as if it had executed no imported transactions."""
+        """Return `server` with an executed GTID set that omits transactions replicated from outside the cluster."""
         has = executed(server) if self.cluster.upstreams or self.primary.upstreams else None
         return server if has is None else replace(server, executed_gtid_set=str(self.without_imports(has)))
 
@@ -388,7 +388,7 @@ class Situation:
 
     @property
     def replicas(self) -> tuple[Instance, ...]:
-        """The `candidates`, each as if it were a direct replica of the failed instance."""
+        """The candidates for promotion; an indirect replica is presented as a direct replica of the failed server."""
         return tuple(
             server if self.failed in server.sources else as_direct_replica(server, self.failed)
             for server in self.candidates

@@ -19,7 +19,7 @@ from services.shared.topology.server import Flavor
 
 
 def may_have_skipped(record: MemberRecord, server: Instance) -> bool:
-    """Return whether a replica shows a skip trace that its record does not account for."""
+    """Return whether a replica shows a sign of a skipped transaction that primacy has not recorded yet."""
     if record.role is Role.PRIMARY or server.skip_trace in ("", record.skip_trace):
         return False
     if server.flavor is Flavor.MARIADB:
@@ -29,7 +29,10 @@ def may_have_skipped(record: MemberRecord, server: Instance) -> bool:
 
 
 def with_skip_trace(record: MemberRecord, reading: Instance | None) -> MemberRecord:
-    """Return a record that accounts for the trace of a reading. The caller has added the drift of that reading."""
+    """Return a member's record with the probe's sign of a skipped transaction, so that it is reported only once.
+
+    The caller must already have recorded the data drift that this sign implies.
+    """
     if reading is None or not reading.skip_trace:
         return record
     record = replace(record, skip_trace=reading.skip_trace)
@@ -38,7 +41,10 @@ def with_skip_trace(record: MemberRecord, reading: Instance | None) -> MemberRec
 
 
 def expecting_start(record: MemberRecord) -> MemberRecord:
-    """Return a record for which the starts of replication threads before the next reading are no sign of a skip."""
+    """Return a member's record that tolerates starts of replication threads until the next probe.
+
+    Once `sql_slave_skip_counter` has been set on MariaDB, primacy otherwise treats each start as a possible skip.
+    """
     return replace(record, skip_trace=_with_any_starts(record.skip_trace))
 
 

@@ -57,7 +57,10 @@ def _leads_members(server: Instance, cluster: Cluster) -> bool:
 
 
 def _placed(member: Member, cluster: Cluster) -> MemberRecord:
-    """Return the record of a member with its present address, and with a subcluster if the cluster has a standby."""
+    """Return a member's record with its present address, and with a subcluster if it needs one.
+
+    A cluster with disaster-recovery replicas is divided into named groups of servers, the subclusters.
+    """
     record = member.record
     if cluster.subclusters and not record.subcluster:
         record = replace(record, subcluster=_subcluster_of_new(member, cluster))
@@ -66,9 +69,10 @@ def _placed(member: Member, cluster: Cluster) -> MemberRecord:
 
 
 def _subcluster_of_new(member: Member, cluster: Cluster) -> str:
-    """Return the subcluster for a new member: that of its predecessor at the address, its sources, or its site.
+    """Return the subcluster (the primary's group of servers, or a disaster-recovery group) for a new member.
 
-    The first of these that gives exactly one subcluster decides; otherwise it is the active subcluster.
+    Try the members at the same address, then the replicas above the new member, then the members in its data center.
+    The first of these sets that lies in exactly one subcluster decides. The default is the primary's subcluster.
     """
     placed = [other for other in cluster.members if other.record.subcluster]
     above = sources_above(cluster.snapshot, member.key)

@@ -44,7 +44,10 @@ class Attempts:
         self._ongoing: dict[tuple[InstanceKey, BlockerKind], Attempt] = {}
 
     def note_blocked(self, blocked: Iterable[BlockedFinding], now: datetime) -> None:
-        """Start or continue an attempt for each blocked finding, and end all others. `NOT_LEADER` is ignored."""
+        """Record which findings (detected problems) have a blocked recovery now, and end the entries of all others.
+
+        A finding that is blocked only because this node is not the Raft leader is ignored.
+        """
         before, self._ongoing = self._ongoing, {}
         for finding in blocked:
             if finding.blocker is BlockerKind.NOT_LEADER:

@@ -152,7 +152,7 @@ class Action:
         return self.kind is RecoveryKind.FENCE
 
     def is_met_by(self, plan: Plan) -> bool:
-        """Return whether a dry run has succeeded. For an adoption, the plan must also choose the server to adopt."""
+        """Return whether the dry run `plan` has succeeded; after a manual promotion, it must choose that server."""
         return plan.successor is not None and (self.row is not Row.FAILOVER_BY_SQL or plan.successor == self.target)
 
 
@@ -191,7 +191,10 @@ class Wait:
 
     @property
     def is_held(self) -> bool:
-        """Whether a recovery or a decision is due, and waits for more than the leader or a running recovery."""
+        """Whether a needed recovery is blocked, or an operator must decide.
+
+        False if the only obstacle is another running recovery, or that this node is not the Raft leader.
+        """
         is_unconfirmed = self.action is not None and self.action.kind in (None, RecoveryKind.RECONNECT)
         return not is_unconfirmed and self.on_leader.blocker not in (BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN)
 
@@ -243,7 +246,10 @@ class DecisionInput:
     def action(
         self, row: Row, kind: RecoveryKind, server: InstanceKey, reason: str, target: InstanceKey | None = None
     ) -> Action:
-        """Return an action that follows from the record, rather than from a finding of analysis."""
+        """Return a recovery of `server` that the rule `row` calls for, without a report from the analysis service.
+
+        `target` is the server to promote, or the primary that `server` is compared with or attached to.
+        """
         record, uuid = self.cluster.record, self.cluster.snapshot.uuid_of(server)
         assert record is not None
         finding = Finding(record.cluster_id, record.alias, server, _FINDINGS[kind], True, uuid, reason)
@@ -255,7 +261,10 @@ class DecisionInput:
         return self.plan(Action(Row.OTHER_FINDING, finding, target, is_requested=True))
 
     def wait(self, row: Row, kind: RecoveryKind | None, server: InstanceKey, reason: str, advice: Advice) -> Wait:
-        """Return a wait for an operator, in place of a procedure of this kind; None: for a choice between writers."""
+        """Return the report that `server` needs an operator, according to the rule `row`.
+
+        `kind` is the recovery that primacy does not start; None: the operator must choose between several primaries.
+        """
         code = (FindingKind.SEVERAL_PRIMARIES if kind is None else _FINDINGS[kind]).orchestrator_code
         advice = advice or manual_repair(server)
         blocked = BlockedFinding(self.cluster.cluster_id, server, code, BlockerKind.NOT_ACTIONABLE, reason, advice)

@@ -74,7 +74,10 @@ class Declaration:
 
 
 def resumption(record: ClusterRecord, servers: Sequence[Instance]) -> Declaration:
-    """End a pause, and accept the current state: the only writer is the primary, and earlier restarts are ignored."""
+    """Return the record change that resumes automatic recovery of a paused cluster, and accepts the current topology.
+
+    The only writable server becomes or stays the primary, and earlier restarts are ignored.
+    """
     # A group decides where writes are accepted, and a declared co-primary may take them too.
     writers = [server for server in servers if server.takes_writes and server.group is None]
     if any(server.server_uuid == record.server_uuid for server in writers):
@@ -114,9 +117,10 @@ def resumption(record: ClusterRecord, servers: Sequence[Instance]) -> Declaratio
 
 
 def adoption(record: ClusterRecord, servers: Sequence[Instance], server: Instance) -> Declaration:
-    """Make a member the primary, or keep the present one. Every other server that acts as a primary is deposed.
+    """Return the record change that makes `server` the primary, and marks all other acting primaries for fencing.
 
-    It may be read-only if it has no source and no other server takes writes: a failover cannot promote such a member.
+    `server` may be the present primary. It may be read-only if it has no source and no other server takes writes: a
+    failover cannot promote such a member.
     """
     if server.server_uuid == record.server_uuid:
         return _confirmation(record, servers, server)
@@ -132,7 +136,10 @@ def adoption(record: ClusterRecord, servers: Sequence[Instance], server: Instanc
 
 
 def _confirmation(record: ClusterRecord, servers: Sequence[Instance], primary: Instance) -> Declaration:
-    """Keep the primary, and depose the members that contest it. They are then fenced and compared like any other."""
+    """Return the record change that ends a split brain in favour of the present primary.
+
+    The competing members get the role `deposed`, so primacy fences them and checks them for errant transactions.
+    """
     contenders = [member for member in record.members if member.role in (Role.CLAIMED, Role.RIVAL)]
     if not contenders:
         return Declaration((f"{primary.key} is already the primary",))
@@ -200,7 +207,7 @@ def _succession(record: ClusterRecord, servers: Sequence[Instance], successor: I
 
 
 def _without_imports(record: ClusterRecord, servers: Sequence[Instance], transactions: GtidSet) -> GtidSet:
-    """Return the transactions that a new primary cannot get from an upstream."""
+    """Return `transactions` without those from sources outside the cluster, which a new primary can fetch again."""
     return written_by(servers, transactions) if record.upstreams else transactions
 
 
@@ -211,7 +218,7 @@ def _closure_effects(record: ClusterRecord, primary: InstanceKey) -> tuple[str, 
 
 
 def split(record: ClusterRecord, servers: Sequence[Instance], server: Instance, alias: str) -> Declaration:
-    """Make a member and the servers below it a cluster of their own; the result is for the record of that cluster."""
+    """Return the first record change of a new cluster `alias`, made of `server` and all replicas below it."""
     if server.server_uuid == record.server_uuid:
         raise DeclarationRefused(f"{server.key} is the primary; name the top of the other branch")
     _require_own_data(record, server)
@@ -257,7 +264,10 @@ def partnership(record: ClusterRecord, servers: Sequence[Instance], partner: Ins
 
 
 def same_data(record: ClusterRecord, servers: Sequence[Instance], server: Instance) -> Declaration:
-    """Record that an operator has compared or restored the rows of a member. Its GTIDs then decide about its role."""
+    """Return the record change for an operator's statement that `server` has the same rows as the primary.
+
+    The change clears the recorded suspicion of different rows (drift), so that only GTIDs decide the server's role.
+    """
     _require_own_data(record, server)
     member = record.member(server.server_uuid)
     if member is None or member.role is Role.PRIMARY:
@@ -273,7 +283,7 @@ def same_data(record: ClusterRecord, servers: Sequence[Instance], server: Instan
 
 
 def why_drift_returns(record: ClusterRecord, servers: Sequence[Instance], server: Instance) -> str:
-    """Return why a replica would get drift again at once, even with the primary's rows; empty = it would not."""
+    """Return why a replica would again be suspected of data drift right after its rows were found equal; else empty."""
     for source in (member for member in record.members if member.endpoint in server.sources):
         if handling_of(passed_on(source.drift)).is_alarm:
             return f"{server.key} would get the data drift of its source {source.endpoint} again"
@@ -290,9 +300,10 @@ def acceptance(
     *,
     skip_login_check: bool | None,
 ) -> Declaration:
-    """Accept an upstream, so that its channel moves with the role of the primary.
+    """Return the record change that lets primacy move the external replication channel `name` to each new primary.
 
     The channel's options come from the primary, else from another responding server, else from the record.
+    `password_name` selects the file with the channel's password. With `skip_login_check`, no node tests that password.
     """
     upstream = _upstream(record, name)
     holders = (server for server in servers if server.reading.last_check_valid and channel_of(server, upstream))
@@ -327,7 +338,11 @@ def acceptance(
 
 
 def removal(record: ClusterRecord, primary: Instance | None, name: str | None, *, accept_loss: bool) -> Declaration:
-    """Remove an upstream's channel from every member. `primary` is a new reading; None: there is none."""
+    """Return the record change that deletes the external replication channel `name` from every member.
+
+    Refuse if the primary has not applied all that it received on the channel, unless `accept_loss` is set. `primary` is
+    a new probe result; None skips that check.
+    """
     upstream = _upstream(record, name)
     channel = channel_of(primary, upstream) if primary is not None else None
     if primary is not None and channel is not None and not (accept_loss or applied_all(primary, channel.source)):
@@ -352,7 +367,10 @@ def _upstream(record: ClusterRecord, name: str | None) -> Upstream:
 
 
 def _with_upstream(record: ClusterRecord, changed: Upstream) -> RecordUpdate:
-    """Return the update that stores a changed upstream, and clears the back-off of failed upstream procedures."""
+    """Return the update that stores a changed upstream (a replication channel from outside the cluster).
+
+    The update also clears the retry delays of members on which configuring an upstream has failed.
+    """
     upstreams = (changed if known.channel.name == changed.channel.name else known for known in record.upstreams)
     delayed = (member for member in record.members if member.failed_kind is RecoveryKind.UPSTREAM)
     return RecordUpdate(notes=tuple(member.without_back_off() for member in delayed), upstreams=tuple(upstreams))

@@ -52,12 +52,10 @@ class HookProgress(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Detection:
-    """One detection.
+    """One detected failure, with the progress of the operator's hooks (scripts) that are called for it.
 
-    Attributes:
-        since: When this node saw it first.
-        problem: FAILED: the failed hook and its error.
-        again_at: FAILED: time of the next call; None = there is none.
+    `since` is when this node first saw the failure. After a hook has failed, `problem` names the hook and its error,
+    and `again_at` is the time of the next call, if any.
     """
 
     since: datetime
@@ -68,7 +66,7 @@ class Detection:
 
 
 class Detections:
-    """The current detections; none at the start."""
+    """Tracks, for each currently detected failure, whether the operator's detection hooks were called."""
 
     def __init__(self, period: timedelta) -> None:
         self._period = period
@@ -142,7 +140,11 @@ class Detections:
 
 
 def _ends(record: JournalRecord, key: Key, since: datetime, present: Collection[Key]) -> bool:
-    """Return whether a closed recovery ends a detection; not while the recovered finding is still reported."""
+    """Return whether the finished recovery in `record` ends the failure `key`, which was first detected at `since`.
+
+    It does if, after that time, an operator acknowledged the recovery, or the recovery succeeded and `key` is not among
+    the failures still reported (`present`).
+    """
     if record.recovery.failed != key[0] or record.close_time is None:
         return False
     acknowledged = record.acknowledgement is not None and record.acknowledgement.time > since

@@ -32,9 +32,10 @@ def sole_writer(snapshot: TopologySnapshot, cluster_id: str) -> Instance | None:
 
 
 def importing_writer(snapshot: TopologySnapshot, cluster_id: str) -> Instance | None:
-    """Return the only writable server of a new cluster, if it has a replica, and all its sources are foreign.
+    """Return the only writable server of a new cluster, if it has a replica and replicates only from external sources.
 
-    Accounts are replicated, so a source that has never accepted primacy's is no member. Nor is an excluded one.
+    A source is external if it is excluded from discovery, or has always denied primacy's login. A server of the same
+    cluster would accept that login, because accounts are replicated.
     """
     writers = [member for member in snapshot.members(cluster_id) if member.writable]
     if len(writers) != 1 or not writers[0].replicating or not _is_followed(snapshot, writers[0]):
@@ -129,10 +130,9 @@ _AGAIN: Final = timedelta(minutes=5)
 def why_unpublished(
     snapshot: TopologySnapshot, primaries: Mapping[str, ClusterRecord], *, may_publish: bool
 ) -> Mapping[str, int]:
-    """Return how many clusters are missing in the directory, by reason.
+    """Return how many discovered clusters have no recorded primary in `primaries`, by reason.
 
-    Args:
-        may_publish: Whether this node holds the lease.
+    `may_publish` is whether this node holds the leader lease, which it needs to record a primary.
     """
     missing = sorted(snapshot.clusters.keys() - primaries.keys())
     return Counter(
@@ -148,14 +148,14 @@ def _reason(snapshot: TopologySnapshot, cluster_id: str) -> str:
 
 
 class UnpublishedNotes:
-    """Decides when to log unpublished clusters: after a while, and then every few minutes."""
+    """Decides when to log clusters that have no recorded primary: after a while, and then every few minutes."""
 
     def __init__(self) -> None:
         self._since: datetime | None = None
         self._last_logged: datetime | None = None
 
     def due(self, reasons: Mapping[str, int], now: datetime) -> bool:
-        """Return whether these reasons should be logged now; empty = everything is published."""
+        """Return whether to log now why some clusters have no recorded primary; `reasons` is empty if all have one."""
         if not reasons:
             self._since = self._last_logged = None
             return False

@@ -67,11 +67,10 @@ def repetition(finding: Finding, context: GateContext) -> Closed | None:
 def _too_recent(
     finding: Finding, context: GateContext, concerns: Callable[[Recovery], bool], reason: str
 ) -> Closed | None:
-    """Return a closed gate if a successful, unacknowledged recovery has ended within the cooldown (`block_period`).
+    """Return why a recovery is blocked by the cooldown (`block_period`) after a successful one; None = it is not.
 
-    Args:
-        concerns: Returns whether a recovery counts.
-        reason: A template with the field `remaining`.
+    `concerns` selects the earlier recoveries that start a cooldown; those that an operator has acknowledged are
+    ignored. `reason` is a message template with the field `remaining`.
     """
     for record in context.records:
         recovery, closed = record.recovery, record.close_time
@@ -146,9 +145,10 @@ def throttle(finding: Finding, context: GateContext) -> Closed | None:
 
 
 def _after_starts(finding: Finding, context: GateContext) -> Closed | None:
-    """Block the start of a stopped replica for a delay that grows with each unacknowledged start in `START_PERIOD`.
+    """Delay another start of a replica's stopped threads, the longer the more often primacy has started them.
 
-    Successful starts count too, because replication has stopped again since.
+    Each start within `START_PERIOD` adds to the delay until an operator acknowledges it. That includes successful
+    starts, because replication has stopped again since.
     """
     starts = (
         record
@@ -198,7 +198,7 @@ def _restarts(context: GateContext) -> Iterator[tuple[Recovery, datetime]]:
 
 
 def back_off(finding: Finding, context: GateContext) -> Closed | None:
-    """Block a recovery after a failed attempt, until the retry time in the record; see `notes.with_back_off`."""
+    """Block a recovery after a failed attempt of the same kind, until the retry time recorded for the server."""
     member = context.cluster.record_at(finding.instance) or context.unrecorded
     until = member.next_try_time if member is not None and member.failed_kind is finding.recovery else None
     if member is None or until is None or _evidence_time(finding, context) >= until:

@@ -209,7 +209,7 @@ def _has_waited_for_replicas(primary: Instance, known: DecisionInput) -> bool:
 def is_compared_with_all(known: DecisionInput) -> bool:
     """Return whether the members were probed since the primary restarted, and no disconnected one is ahead of it.
 
-    As in `lost_in_restart`, a member with reused GTIDs does not count: it cannot replace the primary.
+    A member that has reused GTIDs for different transactions is ignored, because it cannot replace the primary.
     """
     cluster, reading = known.cluster, known.primary.reading
     assert reading is not None

@@ -163,10 +163,10 @@ GATES: Final = (  # The first closed gate is reported.
 
 
 def gates_of(action: Action) -> list[Gate]:
-    """Return the gates that apply to an action.
+    """Return the gates (preconditions) that must hold before an action starts.
 
-    Observers, the limit on repetitions and detection hooks apply only to findings of analysis. An adoption skips the
-    cooldown and the circuit breaker, because an operator has already promoted the server.
+    Confirmation by other nodes, the limit on repetitions and the detection hooks apply only to problems that the
+    analysis service reports. Completing a manual promotion skips the failover cooldown and the circuit breaker.
     """
     exempt: tuple[str, ...] = () if action.is_reported else ("observers", "repetition", "hooks")
     exempt += ("flapping", "brake") if action.row is Row.FAILOVER_BY_SQL else ()
@@ -179,7 +179,7 @@ def first_blocker(finding: Finding, context: GateContext, gates: Sequence[Gate] 
 
 
 def closed_gates(finding: Finding, context: GateContext) -> list[Closed]:
-    """Return the closed gates of a finding, without those that close for all clusters together."""
+    """Return the failed preconditions of a finding's recovery, except those that block all clusters at once."""
     own = (gate for gate in GATES if gate.name not in ("lease", "switch", "brake"))
     return [closed for gate in own if (closed := gate.check(finding, context)) is not None]
 
@@ -198,7 +198,7 @@ def blocked_by(finding: Finding, closed: Closed) -> BlockedFinding:
 
 
 def passed_gates(finding: Finding, context: GateContext, gates: Sequence[Gate] = GATES) -> tuple[GateState, ...]:
-    """Return the state of each gate for a recovery that starts: closed ones are bypassed by request."""
+    """Return the state of each gate (precondition) of a starting recovery; failed ones are marked as bypassed."""
     states = gate_states(finding, context, gates)
     return tuple(
         state if state.open else replace(state, description=f"bypassed by request: {state.description}")
@@ -219,7 +219,10 @@ def _state(gate: Gate, finding: Finding, context: GateContext) -> GateState:
 
 
 def forbidden_by(reason: str, facts: Mapping[str, str]) -> RecoveryForbidden | None:
-    """Return the meaning of a refused `RegisterRecovery`; None if it has another cause."""
+    """Return the blocker and advice for the error code `reason`, with which the Raft group refused a new recovery.
+
+    `facts` has the details of the error. Return None if the code stands for no known blocker.
+    """
     match reason:
         case "DOWNTIMED":
             scope = facts.get("scope", "")

@@ -82,12 +82,16 @@ def _member(record: ClusterRecord | None, server: Instance) -> MemberRecord:
 
 
 def as_primary(record: ClusterRecord | None, server: Instance) -> MemberRecord:
-    """Return the record of a new primary. The decision then moves its drift to the other members."""
+    """Return the member record for `server` as the new primary, with its mysqld process and executed GTID set."""
     return replace(renewed(record, server, Role.PRIMARY), process=server.process, position=server.executed_gtid_set)
 
 
 def renewed(record: ClusterRecord | None, server: Instance, role: Role) -> MemberRecord:
-    """Return a new record of a server, which keeps its drift, skip trace, saved flushing and privileged clients."""
+    """Return a fresh member record for `server` with `role`, keeping only the facts that outlast a change of role.
+
+    These are why its rows may differ (drift), the last sign of a skipped transaction, the flush settings to restore,
+    and whether clients write there despite `read_only`.
+    """
     known = _member(record, server)
     drift = () if record is None else drift_of(known, replace(server, channels=()))  # Without filters of imports.
     return MemberRecord(
@@ -102,9 +106,10 @@ def renewed(record: ClusterRecord | None, server: Instance, role: Role) -> Membe
 
 
 def _with_changed_data(subject: MemberRecord, recovery: Recovery) -> MemberRecord:
-    """Return the record of a recovery's server with the drift that the steps have cleared or caused.
+    """Return `subject`, the record of the recovered server, with the data drift that the recovery caused or cleared.
 
-    A step causes drift as soon as its intent is recorded, because its statement may have run.
+    Drift means that rows may differ despite equal GTIDs, as after a skipped transaction. A step causes drift as soon as
+    it has begun, because its statement may have run even without a recorded result.
     """
     change = recovery.change and recovery.change.kind
     for step in (step for step in recovery.steps if step.state is not StepState.PLANNED):
@@ -126,7 +131,10 @@ def _with_changed_data(subject: MemberRecord, recovery: Recovery) -> MemberRecor
 
 
 def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
-    """Return the member records that steps change, based on the record as of when this leader began the recovery."""
+    """Return the member records that these recovery steps change, such as by giving a server a new role.
+
+    The changes are based on the cluster's record as it was when this Raft leader began the recovery.
+    """
     before, notes = run.cluster.record, []
     for step in steps if before is not None else ():
         key = run.recovery.failed if step.operations_of(InjectEmpty) else step.instance
@@ -192,9 +200,9 @@ def notes_of_publication(
 
 
 def _with_restored(note: MemberRecord, restored: MemberRecord | None, *, replicates: bool) -> MemberRecord:
-    """Return a member's first record, merged with the facts that a restore of the consensus group has kept.
+    """Return `note`, a member's first record, merged with `restored`, its record from a backup of primacy's state.
 
-    A former primary that replicates has rejoined since the backup, so it does not get its old role back.
+    If a former primary `replicates` now, it has rejoined since the backup, so it does not get its old role back.
     """
     if restored is None:
         return note
@@ -205,7 +213,10 @@ def _with_restored(note: MemberRecord, restored: MemberRecord | None, *, replica
 
 
 def _inherited(successor: Instance, replaced: MemberRecord) -> str:
-    """Return the entry of `ClusterRecord.inherited` for a replaced primary; empty = not known."""
+    """Return the GTIDs that a new primary has from the primary that it replaces; empty = not known.
+
+    On MariaDB, this is the whole `gtid_binlog_state` of the new primary.
+    """
     if successor.mariadb_gtid_state is not None:
         return successor.mariadb_gtid_state.binlog_state
     has = executed(successor)
@@ -247,9 +258,10 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
 
 
 def _found_waiting(member: MemberRecord, earlier: ExtraTransactions | None, run: Run) -> ExtraTransactions | None:
-    """Return the commits that a fence found unacknowledged on a `deposed` member that is not compared yet; else None.
+    """Return the commits that still awaited a semi-sync acknowledgement when `run` fenced a former primary.
 
-    The record keeps them for the later comparison with the primary.
+    If the fence found none, return `earlier`, the result of a previous fence. The record keeps these commits until the
+    server is compared with the new primary; after that comparison, or without a fence, return None.
     """
     fence = run.first_fences.get(run.snapshot.known_as(member.endpoint))
     is_compared = member.role is not Role.DEPOSED or (member.errant is not None and not member.errant.is_empty)
@@ -259,14 +271,17 @@ def _found_waiting(member: MemberRecord, earlier: ExtraTransactions | None, run:
 
 
 def _drift_of_copy(record: ClusterRecord, run: Run) -> Drifts:
-    """Return the drift that the donor of a rebuild has got since it was chosen."""
+    """Return the data drift (reasons why rows may differ) that a rebuilt server inherits from the replica it copied."""
     copy = run.recovery.begun_copy
     donor = None if copy is None or copy.source is None else record.member_at(run.snapshot, copy.source)
     return () if donor is None or donor.role is Role.PRIMARY else passed_on(donor.drift)
 
 
 def _with_clients(member: MemberRecord, run: Run) -> MemberRecord:
-    """Return a member's record with whether clients write there despite `read_only`; a fence hides such clients."""
+    """Return a member's record, noting whether clients wrote there despite `read_only` when the recovery began.
+
+    The fact must be stored, because fencing disconnects those clients. A successful rebuild clears it.
+    """
     if run.recovery.kind is RecoveryKind.REBUILD and run.recovery.state.succeeded:
         return replace(member, has_privileged_clients=False)
     at_start = run.cluster.member_of(member)
@@ -274,9 +289,10 @@ def _with_clients(member: MemberRecord, run: Run) -> MemberRecord:
 
 
 def _with_errant(member: MemberRecord, recovery: Recovery) -> MemberRecord:
-    """Return a member's record with the classification of its errant transactions.
+    """Return a member's record with its errant transactions, classified by whether clients saw them committed.
 
-    After a failover, the record also gets the bound on acknowledged transactions, which a later fence needs.
+    After a failover, also store which transactions the old primary can at most have acknowledged to clients. That bound
+    is needed to classify its errant transactions when it returns.
     """
     if recovery.counts_as_promotion:
         acknowledged = recovery.loss.acknowledged if recovery.loss is not None else None
@@ -327,7 +343,7 @@ def _has_fenced(run: Run) -> bool:
 
 
 def _pending_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
-    """Yield the members that a recovery has changed and not restored, so that `decide` finishes its rollback."""
+    """Yield the records of members that a recovery has changed and not restored, marked for a later repair."""
     for restore in restore_steps(run.recovery.steps):
         assert restore.instance is not None
         member = record.member_at(run.snapshot, restore.instance)
@@ -340,7 +356,7 @@ def _pending_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberR
 
 
 def _pending_after_suspension(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
-    """Yield the primary with a pending rollback if a rejoin or a rebuild has left it read-only; `decide` reopens it."""
+    """Yield the primary's record, marked to be made writable again, if a rejoin or a rebuild has left it read-only."""
     primary = run.recovery.suspended
     member = None if primary is None else record.member_at(run.snapshot, primary)
     if member is not None and member.role is Role.PRIMARY:

@@ -70,9 +70,11 @@ class CircuitBreaker:
 
 
 def _counted(records: Iterable[JournalRecord]) -> Iterator[datetime]:
-    """Yield the start times of unacknowledged automatic failovers; of the failed ones in a cluster, only the newest.
+    """Yield the start times of the automatic failovers that count towards the fleet-wide limit (circuit breaker).
 
-    A hostile server can name another dead primary each time, and would otherwise pause the recoveries of all clusters.
+    Failovers that an operator has acknowledged are left out. Of a cluster's failed failovers, only the newest is
+    included. Otherwise one compromised server could report ever new dead sources, cause a failed failover for each, and
+    so exhaust the limit for all clusters.
     """
     failed: dict[str, datetime] = {}
     for record in records:
@@ -213,7 +215,10 @@ def pause(finding: Finding, context: GateContext) -> Closed | None:
 
 
 def _end_of_pause(name: str, record: ClusterRecord, servers: Sequence[Instance]) -> Advice:
-    """Return the advice for ending a pause, from a dry run of that request: roles may have changed meanwhile."""
+    """Return advice on how to resume automatic recovery of the paused cluster `name`.
+
+    The advice comes from a dry run of resuming, because an operator may have promoted another server during the pause.
+    """
     try:
         declaration = resumption(record, servers)
     except DeclarationRefused:

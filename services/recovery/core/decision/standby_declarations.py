@@ -109,7 +109,10 @@ def is_attached(top: Instance, servers: Sequence[Instance]) -> bool:
 
 
 def _require_reversible(record: ClusterRecord, primary: Instance, top: Instance, servers: Sequence[Instance]) -> None:
-    """Require that every server can change its source by GTID, and that the two primaries can exchange their roles."""
+    """Raise `DeclarationRefused` unless a switchover from `primary` to `top`, and back, would be possible.
+
+    `top` heads a proposed group of disaster-recovery replicas. All responding `servers` must be able to use GTIDs.
+    """
     if silent := silence(top):
         raise DeclarationRefused(f"{top.key} {silent}")
     for server in servers:
@@ -138,7 +141,11 @@ def _why_no_gtid(server: Instance, primary: Instance) -> str:
 
 
 def _diverged(primary: Instance, joining: Sequence[Instance], alias: str, *, rebuild: bool) -> set[InstanceKey]:
-    """Return the joining servers that need a copy; refuse unless `rebuild` allows that."""
+    """Return the servers that need a rebuild to join the cluster `alias` as disaster-recovery replicas.
+
+    `joining` is a replication tree, its root first. Raise `DeclarationRefused` if the root cannot replicate from
+    `primary` with its present data, unless `rebuild` is set and the two servers have a common GTID history.
+    """
     top = joining[0]
     if refusal := _why_other_data(top, primary):
         if not _have_common_history(top, primary):
@@ -166,13 +173,20 @@ def _why_other_data(server: Instance, primary: Instance) -> str:
 
 
 def needing_copy(record: ClusterRecord, name: str, notes: Iterable[MemberRecord] = ()) -> list[MemberRecord]:
-    """Return the members of a standby that `--rebuild` replaces, once the record has these notes."""
+    """Return the members of the standby (disaster-recovery group) `name` that need a rebuild or are being rebuilt.
+
+    `notes` are member records that are not stored yet, and take precedence over those in `record`.
+    """
     members = {member.server_uuid: member for member in (*record.members, *notes)}.values()
     return [member for member in members if member.subcluster == name and member.role in (Role.DIVERGED, Role.COPYING)]
 
 
 def replacement(member: MemberRecord, server: Instance, primary: Instance, alias: str) -> str:
-    """Return the effect of a rebuild on a member, from new readings; refuse if it now has unrelated data."""
+    """Return a sentence that tells the operator what rebuilding `server` from the cluster `alias` would discard.
+
+    Raise `DeclarationRefused` if the server has diverged, and has data without any GTID history in common with
+    `primary`.
+    """
     are_read = server.reading.last_check_valid and primary.reading.last_check_valid
     has_own_data = member.role is Role.DIVERGED and server.executed_gtid_set
     if are_read and has_own_data and not _have_common_history(server, primary):
@@ -206,13 +220,19 @@ def _have_common_history(server: Instance, primary: Instance) -> bool:
 
 
 def next_to_rebuild(record: ClusterRecord, snapshot: TopologySnapshot, name: str) -> InstanceKey | None:
-    """Return a member of a standby that needs a copy, replicas before their sources; None: there is none."""
+    """Return the next member to rebuild in the standby (disaster-recovery group) `name`; None: there is none.
+
+    Replicas come before their sources.
+    """
     keys = [snapshot.known_as(member.endpoint) for member in needing_copy(record, name)]
     return min(keys, key=lambda key: (*rebuild_order(snapshot, key), key), default=None)
 
 
 def primary_to_release(record: ClusterRecord, servers: Sequence[Instance], name: str) -> Instance:
-    """Return the primary of a standby that can become a cluster of its own: all its members are below that server."""
+    """Return the server that becomes the primary if the standby (disaster-recovery group) `name` is made independent.
+
+    Raise `DeclarationRefused` unless that server works, and its replication tree has exactly the standby's members.
+    """
     if name == record.active_subcluster:
         raise DeclarationRefused(f"{name} has the primary: switch over to {record.standbys[0]} first")
     own = {member.server_uuid: member for member in record.members if member.subcluster == name}

@@ -31,7 +31,7 @@ from services.shared.topology.snapshot import TopologySnapshot
 
 @dataclass(frozen=True, slots=True)
 class Standby:
-    """The state of a standby; fields as in `cluster.proto`."""
+    """The state of a standby, a named group of disaster-recovery replicas; fields as in `cluster.proto`."""
 
     name: str
     primary: InstanceKey | None
@@ -42,15 +42,15 @@ class Standby:
 
 
 def servers_in(record: ClusterRecord, snapshot: TopologySnapshot, subcluster: str) -> list[Instance]:
-    """Return the members of a subcluster as last read, by endpoint."""
+    """Return the last probe results of a subcluster (a named group of a cluster's servers), ordered by endpoint."""
     by_key = {snapshot.known_as(member.endpoint): member.subcluster for member in record.members if member.subcluster}
     return [instance_of(snapshot, key) for key in sorted(by_key) if by_key[key] == subcluster]
 
 
 def tops_of(record: ClusterRecord | None, servers: Sequence[Instance]) -> list[Instance]:
-    """Return the servers that replicate from none of the others, the best primary of a standby first.
+    """Return those of `servers` that replicate from none of the others, the best source for the rest first.
 
-    A move only adds replicas to the first one, so the order does not change while a standby is being arranged.
+    primacy re-points the rest to the first one. More replicas only raise its rank, so it stays first meanwhile.
     """
     keys = {server.key for server in servers}
 
@@ -63,7 +63,7 @@ def tops_of(record: ClusterRecord | None, servers: Sequence[Instance]) -> list[I
 
 
 def _can_lead(record: ClusterRecord | None, server: Instance) -> bool:
-    """Return whether a replica can be a standby's primary: it relays every transaction undelayed, and writes none."""
+    """Return whether a replica can feed a disaster-recovery group: it relays all without delay, and writes nothing."""
     is_clean = server.read_only is True and not server.errant_gtid_set
     member = None if record is None else record.member(server.server_uuid)
     return is_clean and not (why_no_source(server) or configured_delay(server) or drift_of(member, server))
@@ -73,10 +73,10 @@ def _can_lead(record: ClusterRecord | None, server: Instance) -> bool:
 
 
 def standby_calls(known: DecisionInput) -> Iterator[Action]:
-    """Yield an action that re-points each replica whose source its subcluster does not allow.
+    """Yield an action that re-points each replica with the wrong source, in a cluster with disaster-recovery groups.
 
-    The primary of a standby replicates from the primary of the cluster. Every other replica has a source in its own
-    subcluster, so each transaction crosses to another region once.
+    The top server of each such group (standby) replicates from the cluster's primary. Every other replica has a source
+    in its own group, so each transaction crosses to another region once.
     """
     record, servers, primary = known.cluster.record, known.cluster.members, known.primary
     if record is None or not record.subclusters or known.cluster.awaits_reading:
@@ -120,10 +120,10 @@ def _is_movable(known: DecisionInput, server: Member) -> bool:
 
 
 def standbys_of(record: ClusterRecord, snapshot: TopologySnapshot, *, counts: bool = False) -> list[Standby]:
-    """Return the state of each standby of a cluster.
+    """Return the state of each standby (group of disaster-recovery replicas) of a cluster.
 
-    Args:
-        counts: Also count the missing transactions. The members of standbys must have been read after the others.
+    With `counts`, also count the transactions that each standby lacks. Its members must then have been probed after the
+    other servers.
     """
     primary, standbys = instance_of(snapshot, snapshot.known_as(record.endpoint)), []
     for name in record.standbys:
@@ -162,7 +162,10 @@ def _age_of_data(top: Instance, primary: Instance) -> timedelta | None:
 
 
 def _missing_count(record: ClusterRecord, snapshot: TopologySnapshot, servers: Sequence[Instance]) -> int | None:
-    """Return how many transactions of the active subcluster no responding server of a standby has; None = unknown."""
+    """Return how many transactions of the primary's group all responding `servers` lack; None = unknown.
+
+    `servers` are the members of one standby (group of disaster-recovery replicas).
+    """
     primary = snapshot.known_as(record.endpoint)
     replaced = {snapshot.known_as(member.endpoint) for member in record.members if member.role in REPLACED}
     holders = (server for server in servers if server.reading.last_check_valid and server.key not in replaced)
@@ -181,10 +184,10 @@ def _missing_count(record: ClusterRecord, snapshot: TopologySnapshot, servers: S
 
 
 def successor_in(situation: Situation, standby: str) -> InstanceKey:
-    """Return the member to promote when an operator names a standby: the standby's primary, if it responds.
+    """Return the member to promote when an operator names a standby (group of disaster-recovery replicas).
 
-    Raises:
-        PlanRefused: There is no such standby, or none of its members can succeed the primary.
+    That is the standby's top server, if it responds. Raise `PlanRefused` if there is no such standby, or none of its
+    members can replace the primary.
     """
     cluster, primary = situation.cluster, str(situation.failed)
     standbys = sorted(set(cluster.subclusters.values()) - {cluster.active_subcluster})

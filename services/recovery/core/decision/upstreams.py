@@ -14,11 +14,11 @@ from services.shared.topology.role import Role
 
 
 def upstreams_to_record(known: DecisionInput) -> tuple[Upstream, ...] | None:
-    """Return the upstreams of the record as the readings show them; None: they are unchanged.
+    """Return the upstreams (channels from outside the cluster) to store after a probe; None: they are unchanged.
 
-    Only an operator changes the options of an accepted upstream, because the nodes send a password to its source. An
-    upstream that was found but never accepted stays recorded after its primary is replaced, so that the end of the
-    import is reported.
+    Once an operator has accepted an upstream, probes no longer update its options: a changed host would receive the
+    channel's password. An upstream that was never accepted stays recorded after its primary is replaced, so that
+    primacy can report that the import has ended.
     """
     record, primary = known.cluster.record, known.primary
     if record is None or primary.reading is None or not (record.upstreams or primary.reading.upstreams):
@@ -42,10 +42,11 @@ def upstreams_to_record(known: DecisionInput) -> tuple[Upstream, ...] | None:
 
 
 def upstream_calls(known: DecisionInput) -> Iterator[Action]:
-    """Yield an action for each member whose upstream channels do not match its role, the primary first.
+    """Yield an action for each member whose channels from outside the cluster do not fit its role, the primary first.
 
-    A `deposed` member must be fenced first: its import cannot be stopped while a commit waits for replicas that have
-    left. A restored channel of the primary must be removed first: see `Cluster.may_import`.
+    Skip a former primary until it is fenced: such a channel cannot be stopped while a commit waits for semi-sync
+    replicas that have left. Skip the primary while it has a stray channel from a member, which could deliver the same
+    transactions twice.
     """
     upstreams, primary = known.cluster.upstreams, known.primary
     for server in (primary, *known.cluster.responding) if upstreams else ():

@@ -65,7 +65,10 @@ def requested(
     owner: str,
     now: datetime,
 ) -> Iterator[Verification]:
-    """Yield the verification of each replica: a running one, or a new one; raise `WorkRefused` if another one runs."""
+    """Yield a verification (comparison of rows with the primary) of `tables` for each replica, requested by `owner`.
+
+    `known` has the existing verifications. Reuse a running one, or raise `WorkRefused` if it covers other tables.
+    """
     for member in replicas:
         if (running := known.get(member.record.endpoint)) is not None and running.is_running:
             if running.tables != tables:
@@ -96,7 +99,7 @@ def begun(
 
 
 def drift_tables(cluster: Cluster, member: Member) -> tuple[str, ...] | None:
-    """Return the tables to which verifications have confined the drift of a replica; None = it may affect any."""
+    """Return the only tables in which a replica may differ from the primary, by row comparisons; None = any may."""
     last = recorded(cluster).get(member.record.endpoint)
     if not member.record.drift:
         return ()
@@ -108,7 +111,10 @@ def drift_tables(cluster: Cluster, member: Member) -> tuple[str, ...] | None:
 def needs_attention(
     record: ClusterRecord, snapshot: TopologySnapshot, policy_of: Callable[[InstanceKey], Policy], now: datetime
 ) -> bool:
-    """Return whether a cluster may have a verification to run or to remove, without classifying its members."""
+    """Return whether a cluster may have a comparison of replica and primary rows to start, continue or discard.
+
+    This is a cheap first check, which avoids building a `Cluster`.
+    """
     last = {verification.replica: verification for verification in record.planned_work.verifications}
     replicas = {member.endpoint: member for member in record.members if member.role is not Role.PRIMARY}
     if any(
@@ -122,7 +128,10 @@ def needs_attention(
 
 
 def is_due(cluster: Cluster, member: Member, policy: Policy, now: datetime) -> bool:
-    """Return whether a verification begins without a request: for drift, after a conflict, or by the schedule."""
+    """Return whether primacy should start to compare a replica's rows with the primary's, without a request.
+
+    The reasons are suspected data drift, an applier conflict such as a duplicate key, and the policy's schedule.
+    """
     if cluster.record is None or member.instance is None or why_incomparable(cluster, member):
         return False
     if why_drift_returns(cluster.record, cluster.servers, member.instance):
@@ -191,7 +200,10 @@ def _path(cluster: Cluster, member: Member) -> list[Instance]:
 
 
 def still_valid(cluster: Cluster, known: Verifications) -> dict[InstanceKey, Verification]:
-    """Return the verifications, restarted or dropped if a promotion, restart, new drift or rebuild invalidates them."""
+    """Return `known`, the comparisons of each replica's rows with the primary's, adjusted to changes in the cluster.
+
+    A comparison starts again or is dropped if a promotion, a restart, new data drift or a rebuild has invalidated it.
+    """
     assert cluster.record is not None
     primary, valid = cluster.record.endpoint, {}
     promoted = known.get(primary)
@@ -217,14 +229,15 @@ def still_valid(cluster: Cluster, known: Verifications) -> dict[InstanceKey, Ver
 
 
 def _is_mended(record: MemberRecord, verification: Verification) -> bool:
-    """Return whether a rebuild or an operator has cleared the drift that remained after a finished verification."""
+    """Return whether a finished row comparison is obsolete: it left the replica marked with data drift, now cleared."""
     return not verification.is_running and bool(verification.drift) and not record.drift
 
 
 def _is_level(verification: Verification, promoted: Verification) -> bool:
-    """Return whether a replica's verification can continue against a newly promoted primary.
+    """Return whether the comparison of a replica's rows with the old primary's can continue against the new primary.
 
-    It can if the promoted server was verified against the same old primary, up to the same row, without a difference.
+    `promoted` is the new primary's own comparison with the old one. It must have reached the same row without a
+    difference.
     """
     is_as_far = (promoted.primary, promoted.tables, promoted.cursor) == (
         verification.primary,
@@ -244,7 +257,10 @@ def _may_have_changed(member: Member, verification: Verification) -> bool:
 def with_tables(
     verification: Verification, row_counts: Mapping[Table, int], policy: Policy, now: datetime
 ) -> tuple[Verification, list[Table]]:
-    """Return a verification with its cursor set, and the sorted tables to compare; `row_counts` are the primary's."""
+    """Return a row comparison (`verification`) that is ready to start or continue, and the sorted tables to compare.
+
+    `row_counts` has the estimated number of rows in each table of the primary.
+    """
     selected = [table for table in row_counts if not verification.tables or matches_table(*table, verification.tables)]
     tables = sorted(table for table in selected if not matches_table(*table, policy.verify_ignore_tables))
     if verification.cursor is not None:
@@ -260,7 +276,7 @@ def with_tables(
 
 
 def excluded(cluster: Cluster, member: Member, table: Table) -> Chunk | None:
-    """Return the outcome for a table that a filter keeps from a replica; None = it replicates."""
+    """Return the row comparison's result for a table that a replication filter excludes; None = it replicates."""
     for server in _path(cluster, member):
         if any(filters is not None and filters.exclude(*table) for filters in filters_of(server)):
             return Chunk(result=TableResult(str(table), False, f"a replication filter of {server.key} excludes it"))
@@ -268,7 +284,10 @@ def excluded(cluster: Cluster, member: Member, table: Table) -> Chunk | None:
 
 
 def after_chunk(verification: Verification, chunk: Chunk, following: Table | None, now: datetime) -> Verification:
-    """Return a verification updated with one compared chunk; `following` is the next table, None after the last."""
+    """Return the progress of a comparison of replica and primary rows after one more chunk of rows.
+
+    `following` is the table after the current one; None = there is none.
+    """
     assert verification.cursor is not None
     name = str(Table(verification.cursor.database, verification.cursor.table))
     others = tuple(result for result in verification.results if result.table != name)
@@ -294,12 +313,15 @@ def after_chunk(verification: Verification, chunk: Chunk, following: Table | Non
 
 
 def lists_all_keys(result: TableResult) -> bool:
-    """Return whether a result has room for another key. If not, the rest of its table is not compared."""
+    """Return whether a table's list of keys of differing rows is below its size limit, at which comparing stops."""
     return len(result.keys) < MAX_KEYS and sum(map(len, result.keys)) < _MAX_KEY_CHARACTERS
 
 
 def _bounded(result: TableResult) -> TableResult:
-    """Return a result with fewer keys if they are long. No key is cut, because a repair needs all of it."""
+    """Return a table's comparison result without the keys of differing rows that follow the list's size limit.
+
+    No key is truncated, because repairing a row needs the whole key.
+    """
     while not lists_all_keys(shorter := replace(result, keys=result.keys[:-1])):
         result = shorter
     return result
@@ -314,7 +336,7 @@ def _combined(earlier: TableResult | None, later: TableResult | None) -> TableRe
 
 
 def _at_table(verification: Verification, table: Table | None, now: datetime) -> Verification:
-    """Return a verification at the start of a table; without one, it has ended."""
+    """Return a row comparison with its cursor at the start of `table`; if `table` is None, return it as finished."""
     return ended(verification, now) if table is None else replace(verification, cursor=TableCursor(*table))
 
 
@@ -322,7 +344,10 @@ def _at_table(verification: Verification, table: Table | None, now: datetime) ->
 
 
 def ended(verification: Verification, now: datetime, problem: str = "") -> Verification:
-    """Return a verification with its result; `problem` is why it ends before its last table."""
+    """Return a comparison of replica and primary rows as finished: equal, different or incomplete.
+
+    `problem` is why it ends before the last table; empty = it does not.
+    """
     state = VerificationState.INCOMPLETE if problem or verification.results else VerificationState.EQUAL
     state = VerificationState.DIFFERENT if verification.differs else state
     tables = _unresolved(verification, is_complete=not problem)
@@ -331,7 +356,10 @@ def ended(verification: Verification, now: datetime, problem: str = "") -> Verif
 
 
 def _unresolved(verification: Verification, *, is_complete: bool) -> tuple[str, ...] | None:
-    """Return the tables that may differ after the results so far; None = any may."""
+    """Return the tables that may still differ between replica and primary after a row comparison; None = any may.
+
+    `is_complete` is whether the comparison has run to its end.
+    """
     listed = {result.table for result in verification.results}
     if len(listed) < verification.different_table_count + verification.uncompared_table_count:
         return None
@@ -351,10 +379,10 @@ def _ends_drift(verification: Verification) -> bool:
 
 
 def record_update(cluster: Cluster, known: Verifications) -> RecordUpdate:
-    """Return the update that stores verifications and their effect on drift.
+    """Return the record update that stores `known`, the comparisons of each replica's rows with the primary's.
 
-    Different rows add drift. Equal rows in all tables that the drift may affect clear it, unless it would return at
-    once.
+    A replica with different rows is marked as having data drift. The mark is cleared if all suspected tables are equal,
+    unless a cause of drift persists.
     """
     assert cluster.record is not None
     stored, known = recorded(cluster), dict(known)

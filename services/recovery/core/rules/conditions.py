@@ -54,12 +54,15 @@ def has_lost_fence(member: Member, _: DecisionInput) -> bool:
 
 
 def has_no_procedure(member: Member, known: DecisionInput) -> bool:
-    """No procedure is running for the member. A rejoin or a rebuild lifts the fence of its server on purpose."""
+    """No recovery of this member is running. A running rejoin or rebuild may have lifted its fence on purpose."""
     return known.open is None or known.open.failed != member.key
 
 
 def repairs_wait(_: Member, known: DecisionInput) -> bool:
-    """No repair can fence the member now: a procedure runs, the primary is not serving, or a member is `claimed`."""
+    """No rejoin or rebuild can fence the member now.
+
+    Another recovery is running, the primary is out of service, or a member is being promoted (role `claimed`).
+    """
     is_judged = known.primary.state is not State.UNREAD  # Its reading is due, and lets one fence also compare.
     return known.open is not None or (is_judged and not known.cluster.is_repairable)
 
@@ -75,7 +78,7 @@ def is_writable(member: Member, _: DecisionInput) -> bool:
 
 
 def is_only_watched(_: Member, known: DecisionInput) -> bool:
-    """The mode of the cluster is not `act`."""
+    """The cluster's policy does not let primacy change servers automatically: the mode is not `act`."""
     return known.cluster.policy.mode is not Mode.ACT
 
 
@@ -83,27 +86,28 @@ def is_only_watched(_: Member, known: DecisionInput) -> bool:
 
 
 def must_not_replicate(member: Member, _: DecisionInput) -> bool:
-    """The member has a kind of data drift that forbids its use as a replica."""
+    """The member's rows may differ from the primary's (data drift), for a cause that forbids its use as a replica."""
     return not handling_of(member.record.drift).replicates
 
 
 def primary_stays_after_loss(_: Member, known: DecisionInput) -> bool:
-    """The primary has lost transactions in a restart, and stays the primary; see `_stays_after_restart`."""
+    """The primary has lost transactions in a restart, but keeps its role, and so may use their GTIDs again."""
     primary = known.primary
     is_set_back = primary.reading is not None and new_setback(primary.record, primary.reading) is not None
     return is_set_back and _stays_after_restart(primary, known)
 
 
 def primary_stays_unflushed(_: Member, known: DecisionInput) -> bool:
-    """The primary has restarted, is not known to flush each commit, and stays the primary."""
+    """The primary has restarted and keeps its role, but may have lost commits: it is not known to flush each one."""
     return evidence.may_have_lost_unseen(known.primary) and _stays_after_restart(known.primary, known)
 
 
 def _stays_after_restart(primary: Member, known: DecisionInput) -> bool:
     """Return whether a restarted primary with GTIDs keeps its role, and so may reuse the GTIDs that it has lost.
 
-    It keeps the role if it works or primacy may make it writable, no other member was promoted, and `is_behind` is
-    false. Without GTIDs, each start begins a new binary log file, so no position names two transactions.
+    It keeps the role if it works or primacy may make it writable, no other member was promoted, and no member is known
+    or suspected to have the lost transactions. Without GTIDs, each start begins a new binary log file, so no position
+    names two transactions.
     """
     if primary.reading is None or primary.reading.allows_anonymous or not primary.has_restarted:
         return False
@@ -117,10 +121,11 @@ def _stays_after_restart(primary: Member, known: DecisionInput) -> bool:
 
 
 def is_promoted(member: Member, known: DecisionInput) -> bool:
-    """The member looks promoted: it is writable, and no IO thread of it is connected.
+    """The member looks promoted: it is writable, and none of its IO threads is connected.
 
-    Unless the member was seen read-only in its current process, it must also have no channel in use. If it was seen so
-    and is `claimed`, it may still be connected while the primary has a pending rollback.
+    A restart alone can cause that state, so the member must also have no channel in use, unless primacy saw the same
+    mysqld process read-only. In such a process, an unfinished promotion (role `claimed`) qualifies even with a
+    connected IO thread, if the demotion of the old primary has not been rolled back.
     """
     reading = member.reading
     if reading is None or not reading.writable:
@@ -140,7 +145,7 @@ def may_have_branched(member: Member, known: DecisionInput) -> bool:
 
 
 def primary_has_continued(member: Member, known: DecisionInput) -> bool:
-    """The primary has not restarted, and was read writable after this member was claimed."""
+    """The primary has not restarted, and a probe after the start of this member's promotion found it writable."""
     primary = known.primary
     if primary.reading is None or primary.has_restarted or is_out(primary, known):
         return False
@@ -148,7 +153,7 @@ def primary_has_continued(member: Member, known: DecisionInput) -> bool:
 
 
 def primary_is_in_service(_: Member, known: DecisionInput) -> bool:
-    """The primary is not known to be out of service; see `is_out`."""
+    """The primary takes writes, or there is no sufficient evidence yet that it has failed."""
     return not is_out(known.primary, known)
 
 
@@ -171,7 +176,10 @@ def is_followed_by_primary(member: Member, known: DecisionInput) -> bool:
 
 
 def waits_as_required(member: Member, known: DecisionInput) -> bool:
-    """The member has semi-sync without a fallback to asynchronous, or a promotion would not enable that either."""
+    """The member has the semi-sync settings that a new primary needs.
+
+    Either its commits never fall back to asynchronous replication, or a promotion by primacy would not enforce that.
+    """
     assert member.reading is not None
     is_required = before_writes(known.situation(known.primary.key), member.reading)
     return not is_required or never_falls_back(member.reading.semi_sync)
@@ -202,12 +210,12 @@ def is_undeclared_co_primary(member: Member, known: DecisionInput) -> bool:
 
 
 def follows(member: Member, known: DecisionInput) -> bool:
-    """The member replicates from the primary or from a `replica`."""
+    """The member replicates from the primary, or from a member whose recorded role is `replica`."""
     return member.replicates and _role_of_source(member, known) in (Role.PRIMARY, Role.REPLICA)
 
 
 def is_attached(member: Member, known: DecisionInput) -> bool:
-    """The member replicates from the primary or from a `replica`, and takes no writes."""
+    """The member takes no writes, and replicates from the primary or from a member with the role `replica`."""
     return follows(member, known) and not member.takes_writes
 
 
@@ -245,12 +253,15 @@ def has_earlier_channel(member: Member, known: DecisionInput) -> bool:
 
 
 def has_replaced_source(member: Member, known: DecisionInput) -> bool:
-    """The member's source is `deposed`, `fenced`, `diverged` or `copying`."""
+    """The member's source is a former primary that has not rejoined, or a server that needs or undergoes a rebuild."""
     return _role_of_source(member, known) in REPLACED
 
 
 def has_intermediate_source(member: Member, known: DecisionInput) -> bool:
-    """The member's only source is another `replica`, and the member belongs to no standby."""
+    """The member's only source is another replica, and the member is not in a standby.
+
+    A standby is a group of disaster-recovery replicas, in which such a replication chain is intended.
+    """
     is_free = len(member.sources) == 1 and not known.cluster.standby_of(member.key)
     return is_free and _role_of_source(member, known) is Role.REPLICA
 
@@ -289,12 +300,15 @@ def cannot_apply(member: Member, known: DecisionInput) -> bool:
 
 
 def was_primary(member: Member, known: DecisionInput) -> bool:
-    """The member was the primary in an earlier epoch."""
+    """The member is a former primary of this cluster."""
     return known.cluster.record is not None and member.record.server_uuid in known.cluster.record.former_uuids
 
 
 def has_new_process(member: Member, known: DecisionInput) -> bool:
-    """The member has restarted since it was last read-only, and is neither the declared co-primary nor in a group."""
+    """The member has restarted since primacy last saw it read-only, and is not meant to be writable.
+
+    A co-primary that an operator has declared, and Galera or Group Replication members, are meant to be writable.
+    """
     reading = member.reading
     assert reading is not None
     is_exempt = reading.group is not None or member.record.server_uuid == known.cluster.partner
@@ -307,12 +321,15 @@ def is_reinstalled(member: Member, _: DecisionInput) -> bool:
 
 
 def is_starting(member: Member, known: DecisionInput) -> bool:
-    """The member's agent delays its start after a crash, and has found transactions to cut from its binary log."""
+    """The agent on the member's host delays mysqld's start after a crash, and has found a binary log tail to cut."""
     return member.key in known.tails
 
 
 def may_be_rewound(member: Member, known: DecisionInput) -> bool:
-    """The policy has `rewind`, no client saw the transactions to cut committed, and no other member has any of them."""
+    """The last transactions of a crashed former primary may be cut from its binary log, so that it can rejoin.
+
+    The policy must enable `rewind`, no client may have seen them committed, and no other member may have any of them.
+    """
     if why_no_rewind(member, known.policy_of(member.key), known.now):
         return False
     return not why_tail_stays(member, known.cluster, known.tails[member.key])
@@ -324,12 +341,12 @@ def may_rejoin(member: Member, known: DecisionInput) -> bool:
 
 
 def can_rejoin_now(member: Member, known: DecisionInput) -> bool:
-    """No gate blocks a rejoin of the member, and the dry run succeeds."""
+    """The member can be attached to the primary now: no precondition blocks that rejoin, and its dry run succeeds."""
     return refusal_of(rejoin_of(Row.FORMER_PRIMARY_RETURNS, member, known), known) is None
 
 
 def needs_copy(member: Member, known: DecisionInput) -> bool:
-    """The dry run of the member's rejoin is refused, and not merely because the primary lags."""
+    """The member needs a rebuild: a dry run refuses to attach it to the primary, not just because the primary lags."""
     if follows(member, known):  # It may only have been read after the primary.
         return False
     refusal = refusal_of(rejoin_of(Row.LEFT_BEHIND, member, known), known)
@@ -343,13 +360,16 @@ def rejoin_of(row: Row, member: Member, known: DecisionInput) -> Action:
 
 
 def may_be_rebuilt(member: Member, known: DecisionInput) -> bool:
-    """The policy has `rejoin_automatically` and `rebuild_automatically`; the primary has no unconfirmed restart."""
+    """The policy allows an automatic rejoin and rebuild of the member, and the primary's data can be trusted.
+
+    After a restart of the primary, that data is not trusted until primacy has checked it for lost transactions.
+    """
     policy = known.policy_of(member.key)
     return policy.rejoin_automatically and policy.rebuild_automatically and not known.primary.has_restarted
 
 
 def has_only_unacknowledged(member: Member, known: DecisionInput) -> bool:
-    """The member takes no writes, and its fence has proven that no client saw its errant transactions committed."""
+    """The member takes no writes, and no client saw its errant transactions committed, as proven when it was fenced."""
     reading, primary = member.reading, known.primary.reading
     if not member.record.has_unacknowledged_surplus or member.takes_writes or reading is None or primary is None:
         return False
@@ -374,7 +394,10 @@ def shares_unacknowledged(member: Member, known: DecisionInput) -> bool:
 
 
 def may_discard_those(member: Member, known: DecisionInput) -> bool:
-    """The policy has `rejoin_automatically` and `rebuild_unacknowledged`; the primary has no unconfirmed restart."""
+    """The policy allows an automatic rebuild that discards errant transactions which no client saw committed.
+
+    False after a restart of the primary, until primacy has checked the primary for lost transactions.
+    """
     policy = known.policy_of(member.key)
     return policy.rejoin_automatically and policy.rebuild_unacknowledged and not known.primary.has_restarted
 
@@ -400,8 +423,8 @@ def may_be_started(member: Member, known: DecisionInput) -> bool:
 def can_resume(member: Member, known: DecisionInput) -> bool:
     """The member can safely resume replication from its source.
 
-    The source responds, and is the primary or a `replica`. Both servers are known to have no errant transactions,
-    neither has lost transactions, and the primary has no unconfirmed restart.
+    The source responds, and is the primary or a `replica`. Both servers are known to have no errant transactions, and
+    neither has lost transactions. If the primary has restarted, primacy has since checked it for lost transactions.
     """
     source = known.cluster.member_at(member.sources[0]) if member.sources else None
     if source is None or source.role not in (Role.PRIMARY, Role.REPLICA) or known.primary.has_restarted:
@@ -439,23 +462,30 @@ def has_failed(_: Member, known: DecisionInput) -> bool:
 
 
 def follows_other_cluster(primary: Member, known: DecisionInput) -> bool:
-    """The primary has a source in another cluster that is not an upstream, as after the restore of a disk snapshot."""
+    """The primary has become a replica in another cluster, as after the restore of a disk snapshot.
+
+    A channel that is known to import external data (an upstream) is ignored.
+    """
     assert primary.reading is not None
     return bool(primary.sources) and primary.reading.cluster_id != known.cluster.cluster_id
 
 
 def is_contested(_: Member, known: DecisionInput) -> bool:
-    """A member is `claimed` or a `rival`."""
+    """A member besides the primary is being promoted (`claimed`), or is the other side of a split brain (`rival`)."""
     return bool(known.cluster.contenders)
 
 
 def is_uncontested(_: Member, known: DecisionInput) -> bool:
-    """No member is `claimed` or a `rival`."""
+    """No member is being promoted (role `claimed`), and none is the other side of a split brain (role `rival`)."""
     return not known.cluster.contenders
 
 
 def has_certain_successor(primary: Member, known: DecisionInput) -> bool:
-    """One member is `claimed` and promoted, none is a `rival`, and a primary that responds can be compared with it."""
+    """Exactly one member competes with the primary, and that member has evidently been promoted to replace it.
+
+    The member has the role `claimed` (promotion begun), is writable, and has not restarted. If the primary responds,
+    the transactions of the two servers must be comparable.
+    """
     match known.cluster.contenders:
         case [successor] if (
             successor.role is Role.CLAIMED and not successor.has_restarted and is_promoted(successor, known)
@@ -472,7 +502,7 @@ def is_behind_member(_: Member, known: DecisionInput) -> bool:
 def may_be_behind_silent_replica(_: Member, known: DecisionInput) -> bool:
     """An unreachable replica may have transactions that the primary has lost in a restart.
 
-    Either the loss is known, or the primary does not flush each commit and the loss rule limits losses.
+    Either the loss is known, or the primary may not flush each commit and the policy does not put availability first.
     """
     return bool(evidence.unreachable_replicas(known))
 
@@ -497,9 +527,10 @@ def needs_manual_promotion(primary: Member, known: DecisionInput) -> bool:
 
 
 def needs_reopening(primary: Member, known: DecisionInput) -> bool:
-    """The primary is read-only or partly fenced without a write freeze, or has a channel that must be removed.
+    """The primary must be made writable again, or has a replication channel that must be removed.
 
-    Such a channel is left over from an unfinished switchover, or was restored by a restart.
+    In the first case it is read-only or partly fenced, although no operator has frozen writes. In the second, an
+    unfinished switchover has left the channel, or a restart has restored it.
     """
     assert primary.reading is not None
     is_blocked = not known.cluster.is_closed and (primary.is_read_only or primary.reading.is_partly_fenced)
@@ -514,9 +545,10 @@ def is_closed(_: Member, known: DecisionInput) -> bool:
 
 
 def is_ready(primary: Member, known: DecisionInput) -> bool:
-    """The primary is in its intended state, and `needs_reopening` is false.
+    """The primary needs no repair: it has no leftover channel, and accepts or refuses writes as intended.
 
-    That state is read-only under a write freeze. Otherwise it is writable, and `has_lost_semi_sync` is false.
+    If an operator has frozen writes, it is read-only. Otherwise it is writable, is not partly fenced, and has not lost
+    semi-sync settings in a restart that primacy would restore.
     """
     is_open = is_writable(primary, known) and not has_lost_semi_sync(primary, known)
     is_as_intended = primary.is_read_only if known.cluster.is_closed else is_open
@@ -524,7 +556,7 @@ def is_ready(primary: Member, known: DecisionInput) -> bool:
 
 
 def has_lost_semi_sync(primary: Member, known: DecisionInput) -> bool:
-    """The primary has restarted without the semi-sync settings of strict durability, and primacy may restore them."""
+    """A restart has disabled the primary's unlimited semi-sync wait, and the policy lets primacy restore that wait."""
     assert primary.reading is not None
     if not primary.has_restarted or is_only_watched(primary, known):
         return False
@@ -545,17 +577,20 @@ def _has_restored_channel(primary: Member, known: DecisionInput) -> bool:
 
 
 def must_degrade(primary: Member, known: DecisionInput) -> bool:
-    """The policy has `degrade_after`, and semi-sync acknowledgements are overdue or depend on a drained replica."""
+    """The primary should stop waiting for semi-sync acknowledgements, as the policy `degrade_after` allows.
+
+    The acknowledgements are overdue, or depend on a replica that is being taken out of service.
+    """
     return known.cluster.policy.may_degrade and bool(why_degrade(known.situation(primary.key)))
 
 
 def has_pending_rollback(primary: Member, _: DecisionInput) -> bool:
-    """A recovery demoted or blocked the primary and could not roll back, or an operator has ended a write freeze."""
+    """The primary is marked to be restored: a recovery could not undo its demotion, or a write freeze has ended."""
     return primary.record.owes_writes
 
 
 def cannot_be_reopened(primary: Member, known: DecisionInput) -> bool:
-    """A gate or the dry run refuses to make the primary writable, other than the back-off after a failed attempt."""
+    """A precondition or a dry run forbids making the primary writable; a timed delay before a retry is ignored."""
     reopening = known.action(Row.FENCE_IN_FLIGHT, RecoveryKind.READ_ONLY_PRIMARY, primary.key, "")
     if (refusal := refusal_of(reopening, known)) is None:
         return False

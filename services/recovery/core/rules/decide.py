@@ -58,7 +58,11 @@ def decide(stored: DecisionInput) -> Decision:
 
 
 def first_members(unpublished: DecisionInput, record: ClusterRecord) -> list[MemberRecord]:
-    """Return the members of the first record of a cluster with `NOTES` applied, which saves a second log entry."""
+    """Return the member records to store when a cluster is first recorded, with the rules for roles already applied.
+
+    `unpublished` is the state of the cluster without a record, and `record` is the proposed record. Applying the rules
+    (`NOTES`) now saves a second Raft log entry.
+    """
     known = with_drift(replace(unpublished, cluster=replace(unpublished.cluster, record=record)))
     return [member.record for member in _with_notes(known, known.cluster.others, set()).cluster.members]
 
@@ -69,9 +73,10 @@ def _data_facts(cluster: Cluster) -> dict[str, object]:
 
 
 def _new_primary(known: DecisionInput, rows: set[Row]) -> Instance | None:
-    """Return the server to publish as the primary without a recovery; None = there is none.
+    """Return the server to record as the cluster's primary without running a recovery; None = there is none.
 
-    It is the writer of a new cluster, the recorded primary at a new address, or a member that a rule publishes.
+    It is the only writer of a new cluster, the recorded primary at a new address, or a writable member that matches a
+    rule for accepting a new primary. The name of that rule is added to `rows`.
     """
     cluster, primary = known.cluster, known.cluster.primary
     if known.open is not None or (primary is not None and primary.leads):
@@ -102,7 +107,10 @@ def _with_notes(known: DecisionInput, members: Iterable[Member], rows: set[Row])
 
 
 def _calls(known: DecisionInput) -> Iterator[Action | Wait]:
-    """Yield the actions and waits of the rule tables, the most urgent first. Slow rebuilds follow all rejoins."""
+    """Yield the recoveries that a cluster needs, and the problems that wait for an operator, the most urgent first.
+
+    Rebuilds are slow, so they follow all rejoins.
+    """
     cluster, primary = known.cluster, known.primary
     yield from _calls_of(WRITERS, cluster.others, known)
     yield from _calls_of(OF_PRIMARY, [primary], known)
@@ -127,7 +135,11 @@ def _calls_of(table: Table[Call], members: Iterable[Member], known: DecisionInpu
 
 
 def _without_idle_back_offs(known: DecisionInput, calls: Iterable[Action | Wait]) -> Iterator[MemberRecord]:
-    """Yield the record of each member, without its back-off if it responds and no longer needs that procedure."""
+    """Yield the record of each member, without the retry delay of a failed recovery that is no longer needed.
+
+    `calls` has the recoveries that are needed now. A delay is cleared only if the member responds and the primary
+    works.
+    """
     needed = {(call.server, call.kind) for call in calls if isinstance(call, Action)}
     is_judged = known.cluster.is_led  # Otherwise most rows call for nothing.
     for member in known.cluster.members:
@@ -137,7 +149,10 @@ def _without_idle_back_offs(known: DecisionInput, calls: Iterable[Action | Wait]
 
 
 def _is_whole(cluster: Cluster) -> bool:
-    """Return whether the confirmed primary is serving, all other members are `replica`, and no reading is awaited."""
+    """Return whether the primary is in service, and all other members have the role `replica`.
+
+    False while primacy has yet to check a restart of the primary, or to probe a member that has changed.
+    """
     primary = cluster.primary
     is_led = primary is not None and cluster.is_led and not primary.has_restarted
     return is_led and not cluster.awaits_reading and all(member.role is Role.REPLICA for member in cluster.others)

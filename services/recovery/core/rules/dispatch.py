@@ -43,7 +43,7 @@ class Refused:
 
 
 def choose(calls: Iterable[Action | Wait], known: DecisionInput, decision: Decision) -> None:
-    """Add to a decision the first action that can start, and a wait for each one that is blocked."""
+    """Add to `decision` the first recovery in `calls` that can start, and the reason for each one that is blocked."""
     if known.open is not None and _suspends_needlessly(known.open, known):
         decision.cancels_repairs.append(known.primary.key)
     for call in calls:
@@ -75,7 +75,7 @@ def refusal_of(action: Action, known: DecisionInput) -> Refused | None:
 
 
 def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> BlockedFinding | None:
-    """Return the first closed gate of an action, ignoring the gate named `despite`."""
+    """Return the first gate (precondition) that blocks an action, ignoring the one named `despite`; None = none."""
     gates = [gate for gate in gates_of(action) if gate.name != despite]
     blocked = first_blocker(action.finding, known.gate_context(action.finding), gates)
     if blocked is not None and blocked.blocker in _LONG_TERM_BLOCKERS:
@@ -86,7 +86,10 @@ def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> Bloc
 
 
 def _beside(running: Recovery, action: Action, known: DecisionInput, decision: Decision) -> None:
-    """Decide about an action while a procedure runs: a fence runs in parallel, and an outage cancels the procedure."""
+    """Add to `decision` what to do about `action` while the recovery `running` occupies the cluster.
+
+    A more urgent action cancels the running recovery, a fence runs in parallel, and any other action waits.
+    """
     is_own = running.failed == action.server and running.kind is action.kind
     cancels = not is_own and _is_more_urgent(action, running, known)
     fences = action.is_fence and instance_of(known.cluster.snapshot, action.server).admits_writes
@@ -103,7 +106,11 @@ def _beside(running: Recovery, action: Action, known: DecisionInput, decision: D
 
 
 def _suspends_needlessly(running: Recovery, known: DecisionInput) -> bool:
-    """Return whether a rebuild keeps the primary read-only, although commits no longer need the rebuilt replica."""
+    """Return whether a running rebuild of a replica keeps the primary read-only without need.
+
+    A rebuild suspends writes if only that replica could send semi-sync acknowledgements. The need ends once another
+    replica can send them, or the policy allows commits without them.
+    """
     if running.kind is not RecoveryKind.REBUILD or running.suspended is None:
         return False
     situation = known.situation(running.suspended)
@@ -133,7 +140,7 @@ def _is_more_urgent(action: Action, running: Recovery, known: DecisionInput) -> 
 
 
 def _wait(action: Action, blocked: BlockedFinding | None, known: DecisionInput, decision: Decision) -> None:
-    """Add to a decision why an action is blocked, unless no recovery is needed or the server already has a wait."""
+    """Add to `decision.waits` why an action is blocked, unless it needs no recovery or its server is already listed."""
     finding = action.finding
     is_waiting = any(wait.blocked.instance == action.server for wait in decision.waits)
     if blocked is None or is_waiting or not finding.calls_for_recovery:

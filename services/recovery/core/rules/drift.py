@@ -20,7 +20,10 @@ from services.shared.topology.role import Role
 
 
 def with_drift(known: DecisionInput) -> DecisionInput:
-    """Return the input with the drift that each member shows, has from its source, or gets from a promotion."""
+    """Return `known` with each member's data drift updated: the reasons why its rows may differ despite equal GTIDs.
+
+    Drift comes from the member's own probe, from a source with drift, or from the promotion of a server with drift.
+    """
     known = _with_new_drift(known)
     if not known.cluster.records_skip_traces:
         return known
@@ -48,16 +51,19 @@ def _with_new_drift(known: DecisionInput) -> DecisionInput:
 
 
 def _shown(member: Member, known: DecisionInput) -> Drifts:
-    """Return the drift of a member by its record and its reading; the primary gets new drift only by a restart."""
+    """Return why a member's rows may differ despite equal GTIDs: the recorded causes, and those in its last probe.
+
+    For the primary, the probe is considered only after a restart.
+    """
     if member.reading is None or (member.role is Role.PRIMARY and not member.has_restarted):
         return member.record.drift
     return known.cluster.drift_of(member.reading)
 
 
 def _with_reading(member: Member, drifts: Drifts) -> MemberRecord:
-    """Return a member's record with this drift, and with the current state of any applier conflict.
+    """Return a member's record with `drifts` (why its rows may differ), and with any current applier conflict.
 
-    Once a replication filter is removed, its drift is limited to the transactions received until then.
+    If a replication filter has been removed, the drift from that filter is limited to the GTIDs received so far.
     """
     record, reading = replace(member.record, drift=drifts), member.reading
     if reading is None:

@@ -40,10 +40,10 @@ _REASONS: Final = {
 
 
 def confirm(member: Member, known: DecisionInput) -> MemberRecord:
-    """Return the member's record with its current mysqld process.
+    """Return the member's record with the identity of its current mysqld process, so that a later restart is noticed.
 
-    The primary also gets its GTID position, and its pending rollback is cleared. Any other member gets the cause of its
-    replication stop, and a process only if it is read-only.
+    For the primary, also store the GTID position and clear any pending rollback. For any other member, store why
+    replication has stopped, and store the process only if the member is read-only.
     """
     reading = member.reading
     assert reading is not None
@@ -59,22 +59,31 @@ def confirm(member: Member, known: DecisionInput) -> MemberRecord:
 
 
 def confirm_as_replica(member: Member, known: DecisionInput) -> MemberRecord:
-    """Give the member the role `replica`, and record its process as `confirm` does."""
+    """Return the member's record with the role `replica` and, if it is read-only, with its current mysqld process."""
     return replace(confirm(member, known), role=Role.REPLICA)
 
 
 def exempt_as_replica(member: Member, _: DecisionInput) -> MemberRecord:
-    """Give the member the role `replica` without a recorded process, so that it may restart writable."""
+    """Return the member's record with the role `replica` and no mysqld process, for a server that may be writable.
+
+    Without a recorded process, the member is not classified as restarted.
+    """
     return replace(member.record.unconfirmed(), role=Role.REPLICA)
 
 
 def set_aside(member: Member, _: DecisionInput) -> MemberRecord:
-    """Give the member the role `diverged`, unless it is `deposed` (awaiting its fence) or `copying`."""
+    """Return the member's record with the role `diverged`, which means that it needs a rebuild.
+
+    A former primary that awaits its fence (`deposed`) and a server that is being rebuilt (`copying`) keep their roles.
+    """
     return member.record if member.role in (Role.DEPOSED, Role.COPYING) else replace(member.record, role=Role.DIVERGED)
 
 
 def diverge_with_source(member: Member, known: DecisionInput) -> MemberRecord:
-    """Give the member the role `diverged`, and its source's classification of their errant transactions."""
+    """Mark a member that has replicated the errant transactions of its source as `diverged` (needing a rebuild).
+
+    The returned record copies from the source's record whether clients saw those transactions committed.
+    """
     source = known.cluster.record_at(member.sources[0])
     assert source is not None
     return replace(member.record, role=Role.DIVERGED, errant=source.errant)
@@ -97,7 +106,11 @@ def keep(member: Member, _: DecisionInput) -> MemberRecord:
 
 
 def fence(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
-    """Fence the server at the member's address, and compare it with the primary unless it is `primary` or `rival`."""
+    """Yield the action that fences the server at the member's address: makes it read-only and ends its sessions.
+
+    The action also checks for errant transactions if the primary responds, unless the member is the primary itself or
+    the other side of a split brain (`rival`).
+    """
     # A comparison would make a rival `diverged`, and so give up its writes without an operator.
     primary, is_compared = known.primary, member.role not in (Role.PRIMARY, Role.RIVAL)
     compared_with = primary.key if primary.reading is not None and is_compared else None
@@ -117,7 +130,7 @@ def _loss(known: DecisionInput) -> str:
 
 
 def adopt(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
-    """Run a failover, with all its guards, whose target is the `claimed` member."""
+    """Yield a failover, with all its safety checks, to the member that an operator has already promoted by hand."""
     (successor,) = known.cluster.contenders
     reason = f"the primary takes no writes, and {successor.key} was promoted by hand"
     adoption = known.action(row, RecoveryKind.DEAD_PRIMARY, primary.key, reason, successor.key)
@@ -126,7 +139,7 @@ def adopt(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
 
 
 def follow_findings(row: Row, _: Member, known: DecisionInput) -> Iterator[Action]:
-    """Start the recovery of each finding of analysis, the most urgent first."""
+    """Yield a recovery action for each problem that the analysis service reports, the most urgent first."""
     return (Action(row, finding, is_reported=True) for finding in known.findings)
 
 
@@ -145,7 +158,7 @@ def reopen(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
 
 
 def degrade(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
-    """Record that the cluster is degraded, then let the primary commit without semi-sync acknowledgements."""
+    """Yield the action that lets the primary commit without semi-sync acknowledgements, after recording that fact."""
     yield known.action(row, RecoveryKind.DEGRADE, primary.key, why_degrade(known.situation(primary.key)))
 
 
@@ -185,7 +198,7 @@ def rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
 
 
 def advise_choice(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
-    """Wait. The advice compares the primary with its rivals, and offers an adoption, a split or a rebuild."""
+    """Report a split brain, and advise the operator to choose a primary, split the cluster, or rebuild one side."""
     # Every promotion claims its server for a moment, and a rebuild removes the channel of its server.
     changing = {known.open.successor, *(step.instance for step in known.open.steps)} if known.open else set()
     contenders = (contender for contender in known.cluster.contenders if contender.key not in changing)

@@ -34,18 +34,19 @@ def may_degrade(situation: Situation) -> bool:
 
 
 def is_still_degraded(situation: Situation) -> bool:
-    """Return whether the cluster was degraded when its recovery began, and no step of that recovery has ended this."""
+    """Return whether commits may still lack semi-sync acknowledgements, as recorded before this recovery began.
+
+    That state (degraded) lasts until a step of the recovery has ended it.
+    """
     has_ended = any(step.state is StepState.DONE and step.operations_of(EndDegradation) for step in situation.steps)
     return situation.cluster.is_degraded and not has_ended
 
 
 def stall_time(kept: datetime | None, before: Instance | None, source: Instance) -> datetime | None:
-    """Return since when a writable source has lacked acknowledgements; None: it gets them, or needs none.
+    """Return since when a writable source has lacked semi-sync acknowledgements; None: it gets them, or needs none.
 
-    A replica that hangs stays connected, so its evidence is a commit that waits at two successive readings.
-
-    Args:
-        kept: The result for the previous reading, `before`.
+    A hung replica stays connected, so a commit that waits during two successive probes also shows such a lack. `before`
+    is the previous probe result of `source`, and `kept` is what this function returned for it.
     """
     waits, seen_time = source.semi_sync, source.reading.last_seen_time
     if seen_time is None or not (source.writable and never_falls_back(waits)):

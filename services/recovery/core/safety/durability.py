@@ -45,15 +45,15 @@ _RECOMMENDATION: Final = (
 
 
 def enforced(situation: Situation) -> Durability | None:
-    """Return the durability that primacy keeps in a cluster; None: none is set, or it does not apply there."""
+    """Return the policy's durability (semi-sync mode) for a cluster; None: none is set, or it cannot apply there."""
     return None if why_unsupported(situation) else situation.policy.durability
 
 
 def why_unsupported(situation: Situation) -> str:
     """Return why primacy leaves the semi-sync settings of a cluster alone; empty if it may manage them.
 
-    A fleet-wide policy must not stop the writes of a cluster, such as one without a replica. Once strict durability has
-    been in force in the cluster, its settings are restored without these checks of the replicas.
+    A fleet-wide policy of semi-sync without a timeout would block all commits in a cluster without a suitable replica.
+    The replicas are no longer checked once that mode has been in force in the cluster.
     """
     primary, policy = situation.primary, situation.policy
     if primary.group is not None:
@@ -71,7 +71,7 @@ def why_unsupported(situation: Situation) -> str:
 
 
 def why_unattainable(situation: Situation) -> str:
-    """Return why the durability of the policy cannot be established now without stopping writes; empty if it can."""
+    """Return why the policy's semi-sync mode cannot be established now, as without a replica; empty if it can."""
     primary, durability = situation.primary, situation.policy.durability
     if durability is None:
         return ""
@@ -131,10 +131,9 @@ def _why_none_acknowledges(situation: Situation, replicas: Iterable[Instance]) -
 
 
 def desired(situation: Situation, primary: Instance, server: Instance, *, direct: bool = True) -> SetSemiSync | None:
-    """Return the settings that a server should have under a primary; None: they are left as they are.
+    """Return the semi-sync settings that `server` should have while `primary` is the primary; None: change nothing.
 
-    Args:
-        direct: It replicates directly from that primary, or is about to.
+    `direct` is whether `server` replicates directly from `primary`, or is about to.
     """
     durability = enforced(situation)
     if durability is None:
@@ -183,9 +182,10 @@ def _is_spared(situation: Situation, primary: Instance, server: Instance) -> boo
 
 
 def _count_to_restore(situation: Situation) -> int:
-    """Return the stored `wait_for_replica_count` to restore; 0 if a lower count would be an operator's choice.
+    """Return the stored semi-sync `wait_for_replica_count` to restore on the primary; 0 = keep the current count.
 
-    A lower count is no such choice after a lack of replicas, or after a restart or a role change of the primary.
+    Restore it if a lack of replicas, or a restart or role change of the primary, may have lowered the count. Otherwise
+    a lower count is an operator's choice.
     """
     state = situation.cluster.remembered
     lacked_replicas = len(state.acknowledgers) < state.wait_count
@@ -205,11 +205,12 @@ def _as_remembered(situation: Situation, primary: Instance, server: Instance, *,
 
 
 def before_writes(situation: Situation, primary: Instance) -> tuple[SetSemiSync, ...]:
-    """Return the semi-sync operations to run before a primary becomes writable: if strict, to wait for replicas.
+    """Return the semi-sync operations to run before `primary` becomes writable.
 
-    Only a reconciliation establishes that wait for the first time, because it checks that commits can complete. The
-    primary of a degraded cluster instead ends the wait that its start has enabled. A new primary always waits until it
-    is published.
+    If the policy requires semi-sync without a timeout, they enable it, but only if it has been in force before: the
+    first activation needs a check that commits can complete. If the cluster is recorded as committing without replicas
+    (degraded) and the policy allows that, they disable the wait instead, except on a server that is not yet the
+    recorded primary.
     """
     cluster, settings = situation.cluster, desired(situation, primary, primary)
     if cluster.is_degraded and cluster.policy.may_degrade and cluster.role_of(primary.key) is Role.PRIMARY:
@@ -236,7 +237,11 @@ def acknowledges(replica: Instance) -> bool:
 
 
 def awaited_servers(situation: Situation) -> list[Instance]:
-    """Return the read-only servers that would acknowledge if they were attached, while strict commits wait."""
+    """Return the read-only servers that could unblock the primary's commits by replicating directly from it.
+
+    The result is empty unless the policy requires semi-sync without a timeout, and the primary lacks semi-sync
+    replicas.
+    """
     primary, durability = situation.primary, enforced(situation)
     if durability is None or not durability.is_strict or not primary.semi_sync.lacks_replicas:
         return []
@@ -259,13 +264,13 @@ def has_other_acknowledger(situation: Situation, copied: InstanceKey) -> bool:
 
 
 def is_disturbed(situation: Situation, server: Instance) -> bool:
-    """Return whether a server has restarted, or a recovery has changed its role, since the stored semi-sync state."""
+    """Return whether a server has restarted or changed its role since primacy last stored the semi-sync state."""
     has_restarted = started_after(server, situation.cluster.remembered.read_time.ToDatetime(UTC))
     return has_restarted or server.key in situation.cluster.reassigned
 
 
 def is_confirmed_strict(situation: Situation) -> bool:
-    """Return whether strict durability is set, and was seen in force on this primary, which is not degraded."""
+    """Return whether semi-sync without a timeout is required, was observed on this primary, and is not suspended."""
     state, is_required = situation.cluster.remembered, situation.policy.is_strict and not situation.cluster.is_degraded
     return is_required and state.strict and key_from_proto(state.primary) == situation.failed
 
@@ -324,9 +329,10 @@ def state_to_remember(situation: Situation, read_time: datetime, record_version:
 
 
 def is_provisional(state: DurabilityState, situation: Situation) -> bool:
-    """Return whether a strict state was read so soon after a server's start that their order is uncertain.
+    """Return whether `state`, an observation of semi-sync without a timeout, must be taken and stored again.
 
-    A failover could then conclude that the server has restarted since, so the state must be stored again.
+    It must if it is so close to a server's start that their order is uncertain. A failover would then assume that the
+    server has restarted since, and could not rely on the observed settings.
     """
     servers = (server for server in (situation.primary, *situation.direct_replicas) if server.reading.last_check_valid)
     return state.strict and any(may_have_started_after(server, state.read_time.ToDatetime(UTC)) for server in servers)

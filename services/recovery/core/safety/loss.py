@@ -97,9 +97,10 @@ def expected_loss(situation: Situation, successor: Instance, holdings: Mapping[I
 
 
 def with_other_losses(loss: Loss, situation: Situation, successor: Instance, has: GtidSet) -> Loss:
-    """Return a loss extended by what the old primary's GTIDs do not show: drift, and writes on other promoted members.
+    """Return a failover's `loss`, extended by what the old primary's GTIDs do not show.
 
-    `has` is the GTID set of the successor.
+    The successor may lack rows despite equal GTIDs, and clients may have written on other promoted members. `has` is
+    the GTID set of the successor.
     """
     return _with_contenders(loss.with_doubt(_doubt(situation, successor)), situation, successor, has)
 
@@ -120,7 +121,11 @@ def _why_incomparable(cluster: Cluster, former: Instance) -> str:
 def _loss_of_primary(
     situation: Situation, successor: Instance, holdings: Mapping[InstanceKey, Held], has: GtidSet
 ) -> Loss:
-    """Return the smallest loss that a fence, semi-sync or the rescued binary log proves for a successor with `has`."""
+    """Return which of the old primary's transactions a promotion of `successor` may lose, by the tightest proof.
+
+    The proof comes from fencing the old primary, from semi-sync, or from the binary log read on its host. `has` is the
+    successor's GTID set, and `holdings` has the transactions of each replica.
+    """
     loss = _loss_by(*_acknowledged(situation, holdings), situation, successor, holdings, has)
     if loss.state is LossState.BOUNDED and (earlier := _at_previous_reading(situation)) is not None:
         loss = min(loss, _loss_by(*_acknowledged(earlier, holdings), earlier, successor, holdings, has), key=_size)
@@ -177,7 +182,10 @@ def _has_waited_since(source: Instance, earlier: Instance) -> bool:
 
 
 def _with_contenders(loss: Loss, situation: Situation, successor: Instance, has: GtidSet) -> Loss:
-    """Return a loss with what clients may have written on other members that were promoted. No proof covers those."""
+    """Return `loss` plus the writes on other possibly promoted members that the successor (GTID set `has`) lacks.
+
+    Such writes, or a member that cannot be compared, make the loss uncertain: the proofs cover only the old primary.
+    """
     caught_up = replace(successor, executed_gtid_set=str(has))
     for key in situation.cluster.addresses_of(Role.CLAIMED, Role.RIVAL):
         contender = instance_of(situation.snapshot, key)
@@ -196,7 +204,11 @@ def _with_contenders(loss: Loss, situation: Situation, successor: Instance, has:
 
 
 def _logged(situation: Situation, rescue: RescueResult, offer: LogOffer) -> tuple[AcknowledgedTransactions, str]:
-    """Return a bound on acknowledged transactions from the binary log that the agent read, with evidence or doubt."""
+    """Return the GTIDs in the failed primary's binary log, as an upper bound on the commits that clients saw succeed.
+
+    `rescue` and `offer` describe the log, as primacy's agent on that host has read it. The second result is a sentence
+    on why the bound holds, or why it may not.
+    """
     doubt = offer.doubt and "its agent could not read its whole binary log"
     if not situation.is_fenced:
         doubt = "it was not fenced, and may acknowledge commits after a restart"
@@ -218,7 +230,11 @@ def _loss_by(
     has: GtidSet,
     logged: GtidSet | None = None,
 ) -> Loss:
-    """Return the loss that follows from one bound on acknowledged transactions; `has` is the successor's GTID set."""
+    """Return the transactions that promoting `successor` loses, and whether the loss is proven to be no larger.
+
+    `acknowledged` bounds the commits that clients saw succeed, and `evidence` explains that bound or its absence.
+    `has`, `holdings` and `logged` are the GTIDs of the successor, of each replica, and of the old primary's binary log.
+    """
     elsewhere = abandoned(situation, replace(successor, executed_gtid_set=str(has))).values()
     is_bounded = acknowledged.state is AcknowledgedState.BOUNDED
     last = None if is_bounded and shows_waiting_commits(situation) else executed(situation.as_writer(situation.primary))
@@ -305,7 +321,7 @@ def _may_have_acknowledged_in_shutdown(primary: Instance, replicas: Iterable[Ins
 
 
 def _log_position(primary: Instance, replicas: Iterable[Instance]) -> BinlogPosition | None:
-    """Return the file that a primary was last seen to write, and an offset before which a replica has everything."""
+    """Return the primary's last known binary log file, and an offset up to which a replica has received all of it."""
     if primary.binlog_position is None:
         return None
     file, starts = primary.binlog_position.file, (search_start(replica, primary) for replica in replicas)
@@ -337,9 +353,10 @@ def _acknowledgers(
 
 
 def _is_retired(situation: Situation, replica: Instance) -> bool:
-    """Return whether a replica has been absent since before the list of acknowledging servers was confirmed.
+    """Return whether a replica has been unreachable since before primacy last recorded the semi-sync replicas.
 
-    One in the site of a silent primary does not qualify if that site may be cut off: it could start there unnoticed.
+    False if the replica shares a wholly unreachable data center with a primary that may still run: it could have
+    started there unnoticed, and acknowledged commits.
     """
     state, seen_time, site = situation.cluster.remembered, replica.reading.last_seen_time, situation.primary.data_center
     reached_sites = {member.data_center for member in situation.servers if member.reading.last_check_valid}
@@ -379,7 +396,7 @@ def is_unacknowledged(loss: Loss) -> bool:
 
 
 def _why_unproven(situation: Situation) -> str:
-    """Return why clients may lose more than the primary has acknowledged so far; empty = they cannot."""
+    """Return why the old primary may have acknowledged, or may yet acknowledge, unknown commits; else empty."""
     primary, timeout = situation.primary, situation.primary.semi_sync.timeout or timedelta()
     if situation.fenced is not None:
         may_have_crashed = (
@@ -408,7 +425,11 @@ def flushes_each_commit(server: Instance) -> bool:
 
 
 def _accounted(replica: Instance, holding: Held, failed: Instance, now: datetime) -> bool:
-    """Return whether everything a replica acknowledged since the last good probe of the primary was read."""
+    """Return whether `holding`, the GTIDs read from a replica, has every commit that it acknowledged by semi-sync.
+
+    That requires a known GTID set, and a responding replica that has not restarted since the last successful probe of
+    the primary `failed`: a restart can discard the relay log.
+    """
     return holding.replicated is not None and _has_kept_running(replica, failed, now)
 
 
@@ -426,10 +447,10 @@ def _wait_count(failed: Instance) -> int:
 
 
 def _timeout_start(failed: Instance) -> datetime | None:
-    """Return the earliest time from which the timeout of semi-sync may count; None = not known.
+    """Return the earliest time at which the semi-sync timeout of a failed primary may have begun; None = not known.
 
-    For a primary that never falls back to asynchronous replication, the time of its last reading is good enough,
-    although its commits may have waited since before the first probe.
+    If the primary never falls back to asynchronous replication, the exact time does not matter, so the time of its last
+    successful probe replaces an unknown one.
     """
     semi_sync = failed.semi_sync
     return semi_sync.wait_start_time or (failed.reading.last_seen_time if never_falls_back(semi_sync) else None)
@@ -494,9 +515,10 @@ def actual_loss(
 
 
 def unacknowledged_at(fence: FenceResult, acknowledged: AcknowledgedTransactions) -> ExtraTransactions | None:
-    """Return the commits of a former MySQL primary that its fence has found waiting; None: none are proven to be.
+    """Return the commits that still awaited semi-sync when a former MySQL primary was fenced; None: none are proven.
 
-    That fence ends the wait, so no later one has this evidence. It needs no comparison with the current primary.
+    `acknowledged` is the failover's bound on the commits that clients saw succeed. Fencing ends the waiting sessions,
+    so only the first fence can observe them.
     """
     if fence.reading is None or not isinstance(has := executed(fence.reading), MysqlGtidSet):
         return None
@@ -510,9 +532,10 @@ def _history(fence: FenceResult, former: Instance) -> FormerPrimaryHistory:
 
 
 def _why_set_back(cluster: Cluster, former: Instance, primary: Instance) -> str:
-    """Return which of its own transactions a former primary has lost, so that later ones may be lost too; else empty.
+    """Return a warning if `former`, an old primary, has lost transactions that it wrote itself; else empty.
 
-    The current primary may have lost them as well, so the record has what the successor had at its promotion.
+    It may then also have lost later ones that no server has. It is compared with the current primary plus the GTIDs
+    recorded at the promotion, because the current primary may have lost the same transactions.
     """
     inherited = cluster.inherited.get(former.key)
     if inherited and cluster.role_of(former.key) in (Role.DEPOSED, Role.FENCED):
@@ -626,10 +649,10 @@ def classify_errant(
 
 
 def is_same_classification(before: ExtraTransactions | None, extra: GtidSet) -> bool:
-    """Return whether an earlier classification is about exactly the same transactions.
+    """Return whether `before`, a split of errant GTIDs by whether clients saw them commit, covers exactly `extra`.
 
-    Then it is kept, because it used the correct time of the fence, after which the server acknowledged nothing. In a
-    later reading, a fenced server looks as if its wait for replicas could have timed out.
+    The caller then keeps `before`, which used the time of the first fence. A new classification would wrongly assume
+    that the semi-sync wait could have timed out since, although a fenced server completes no client's commit.
     """
     if before is None:
         return False

@@ -83,9 +83,9 @@ def why_abandons(situation: Situation, target: Instance, allowed: Loss | None = 
 
 
 def kept_by_replaced(situation: Situation, replica: Instance) -> dict[InstanceKey, GtidSet]:
-    """Return, by replaced primary, the transactions in `abandoned` that it has and a replica lacks.
+    """Return, by former primary or diverged server, its transactions that promoting `replica` would abandon.
 
-    Only servers without a channel count: a failover cannot catch up from them.
+    Only servers without a replication channel are included: a failover cannot fetch transactions from them.
     """
     cluster = situation.cluster
     formers = (instance_of(situation.snapshot, key) for key in cluster.replaced - cluster.copying - {situation.failed})
@@ -140,13 +140,10 @@ def complete_original(situation: Situation, replica: Instance) -> InstanceKey | 
 
 
 def donation(situation: Situation, target: Instance, holder: InstanceKey) -> GtidSet | None:
-    """Return the primary's transactions that a candidate lacks, and can fetch from the binary log of another replica.
+    """Return the primary's transactions that the candidate `target` lacks, and can fetch from the replica `holder`.
 
-    Only executed ones count, so the applier of that replica may have failed, be blocked or be delayed. A candidate
-    catches up once. The choice has the same rule for donors, so the guard demands nothing that a failover cannot do.
-
-    Returns:
-        None: the holder has executed nothing more, or cannot be a source of the candidate.
+    Only transactions that `holder` has executed are included, so its applier need not be running. Return None if
+    `holder` has executed nothing more or cannot be a source of `target`, or if `target` has already tried to catch up.
     """
     donor, has = instance_of(situation.snapshot, holder), executed(target)
     if donor.sources != (situation.failed,) or not donor.reading.last_check_valid:

@@ -27,7 +27,7 @@ _MAX_SET: Final = 200
 
 
 def why_no_rewind(member: Member, policy: Policy, now: datetime) -> str:
-    """Return why a member must not be rewound, whichever transactions end its binary log; empty = it may be.
+    """Return why unacknowledged commits must not be cut from a former primary's binary log; empty = they may be.
 
     The failover must have proven that the member waited for semi-sync acknowledgements, and have recorded its binary
     log file. Each start begins a new file, so a log that still ends with that file has no commits of a later process.
@@ -62,7 +62,10 @@ def _was_fenced(server: Instance) -> bool:
 
 
 def tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
-    """Return the GTIDs and the position that a rewind must keep in a member's binary log, or why they are not known."""
+    """Return the GTIDs and the position to keep when unacknowledged commits are cut from an old primary's binary log.
+
+    If they cannot be determined safely, return the reason as a string.
+    """
     acknowledged, server, primary = member.record.acknowledged, member.instance, cluster.primary
     if acknowledged is None or acknowledged.log_position is None or server is None:
         return "its history is not known"
@@ -90,9 +93,10 @@ def tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
 
 
 def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
-    """Return why the transactions that the agent has found by `tail_search` must not be cut; empty = they may.
+    """Return why `gtid_set` must not be cut from the end of a former primary's binary log; empty = it may be.
 
-    No other member may have them: their GTIDs are then used up by empty transactions.
+    No other member may have these transactions: empty transactions later take their GTIDs, which would hide that
+    member's different rows.
     """
     if isinstance(search := tail_search(member, cluster), str):
         return search

@@ -74,7 +74,8 @@ def why_second_writer(writers: Iterable[Writer], *, automatic: bool = False) -> 
 def why_never_writable(server: Instance) -> str:
     """Return why a server must not accept writes, whatever the other members report; empty if it may.
 
-    A group elects a primary at any time and without primacy, so no reading shows that this one would stay the only one.
+    This applies to a server that runs outside its replication group. The group would not get its writes, and can elect
+    another primary at any time.
     """
     return f"{server.key} runs outside its group, which would not get its writes" if server.is_outside_group else ""
 
