@@ -133,7 +133,7 @@ class DirectoryEntry:
         alias: Its alias; empty = none.
         epoch: Grows with each change of the primary.
         members: The members of its record. One that has lost its source stays in the cluster, on every node.
-        endpoint: The endpoint of the primary; None = not published, or the whole cluster was forgotten.
+        endpoint: The endpoint of the primary; None = no primary is recorded, or the whole cluster was forgotten.
         replica_uuids: The replicas that never were its primary, so that no power cut can restore an upstream there;
             only listed if the cluster has upstreams.
         forgotten_primary_uuids: Its former primaries that were forgotten; only listed if it has upstreams.

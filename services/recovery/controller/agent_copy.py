@@ -56,7 +56,12 @@ class AgentCopy:
     def __init__(
         self, command: CopyCommand, node: RecoveryNode, guard: LeaseGuard, await_lease: Callable[[], Awaitable[None]]
     ) -> None:
-        """Prepare the copy; `await_lease` waits for a late extension of the lease, or raises `LeaseLost`."""
+        """Prepare the copy that `command` describes.
+
+        Args:
+            guard: Checks that this node still holds the leader lease.
+            await_lease: Waits for a late extension of the leader lease, or raises `LeaseLost`.
+        """
         assert command.instance is not None
         assert command.step.source is not None
         self.progress = ""
@@ -81,7 +86,7 @@ class AgentCopy:
                 self._node.agents.end_copy(server.key, self._copy_id)
 
     def with_state_of_data(self, result: StepResult) -> StepResult:
-        """Return the result of `run`, or of its cancellation, as skipped if the server has kept its data."""
+        """Return the result of a copy, changed to "not begun" unless the server's data may have been replaced."""
         return result if self._may_have_swapped else not_begun(result.number, result.error)
 
     async def _stage(self) -> str:
@@ -125,10 +130,10 @@ class AgentCopy:
         return receiving
 
     async def _swap(self) -> Instance:
-        """Have the agent restart the server on the copied data; return a reading of the restarted server.
+        """Have the host's agent restart the server on the copied data; return a reading of the restarted server.
 
-        Like `CLONE`, the swap may outlast the time limit of its step (`Step.hold`). That is safe, because it affects
-        only a server whose role is `copying`.
+        Like `CLONE`, this swap may outlast the time limit of its step. That is safe, because it affects only a server
+        that the cluster record marks as being rebuilt (role `copying`).
         """
         executor, server = self._node.executor, self._server
         executor.release([server.key])

@@ -35,10 +35,15 @@ _RETRY_S: Final = 0.5
 
 
 class StopNotes:
-    """An `Audit` that records interrupted steps locally and keeps them until a leader has stored them."""
+    """Audits interrupted recovery steps locally, and queues them until a Raft leader has stored them."""
 
     def __init__(self, write: Audit, note_stop: Callable[[InterruptedStep], Awaitable[None]]) -> None:
-        """Create the notes; `note_stop` stores a step in its record, and may be called again for the same one."""
+        """Create an empty queue of interrupted recovery steps.
+
+        Args:
+            write: Writes a step to the local audit log.
+            note_stop: Stores a step in the journal record of its recovery; may be called twice for one step.
+        """
         self._write = write
         self._note_stop = note_stop
         self._kept: deque[InterruptedStep] = deque(maxlen=MAX_KEPT)
@@ -50,7 +55,7 @@ class StopNotes:
         self._has_pending.set()
 
     async def run(self) -> NoReturn:
-        """Send the entries to consensus, oldest first, until cancelled."""
+        """Send the queued interrupted steps to the consensus service, oldest first, until cancelled."""
         while True:
             await self._has_pending.wait()
             self._has_pending.clear()

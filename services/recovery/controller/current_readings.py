@@ -55,10 +55,10 @@ class CurrentReadings:
         return snapshot.with_instances(newer) if newer else snapshot
 
     async def renew(self, recovery: Recovery, now: datetime) -> None:
-        """Read the live members of a cluster in parallel, except those with a recent reading.
+        """Read the live members of a recovery's cluster in parallel, except those with a recent reading.
 
-        Replicas of the failed instance that are about to be frozen are not read either: that step checks their source.
-        A server that does not respond keeps its last reading; the step that needs it will report the error.
+        If the recovery begins by stopping replication from the failed instance, its direct replicas are skipped too:
+        that step checks their source itself. A server that does not respond keeps its last reading.
         """
         snapshot = self._snapshot()
         failed, known = recovery.failed, snapshot.instances.get(recovery.failed)

@@ -49,7 +49,7 @@ def urgency(finding: Finding) -> tuple[bool, bool]:
 
 
 class Decisions:
-    """Calls `decide` for the clusters that this node knows.
+    """Decides which automatic action each cluster needs, by applying the rule table to this node's data.
 
     Attributes:
         count: How often a cluster was decided.
@@ -96,7 +96,7 @@ class Decisions:
         return list(dict.fromkeys((*sorted(findings, key=lambda key: urgency(findings[key][0])), *changed, *stalled)))
 
     def basis_of(self, cluster_id: str) -> object:
-        """Return a cache key for the decision about a cluster; None if the cluster has a finding.
+        """Return a cache key for the decision on what a cluster needs; None if analysis has a finding for it.
 
         While the key stays equal, only elapsed time can change the decision.
         """
@@ -145,7 +145,7 @@ class Decisions:
             return []
 
     def first_members(self, record: ClusterRecord) -> list[MemberRecord]:
-        """Return the members, with their roles, to record when a cluster is published for the first time."""
+        """Return the members, with their roles, to store in the first record of a newly discovered cluster."""
         try:
             return first_members(self._known_about(record.cluster_id), record)
         except Exception:  # What one server reports must not keep its cluster from being published.

@@ -56,9 +56,10 @@ class Outcome:
     """The effects of an operator's request, and the resulting cluster record (None: no record, or no change).
 
     Attributes:
-        standby: The name of the standby that was set.
+        standby: The name of the standby (a group of replicas for disaster recovery) that the request has declared.
         to_rebuild: The member of that standby to rebuild next.
-        settings_remain: A forgotten server keeps settings that depend on primacy.
+        settings_remain: A server that primacy no longer manages keeps settings that rely on primacy, such as a
+            semi-synchronous wait without a timeout.
     """
 
     cluster_id: str
@@ -70,14 +71,14 @@ class Outcome:
 
 
 class ReleaseTerms(NamedTuple):
-    """The options of a request that forgets servers; fields as in `ForgetMembersRequest`."""
+    """The options of a request to stop managing servers: the requester, and whether to undo primacy's settings."""
 
     owner: str
     undo_settings: bool = False
 
 
 class Released(NamedTuple):
-    """The settings of forgotten servers that depend on primacy: a report, and whether any remain in force."""
+    """A report on primacy's settings on servers that it stops managing, and whether any of them stay in force."""
 
     effects: Sequence[str]
     settings_remain: bool
@@ -126,12 +127,17 @@ class Declarations:
     async def adopt(
         self, endpoint: InstanceKey, owner: str, epoch: int | None, *, accept_loss: bool, dry_run: bool
     ) -> Outcome:
-        """Declare a server the primary: make the other writers read-only, then publish it unless it is published.
+        """Accept a manually promoted server: make the other writers read-only, then record it as the primary.
 
         The control loop completes the fencing of the other writers afterwards.
 
+        Args:
+            owner: The operator who requests it.
+            epoch: The cluster's epoch (its count of primary changes) that the caller expects; None = any.
+            accept_loss: Proceed even if transactions would be lost.
+
         Raises:
-            LossNotAccepted, EpochChanged, ObserveOnly, ChangeRefused: The server was not published.
+            LossNotAccepted, EpochChanged, ObserveOnly, ChangeRefused: The server was not recorded as the primary.
         """
         stopped: list[InstanceKey] = []
 
@@ -198,8 +204,8 @@ class Declarations:
     def _id_for(self, alias: str) -> str:
         """Return the ID for a cluster that is split off under the name `alias`.
 
-        A standby that once was a separate cluster gets its old ID back, if the registry still maps the name to that ID.
-        Otherwise the ID is new.
+        A standby (a group of replicas for disaster recovery) that once was a separate cluster gets its old ID back, if
+        the registry still maps the name to that ID. Otherwise the ID is new.
         """
         state = self._state
         named = (key for key, name in state.registry.names.items() if name.alias == alias)
@@ -210,7 +216,10 @@ class Declarations:
         return next(ended, "") or str(new_uuid())
 
     def _require_free(self, name: str, *cluster_ids: str, subcluster: str = "") -> None:
-        """Raise `DeclarationRefused` if `name` is taken, except by one of `cluster_ids` or by `subcluster`."""
+        """Raise `DeclarationRefused` if another cluster or subcluster (a named part of a cluster) is called `name`.
+
+        The clusters in `cluster_ids`, and the subcluster called `subcluster`, may already have the name.
+        """
         state = self._state
         aliases = {key: record.alias for key, record in state.primaries.items()}
         aliases |= {
@@ -235,6 +244,9 @@ class Declarations:
         dry_run: bool,
     ) -> Outcome:
         """Make another cluster, or a replica with its own replicas, a standby that replicates from `cluster`.
+
+        A standby is a named group of replicas for disaster recovery. `named` identifies the cluster or replica to
+        convert, and `name` is the name to give the standby.
 
         Args:
             rebuild: Accept servers that need a copy. The caller starts each rebuild, and repeats this request.
@@ -290,7 +302,10 @@ class Declarations:
         return await self._repeating(attempt)
 
     async def _replacements(self, record: ClusterRecord, standby: str, notes: Sequence[MemberRecord] = ()) -> list[str]:
-        """Return a message for each standby member that needs a rebuild, including absent and detached members."""
+        """Return a message for each member of a standby (disaster recovery replicas) whose data must be replaced.
+
+        Absent and detached members are included. `notes` are member entries that are not in `record` yet.
+        """
         members, snapshot = standby_declarations.needing_copy(record, standby, notes), self._state.snapshot
         endpoints = (record.endpoint, *(member.endpoint for member in members))
         known = (instance_of(snapshot, snapshot.known_as(endpoint)) for endpoint in endpoints)
@@ -301,7 +316,10 @@ class Declarations:
         ]
 
     async def _next_copy(self, record: ClusterRecord, standby: str) -> InstanceKey | None:
-        """Return the member to rebuild next, once discovery has moved it into the cluster of the record."""
+        """Return the next server to rebuild in a standby (disaster recovery replicas); None if there is none.
+
+        Wait up to 15 s until discovery lists that server in the cluster of `record`.
+        """
         deadline = utc_now() + _ATTACHMENT
         while key := standby_declarations.next_to_rebuild(record, self._state.snapshot, standby):
             if instance_of(self._state.snapshot, key).cluster_id == record.cluster_id or utc_now() > deadline:
@@ -310,7 +328,12 @@ class Declarations:
         return None
 
     def _standby_named(self, record: ClusterRecord, named: str, name: str) -> str:
-        """Return the existing standby that a request names, directly or by a member; empty if the standby is new."""
+        """Return the name of the existing standby (disaster recovery replicas) that a request refers to, or empty.
+
+        Args:
+            named: The name of a standby, or the endpoint of one of its members.
+            name: The name that the request wants to give the standby; empty = none.
+        """
         endpoint = endpoint_in(named)
         member = endpoint and self._state.member_at(record.cluster_id, self._state.snapshot.known_as(endpoint))
         if member and (not name or (name == member.subcluster and member.role in REPLACED)):
@@ -318,9 +341,10 @@ class Declarations:
         return named if named in record.standbys else ""
 
     def _joining(self, record: ClusterRecord, named: str) -> tuple[list[Instance], str]:
-        """Return the servers that would form a standby, topmost first, and the ID of their current cluster.
+        """Return the servers that would form a standby (disaster recovery replicas), and their current cluster's ID.
 
-        The ID is empty if they already belong to the cluster of `record`.
+        `named` is a replica of the cluster of `record`, in which case the ID is empty, or another cluster. The topmost
+        server comes first.
         """
         snapshot, endpoint = self._state.snapshot, endpoint_in(named)
         other_id = (endpoint and self._cluster_of_member(snapshot.known_as(endpoint))) or self._cluster_id(named)
@@ -368,7 +392,9 @@ class Declarations:
         return f"{key} does not replicate from {record.endpoint} yet: {advised.rejoin(key).text} shows why"
 
     async def unset_standby(self, name: str, alias: str, owner: str, *, dry_run: bool) -> Outcome:
-        """Make a standby a separate cluster, and remove its replication channel. Repeat it after an interruption.
+        """Detach the standby (disaster recovery replicas) `name` from its source, as a separate cluster `alias`.
+
+        After an interruption, the caller must repeat the request.
 
         Raises:
             ObserveOnly, ChangeRefused: The channel could not be removed; the record was not changed.
@@ -400,7 +426,10 @@ class Declarations:
         return replace(separated, declaration=outcome.declaration)
 
     async def standbys(self, cluster: str) -> tuple[ClusterRecord, Instance, list[Standby]]:
-        """Return the record, the primary and the standbys of a cluster, from new readings. No lease is needed."""
+        """Return the record, the primary and the standbys (groups of disaster recovery replicas) of a cluster.
+
+        The servers are read again first. This node need not be the leader.
+        """
         record, snapshot = self._record(self._state.cluster_or_standby(cluster)), self._node.policies.topology()
         for names in ([record.active_subcluster], record.standbys):  # What a standby lacks then is really missing.
             servers = (server for name in names for server in servers_in(record, snapshot, name))
@@ -518,10 +547,11 @@ class Declarations:
         return released.added_to(await self._repeating(attempt))
 
     async def _release_cluster(self, cluster_id: str, terms: ReleaseTerms, *, dry_run: bool) -> Released:
-        """List or undo the settings that depend on primacy on all members. Only writers stop starting read-only.
+        """List primacy's settings on all members of a cluster, and undo them if `terms.undo_settings` is set.
 
-        The cluster is paused for a minute before settings are undone, so that the reconciliation does not restore them.
-        If the request is interrupted, the pause expires and the durability settings are applied again.
+        Only primaries lose the persisted read-only setting. Before undoing, this method pauses automatic work on the
+        cluster for a minute, because primacy would otherwise restore the semi-synchronous settings. If the request is
+        interrupted, primacy restores them after that pause.
         """
         record, snapshot = self._state.primaries.get(cluster_id), self._state.snapshot
         primary = snapshot.known_as(record.endpoint) if record and record.closure is None else None
@@ -536,14 +566,19 @@ class Declarations:
         return await self.release(stays_read_only, terms, dry_run=dry_run)
 
     def require_release(self, terms: ReleaseTerms) -> None:
-        """Raise `UpgradeUnfinished` for `--undo-settings` while an older node could not read its journal record."""
+        """Raise `UpgradeUnfinished` if `--undo-settings` is requested before all primacy nodes are upgraded to 0.2.
+
+        An older node could not read the journal record of that operation.
+        """
         if terms.undo_settings:
             GroupVersion.V0_2.require(self._state.registry.group_version, "--undo-settings")
 
     async def release(
         self, stays_read_only: Mapping[InstanceKey, bool], terms: ReleaseTerms, *, dry_run: bool
     ) -> Released:
-        """List the settings of servers that depend on primacy, and undo them if `terms.undo_settings` is set.
+        """List the server settings that rely on primacy, and undo them if `terms.undo_settings` is set.
+
+        Examples are a semi-synchronous wait without a timeout, and a persisted `read_only`.
 
         Args:
             stays_read_only: The servers, and whether each must still start read-only.
@@ -666,7 +701,7 @@ class Declarations:
 
 
 def _subcluster_that_leaves(record: ClusterRecord, split: Declaration) -> str:
-    """Return the name of the standby that loses all its members in a split; empty = none."""
+    """Return the name of the standby (disaster recovery replicas) whose members all leave in `split`, or empty."""
     leaving = {note.server_uuid for note in split.update.notes}
     staying = {member.subcluster for member in record.members if member.server_uuid not in leaving}
     return next((name for name in record.standbys if name not in staying), "")

@@ -49,7 +49,10 @@ _ROUND: Final = timedelta(seconds=1)
 
 
 class DeposedWatcher:
-    """Watches each unreachable deposed primary; call `update` after every change. All watches end on exit."""
+    """Waits for unreachable former primaries to respond again, so that primacy can fence them at once.
+
+    Call `update` after each change of this node's state. Leaving the async context ends all waits.
+    """
 
     def __init__(self, node: RecoveryNode, on_writable: Callable[[Instance], None]) -> None:
         """Create the component; `on_writable` gets the reading of a server that has answered as a writable one."""
@@ -75,7 +78,7 @@ class DeposedWatcher:
         await self._tasks.__aexit__(kind, error, traceback)
 
     def update(self) -> None:
-        """Watch the deposed primaries that are unreachable now, and stop watching the others."""
+        """Start waiting for a response from each unreachable former primary; cancel the waits of an earlier lease."""
         token = self._node.token
         absent = self._absent() if token is not None else []
         wanted = {(instance.key, token or 0): (primary, instance) for primary, instance in absent}
@@ -88,7 +91,12 @@ class DeposedWatcher:
         self._stand_by([instance for _, instance in absent], token)
 
     def _stand_by(self, absent: list[Instance], token: int | None) -> None:
-        """Keep sessions open at primaries, in case one hangs, and at their replicas, in case one fails."""
+        """Keep SQL sessions open on primaries and their replicas, so that a failover need not log in first.
+
+        Args:
+            absent: Unreachable former primaries, which are included too.
+            token: The fencing token of this node; None = it may not act, and keeps no sessions.
+        """
         node_state, now = self._state, utc_now()
         changed = node_state.publications != self._publications
         pause = timedelta() if changed else _ROUND
@@ -137,9 +145,9 @@ class DeposedWatcher:
         return record is not None and any(server.key == instance.key for server in self._silent_deposed(record))
 
     def _lock_out(self, cluster_id: str, instance: Instance) -> tuple[Step, LeaseGuard] | None:
-        """Return the first fencing step for a deposed primary that has responded, with a lease guard. Thread-safe.
+        """Return the first fencing step for a replaced primary that responds again, and a guard of the leader lease.
 
-        Return None if the step must not be sent, for example during a pause or a downtime.
+        Return None if the step must not be sent, for example during a pause or a downtime. Thread-safe.
         """
         state, guard, now = self._state, self._node.lease.guard(), utc_now()
         record = state.primaries.get(cluster_id)
@@ -158,10 +166,10 @@ class DeposedWatcher:
         return replace(step, kind=StepKind.KILL) if self._awaits_kill(record, instance) else step, guard
 
     def _awaits_kill(self, record: ClusterRecord, instance: Instance) -> bool:
-        """Return whether a deposed MariaDB primary should be killed by its agent instead of locked out by SQL.
+        """Return whether the host's agent should kill a replaced MariaDB primary, instead of a fence by SQL.
 
-        A lock-out would complete the commits that wait for a semi-synchronous acknowledgement. After a kill, a rewind
-        can cut them from the binary log instead.
+        A fence by SQL would complete the commits that wait for a semi-synchronous acknowledgement. After a kill, the
+        agent can cut them from the binary log instead.
         """
         if instance.flavor is not Flavor.MARIADB or not self._node.agents.asks_for_rewinds(instance.key):
             return False
@@ -170,9 +178,10 @@ class DeposedWatcher:
         return member is not None and not why_no_rewind(member, policy, utc_now())
 
     async def _await_answer(self, primary: ClusterRecord, instance: Instance, token: int) -> None:
-        """Wait until a deposed primary responds, and report it if it is writable.
+        """Wait until the replaced primary `instance` responds, and pass its reading to `on_writable` if writable.
 
-        The wait also ends when the lease is lost, or the server is no longer deposed and unreachable.
+        The wait also ends when `token` is no longer this node's fencing token, or the server no longer counts as an
+        unreachable former primary. `primary` is the record of its cluster.
         """
         while self._node.token == token and self._is_absent(primary.cluster_id, instance):
             try:

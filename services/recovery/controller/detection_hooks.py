@@ -26,7 +26,7 @@ PERIOD: Final = timedelta(hours=1)
 
 
 class DetectionHooks:
-    """Calls hooks for the findings that this node knows."""
+    """Calls the operator's failure detection hooks for the problems (findings) that analysis reports."""
 
     def __init__(self, node: RecoveryNode, ended: Callable[[], None]) -> None:
         """Create the component; `ended` is called whenever the hooks of a detection have ended."""

@@ -53,7 +53,10 @@ class Drills:
                         log.warning("recovery.drill_interrupted", extra={"cluster": cluster_id, "problem": str(error)})
 
     async def _drill(self, record: ClusterRecord) -> None:
-        """Run or skip a due drill. The attempt is recorded first, so that the next leader does not repeat it."""
+        """Run or skip a cluster's scheduled test switchover that is due.
+
+        The attempt is recorded first, so that the next Raft leader does not repeat it.
+        """
         due, now, node = record.planned_work.drill, utc_now(), self._node
         assert due is not None
         primary = node.situation(node.state.snapshot.known_as(record.endpoint)).primary
@@ -67,7 +70,7 @@ class Drills:
         log.info("recovery.drill_ended", extra={"cluster": record.cluster_id, "problem": problem})
 
     async def _replace(self, record: ClusterRecord, old: Drill, new: Drill) -> bool:
-        """Store a drill, unless an operator has changed it; return whether it was stored."""
+        """Replace the stored state of a scheduled test switchover, unless it is no longer `old`; return success."""
 
         def change(work: PlannedWork) -> PlannedWork:
             return replace(work, drill=new) if work.drill == old else work
@@ -75,7 +78,7 @@ class Drills:
         return (await self._work.update(record.cluster_id, change)).drill == old
 
     async def _switch_over(self, record: ClusterRecord, drill: Drill) -> str:
-        """Run the switchover of a drill; return why it was refused, failed or was not routed; empty = success."""
+        """Run a scheduled test switchover; return why it was refused, failed or was not routed; empty = success."""
         options = RecoveryOptions(drill.successor, choose_successor=True, reason="drill")
         try:
             recovery, _ = await self._app.requests.start_on(

@@ -52,7 +52,7 @@ _MAX_PAUSE_S: Final = 600.0
 
 @dataclass
 class _Schedule:
-    """When the durability of a cluster is checked next, and the retry backoff for a persistent mismatch."""
+    """When a cluster's semi-synchronous settings are checked next, and the backoff for repeating a correction."""
 
     version: object = None
     facts: object = None
@@ -65,7 +65,7 @@ class _Schedule:
 
 
 class DurabilityKeeper:
-    """Checks the durability settings of the clusters while this node leads and holds the lease."""
+    """Checks the semi-synchronous and log flushing settings of all clusters while this node holds the leader lease."""
 
     def __init__(
         self,
@@ -77,9 +77,9 @@ class DurabilityKeeper:
         """Create the component.
 
         Args:
-            report_difference: Reports the ID of a cluster with mismatched settings to the control loop; returns
-                whether a reconciliation was started.
-            remember: Writes a state to the registry.
+            report_difference: Reports the ID of a cluster with mismatched settings to the control loop; returns whether
+                the loop has started to correct them.
+            remember: Stores the semi-synchronous state of a cluster in the Raft-replicated registry.
         """
         self._report_difference = report_difference
         self._node = node
@@ -118,7 +118,10 @@ class DurabilityKeeper:
             )
 
     def _facts(self, primary: ClusterRecord) -> object:
-        """Return the values whose change triggers a check; None if the cluster has no settings to enforce or store."""
+        """Return the policy and server values whose change triggers a check of a cluster's semi-synchronous settings.
+
+        Return None if the cluster has no settings to enforce or store.
+        """
         situation = self._node.situation(primary.endpoint, automatic=True)
         policy, waits = situation.policy, situation.primary.semi_sync.source_enabled
         is_relaxed = any(member.saved_flushing for member in primary.members)
@@ -143,7 +146,7 @@ class DurabilityKeeper:
         return policy.durability, policy.degrade_after, policy.mode, recorded, members
 
     def _due(self) -> list[str]:
-        """Return the clusters to check now, first those with an enforced durability."""
+        """Return the clusters whose semi-synchronous settings are due for a check, first those that policy enforces."""
         now_s = monotonic_s()
         busy = self._checking | {key for key in self._recoveries.clusters if not self._is_copying(key)}
         due = [key for key, schedule in self._schedules.items() if schedule.due_s <= now_s and key not in busy]
@@ -179,7 +182,10 @@ class DurabilityKeeper:
         return _CATCH_UP_S if is_catching_up else _ROUTINE_S
 
     async def _check(self, primary: ClusterRecord, schedule: _Schedule) -> bool:
-        """Start a reconciliation or store the state, as needed; return whether nothing is left to do."""
+        """Check a cluster's semi-synchronous settings; return whether no further check is needed for now.
+
+        Start a correction if they differ from the intended ones, or else store the confirmed state in the registry.
+        """
         known = self._node.situation(primary.endpoint, automatic=True)
         event_count = self._state.recovery_events[primary.cluster_id]
         if known.primary.reading.has_failed or known.primary.stalled:
@@ -208,7 +214,10 @@ class DurabilityKeeper:
         return not (is_provisional(state, situation) or (state.strict and absent_acknowledgers(situation)))
 
     async def _preempt_copy(self, known: Situation, copied: InstanceKey) -> None:
-        """Cancel a running rebuild if it delays a change of durability settings that commits depend on."""
+        """Cancel the rebuild of `copied` if it delays a change of semi-synchronous settings that commits depend on.
+
+        A cluster runs only one recovery at a time, and a rebuild may take hours.
+        """
         durability, cluster_id = known.policy.durability, known.cluster_id
         if not (durability and self._is_copying(cluster_id) and self._may_change(known)):
             return
@@ -221,7 +230,10 @@ class DurabilityKeeper:
         return not self._node.policies.why_not_reconciled(situation.primary)
 
     def _start(self, primary: ClusterRecord, schedule: _Schedule, steps: object) -> bool:
-        """Start a reconciliation, unless the same steps were tried too recently; return whether it was started."""
+        """Have the control loop correct a cluster's semi-synchronous settings; return whether it has begun.
+
+        A repeated attempt with the same planned `steps` is subject to the exponential backoff in `schedule`.
+        """
         now_s, attempt = monotonic_s(), (steps, self._state.registry.policy_revision)
         is_repeated = attempt == schedule.attempted
         if is_repeated and now_s < schedule.retry_s:

@@ -19,7 +19,10 @@ _INTERVAL_S: Final = 5.0
 
 
 async def lift_blocks(node: RecoveryNode) -> NoReturn:
-    """On the leader, acknowledge the failovers of healed clusters to end their cooldown. Runs until cancelled."""
+    """End the failover cooldown of clusters that have stayed healthy, by acknowledging their recent failovers.
+
+    Runs until cancelled, and acts only while this node holds the leader lease.
+    """
     state = node.state
     while True:
         await asyncio.sleep(_INTERVAL_S)

@@ -36,8 +36,9 @@ def healthy_since(
     """Return since when the health conditions of a cluster have shown no problem; None if unhealthy or unknown.
 
     Args:
-        problem_time: When the last problem ended; None = not known. A condition that stays false because of an
-            excused member (see `shows_problem`) has no transition when another cause ends.
+        problem_time: When the last problem ended; None = not known. It is needed if a condition stays false only
+            because of a member that awaits a rebuild: the condition's own timestamp then does not show when other
+            problems ended.
     """
     if not conditions or shows_problem(cluster, conditions):
         return None

@@ -80,10 +80,10 @@ _SURVEY_PAUSE_S: Final = 0.02
 
 
 class RecoveryApp:
-    """Starts recoveries while this node holds the lease.
+    """The control loop: starts recoveries while this node holds the Raft leader lease.
 
     Attributes:
-        waits: The blockers found by the last survey of all clusters.
+        waits: What blocks automatic actions, as of the last check of all clusters.
     """
 
     def __init__(self, node: RecoveryNode) -> None:
@@ -154,7 +154,10 @@ class RecoveryApp:
         self._changed.set()
 
     async def _consider(self) -> bool:
-        """Handle new findings, then survey all clusters if that is due; return False if the survey is not due yet."""
+        """Run one pass of the control loop: handle new findings, then check all clusters if that check is due.
+
+        Return False if the check of all clusters was put off because it is not due yet.
+        """
         self._detecting.reconcile()
         if self._may_skip():
             return True
@@ -173,7 +176,7 @@ class RecoveryApp:
         return everything
 
     async def _do_urgent_work(self, *, with_retries: bool) -> None:
-        """Resume open recoveries, act on new findings, and publish new clusters, without waiting for a survey.
+        """Resume unfinished recoveries, act on new findings, and record the primaries of new clusters.
 
         With `with_retries`, also re-evaluate clusters whose primary has just failed and that have no recovery yet.
         """
@@ -191,10 +194,10 @@ class RecoveryApp:
         await self._publish_new_clusters()
 
     def _unanswered_failures(self) -> dict[str, None]:
-        """Return the clusters whose primary has just failed, and in which this leader runs nothing.
+        """Return the IDs of clusters whose primary has just failed, and in which this leader runs no work yet.
 
-        The first decision may have come before the readings of its finding, during other work, or while the extension
-        of the lease was late. In a large fleet, the next survey is seconds away.
+        The caller evaluates them again, because the first evaluation may have lacked the newest readings or the leader
+        lease, or met other work. In a large fleet, the next check of all clusters is seconds away.
         """
         since, running = utc_now() - _RETRYING, self._recoveries.clusters
         return dict.fromkeys(
@@ -219,7 +222,7 @@ class RecoveryApp:
         return monotonic_s() < self._skipping_since_s + _SKIPPING_S
 
     async def _act_on_news(self) -> None:
-        """Evaluate the clusters with a new finding, and those marked urgent, such as after waiting for a slot."""
+        """Evaluate the clusters with a new finding or a queued urgent decision, and start the work they need."""
         before, self._handled_findings = self._handled_findings, dict(self._state.findings)
         new = (finding for key, finding in self._handled_findings.items() if before.get(key) is not finding)
         called = sorted((finding for finding in new if finding.recovery is not None), key=urgency)
@@ -235,7 +238,7 @@ class RecoveryApp:
         self.decide_soon(server.cluster_id)
 
     def decide_soon(self, cluster_id: str) -> None:
-        """Decide about a cluster before the next survey."""
+        """Have the control loop evaluate a cluster without waiting for its next check of all clusters."""
         self._urgent[cluster_id] = None
         self._consider_soon()
 
@@ -247,8 +250,8 @@ class RecoveryApp:
     def _step(self, cluster_id: str) -> list[Wait]:
         """Decide what a cluster needs, start that work if this node may act, and return the blockers.
 
-        A cluster with a finding is postponed while no recovery slot is free, or while its failover is being registered:
-        a dry run would delay the failovers in progress.
+        A cluster with a finding is postponed while the limit on concurrent recoveries is reached, or while its failover
+        is being written to the journal: planning for it would delay the failovers in progress.
         """
         if not self._state.is_ready_for(cluster_id):
             return []
@@ -267,7 +270,10 @@ class RecoveryApp:
         return decision.waits
 
     async def _confirm_refusals(self) -> NoReturn:
-        """Read the replicas of each primary whose failover is refused: at once, and then at intervals."""
+        """Probe the other servers of each primary whose failover plan is refused, at once and then at intervals.
+
+        The refusal may rest on outdated readings. Runs until cancelled.
+        """
         while True:
             await self._has_refused.wait()
             self._has_refused.clear()
@@ -277,7 +283,7 @@ class RecoveryApp:
             await asyncio.sleep(_READ_AGAIN_S)
 
     def _decide_at(self, cluster_id: str, deadline: datetime | None) -> None:
-        """Schedule the next decision about a cluster for `deadline`; the next survey may come seconds too late."""
+        """Have the control loop evaluate a cluster at `deadline`; its periodic check may come seconds too late."""
         if (timer := self._timers.pop(cluster_id, None)) is not None:
             timer.cancel()
         if deadline is not None and (delay_s := (deadline - utc_now()).total_seconds()) > 0:
@@ -376,11 +382,14 @@ class RecoveryApp:
 
     @property
     def known_blocked(self) -> list[BlockedFinding]:
-        """The blockers of the last survey on which writes or a failover depend."""
+        """The blocked actions on which writes or a failover depend, as of the last check of all clusters."""
         return [wait.blocked for wait in self.waits if wait.is_alarm]
 
     async def _yield_to_failovers(self, next_cluster_id: str) -> None:
-        """Let other tasks run between two slices of a survey, which may take seconds; then do what cannot wait."""
+        """Interrupt the check of all clusters to let other tasks run, then do urgent work such as new failovers.
+
+        The pause is longer during a failover, unless the cluster to check next has a finding itself.
+        """
         may_pause = not self.decisions.has_findings(next_cluster_id) and self._state.is_failing_over(utc_now())
         await self._pace.yield_to_loop(_SURVEY_PAUSE_S if may_pause else 0.0)
         if may_pause and self._state.ready_in_part:  # The pauses must not delay what that failover needs from a survey.
@@ -396,14 +405,17 @@ class RecoveryApp:
 
     @property
     def has_new_clusters(self) -> bool:
-        """Whether new clusters wait to be published by this node. They are unprotected, so other work should wait."""
+        """Whether this node has yet to record the primaries of newly discovered clusters.
+
+        Those clusters get no automatic failover until then, so other work should wait.
+        """
         return bool(self._new_clusters) and self._state.ready_in_part and self.node.may_act
 
     def _awaits_publication(self, cluster_id: str) -> bool:
         return cluster_id in self._batch or (cluster_id in self._new_clusters and self.has_new_clusters)
 
     async def _publish_new_clusters(self) -> None:
-        """Start publishing new clusters, up to `_BATCH_SIZE` at a time, each based on its current readings."""
+        """Start recording the primaries of newly discovered clusters, up to `_BATCH_SIZE` clusters at a time."""
         if not self.has_new_clusters or len(self._batch) == _BATCH_SIZE:
             return
         if monotonic_s() < self._batch_s + _BATCH_PAUSE_S and self._state.is_failing_over(utc_now()):
@@ -420,7 +432,10 @@ class RecoveryApp:
                 self._batch.add(cluster_id)
 
     async def publish(self, cluster_id: str, record: ClusterRecord | None, writer: Instance) -> None:
-        """Record a writer as the primary without a recovery; does nothing without the lease."""
+        """Record `writer` as a cluster's primary in the directory, where clients look it up; no server is changed.
+
+        `record` is the current cluster record, or None for a new cluster. Does nothing without the leader lease.
+        """
         async with self._publishing:
             guard, snapshot = self.node.lease.guard(), self._state.snapshot
             if guard is None or cluster_id not in snapshot.clusters:
@@ -452,7 +467,7 @@ class RecoveryApp:
                 log.info("recovery.role_noted", extra=facts)
 
     def blocked(self, cluster: str) -> list[BlockedFinding]:
-        """Return the blockers of automatic actions, with the state of each gate; sorted by cluster and endpoint.
+        """Return the blocked automatic actions with the state of each precondition, sorted by cluster and endpoint.
 
         Args:
             cluster: The ID or exact alias of one cluster; empty = all.
@@ -494,9 +509,10 @@ class RecoveryApp:
         )
 
     def gates_ahead(self, primary: Instance, observation: Observation) -> list[Closed]:
-        """Return the gates that would block a failover if the primary failed now, as seen by `observation`.
+        """Return the unmet preconditions (gates) that would block an automatic failover if `primary` failed now.
 
-        The circuit breaker and the detection hooks are not considered.
+        `observation` is the evidence to assume for that failure. The circuit breaker and the detection hooks are not
+        considered.
         """
         dead = Finding(primary.cluster_id, "", primary.key, FindingKind.DEAD_PRIMARY, True, primary.server_uuid)
         dead = replace(dead, detect_time=utc_now(), observation=observation)

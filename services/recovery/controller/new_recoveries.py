@@ -27,7 +27,10 @@ from services.shared.topology.snapshot import Cluster
 def recovery_of_finding(
     node: RecoveryNode, finding: Finding, gates: tuple[GateState, ...], recovery_id: str = "", started_by: str = ""
 ) -> Recovery:
-    """Return a new recovery for a finding; without an ID and a requester, an automatic one."""
+    """Return a new recovery for a problem that analysis has found; without an ID and a requester, an automatic one.
+
+    `gates` are the states of the recovery's preconditions, which are kept in its record.
+    """
     failed, now = node.state.snapshot.instances.get(finding.instance), utc_now()
     assert finding.recovery is not None
     return _new(
@@ -109,7 +112,10 @@ def requested_change(node: RecoveryNode, plan: ChangePlan, request: ChangeReques
 
 
 def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateState, ...]) -> Recovery:
-    """Return the automatic recovery for an action. It can register only if the cluster record is unchanged."""
+    """Return a new automatic recovery for an action that the rules have chosen; `gates` are its preconditions.
+
+    The journal accepts the recovery only if the cluster record has not changed in the meantime.
+    """
     finding, snapshot = action.finding, node.state.snapshot
     record = node.state.primaries.get(finding.cluster_id)
     recovery = recovery_of_finding(node, finding, gates)

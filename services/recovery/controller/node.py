@@ -99,11 +99,10 @@ class RecoveryNode:
         return Situation(cluster, failed, now, automatic=automatic, has_agent=has_agent, copy_hosts=copy_hosts)
 
     async def read_again(self, situation: Situation, *, with_subject: bool = False) -> Situation:
-        """Return the situation after discovery has fully probed its responding servers again.
+        """Return the planning input `situation` after discovery has fully probed its responding servers again.
 
-        The server to recover (`situation.failed`) is probed only if `with_subject` is set. Every refusal of a promotion
-        is confirmed this way, because discovery otherwise reads settings and accounts only once a minute. The readings
-        also reach the next decision, through the stream of discovery.
+        The server to recover is probed only if `with_subject` is set. Callers do this before they refuse a promotion,
+        because the known settings and accounts may be a minute old.
         """
         others = (server for server in situation.servers if with_subject or server.key != situation.failed)
         readings = await asyncio.gather(
@@ -119,10 +118,10 @@ class RecoveryNode:
         recovery_id: str = "",
         notes: Sequence[MemberRecord] = (),
     ) -> ClusterRecord:
-        """Write the primary of a cluster into the directory; this node then knows it at once.
+        """Write a cluster's primary into the directory, where clients look it up; return the stored record.
 
-        The alias may come from a server (`cluster_alias_query`): a hostile one must not get the clients of another
-        cluster.
+        If another cluster has the same alias, the primary's endpoint becomes the alias: a hostile server could
+        otherwise attract that cluster's clients through `cluster_alias_query`. `notes` are member entries to store too.
         """
         if self.state.is_named(primary.alias, other_than=primary.cluster_id):
             log.warning("directory.alias_taken", extra={"cluster": primary.cluster_id, "alias": primary.alias})

@@ -172,7 +172,7 @@ class PlannedWorkRequests:
     ) -> tuple[Progress, Roll | None]:
         """Advance a rolling restart; return its progress and its recorded state.
 
-        If `waits_for` is empty, the current server of the roll is ready for maintenance.
+        If `waits_for` is empty, the server whose turn it is is ready for maintenance.
         """
         job = _Job(self._record(cluster).cluster_id, partial(roll.roll, terms=terms))
         self._node.policies.require(job.cluster_id)
@@ -190,7 +190,10 @@ class PlannedWorkRequests:
         return progress, state if state is not None and state.client_id == terms.client_id else None
 
     async def _require_writer(self, place: JobContext, leaving: Sequence[InstanceKey], terms: DrainTerms) -> None:
-        """Raise `WorkRefused` if the primary is to be drained, but the router check would refuse the switchover."""
+        """Raise `WorkRefused` if the primary is in `leaving`, and routers could not send writes to its successor.
+
+        `leaving` are the servers to take out of service. `terms.force` skips the check.
+        """
         if place.primary.key in leaving and not terms.force:
             successor = terms.successor and place.server(terms.successor).key
             if problem := await self._app.requests.why_no_writer(place.situation, successor):
@@ -262,7 +265,10 @@ class PlannedWorkRequests:
             raise DependencyUnavailable("consensus", str(error)) from None
 
     async def _publish_single_server(self, cluster: str, joining: InstanceKey) -> None:
-        """Give a cluster of one server its record: the controller publishes only a primary that has a replica."""
+        """Record the only server of a cluster as its primary, so that `joining` can be added as its first replica.
+
+        The control loop records a primary automatically only once it has a replica.
+        """
         self._node.require_lease()
         if not self._state.ready or cluster in self._state.primaries:
             return
@@ -565,9 +571,9 @@ def _keeping_effects(progress: Progress) -> Iterator[None]:
 
 
 def _with_replicas_of(work: PlannedWork, drained: Sequence[DrainedServer]) -> PlannedWork:
-    """Return `work` with only the lists of replicas to move back taken from `drained`.
+    """Return `work` with each drained server's list of former replicas replaced by the list in `drained`.
 
-    Other requests may have changed the remaining fields meanwhile.
+    All other fields are kept, because other requests may have changed them meanwhile.
     """
     left = {entry.endpoint: entry.replicas for entry in drained}
     return work.with_drained(

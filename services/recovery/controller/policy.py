@@ -95,7 +95,7 @@ class Policies:
         return cached.result
 
     def cluster(self, cluster_id: str, snapshot: TopologySnapshot) -> Cluster:
-        """Return a cluster with its present record and policy, and with these readings."""
+        """Return a cluster with its current record and policy, and with the server states in `snapshot`."""
         state = self._node_state
         return Cluster(
             cluster_id,

@@ -137,7 +137,10 @@ class Recoveries:
         return True
 
     def note_beside(self, cluster_id: str, write: Work) -> None:
-        """Update the cluster record in the background while a recovery runs. The next decision retries a failure."""
+        """Run `write`, an update of a cluster record, in the background, unless one is running for that cluster.
+
+        A refused or failed write is ignored: the control loop repeats it when it next evaluates the cluster.
+        """
 
         async def note() -> None:
             try:
@@ -183,7 +186,7 @@ class Recoveries:
         self._changed()
 
     async def requested(self, request_id: str) -> Recovery | None:
-        """Return the recovery that an earlier request with this ID has started; its registration is waited for."""
+        """Return the recovery started by an earlier request with this ID, or None; wait until it is in the journal."""
         if (registration := self._requested.get(request_id)) is not None:
             await registration.wait()
         record = self._node.state.records.get(request_id)
@@ -194,10 +197,13 @@ class Recoveries:
             registration.set()
 
     async def request(self, recovery: Recovery, *, until_end: bool = False, wait_s: float = HOUSEKEEPING_S) -> Recovery:
-        """Start a requested recovery; return it as registered, or as it ended. It continues if the client disconnects.
+        """Start a recovery that a client has requested, and return it once the journal has recorded its start.
+
+        The recovery continues if the client disconnects.
 
         Args:
-            wait_s: Longest wait for housekeeping; less if the caller has already waited for it.
+            until_end: Return only when the recovery has ended.
+            wait_s: How long to wait first for short automatic work on the cluster, such as fencing a server, to end.
 
         Raises:
             RecoveryOpen: Another recovery of the cluster is running.
@@ -234,7 +240,10 @@ class Recoveries:
             raise DependencyUnavailable("consensus", f"{error}{hint if until_end else ''}") from None
 
     async def wait_for_housekeeping(self, cluster_id: str, within_s: float) -> None:
-        """Wait up to `within_s` for short work on a cluster (see `ends_soon`), which a client could not foresee."""
+        """Wait up to `within_s` for short work on a cluster, such as an automatic fence of a server, to end.
+
+        A client's request would otherwise be refused because of work that the client could not foresee.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
                 while self.ends_soon(cluster_id):
@@ -243,8 +252,8 @@ class Recoveries:
     def ends_soon(self, cluster_id: str) -> bool:
         """Return whether the running work on a cluster is about to end.
 
-        That applies to housekeeping such as a fence, to an injection of empty transactions, and to a recovery that
-        clients already see as ended.
+        That applies to short automatic work such as fencing a server, to an injection of empty transactions, and to a
+        recovery that clients already see as ended.
         """
         running = (runner.recovery for runner in self._running.values() if runner.recovery.cluster_id == cluster_id)
         return cluster_id in self._housekeeping or any(
@@ -253,15 +262,15 @@ class Recoveries:
         )
 
     async def publish_adopted(self, recovery: Recovery, primary: ClusterRecord, notes: Sequence[MemberRecord]) -> None:
-        """Publish a server that an operator has promoted, with a journal record that states the lost transactions.
+        """Record a manually promoted server as the primary, with a journal record that states the lost transactions.
 
-        Under strict durability, semi-synchronous replication is enabled on the server first. The post-failover hooks
-        are called; this method returns when they have ended, or have run for a few seconds. After an interruption, the
-        recovery is resumed like any failover after its promotion.
+        If policy demands strict durability, enable semi-synchronous replication on the server first. Then wait up to 3
+        s for the post-failover hooks. After an interruption, the leader resumes the recovery like any failover after
+        its promotion. `primary` is the new cluster record, and `notes` are member entries to store with it.
 
         Raises:
             RecoveryOpen, RecordChanged: Nothing was done.
-            DeclarationRefused: Semi-synchronous replication could not be enabled, so the server was not published.
+            DeclarationRefused: Semi-synchronous replication could not be enabled, so the server was not recorded.
             LeaseLost, JournalUnavailable, JournalRefused, StaleFencingToken: The recovery may have been registered.
         """
         node, result = self._node, asyncio.get_running_loop().create_future()
@@ -290,9 +299,10 @@ class Recoveries:
         await asyncio.wait([task], timeout=HOUSEKEEPING_S)
 
     async def _prepare_adopted(self, recovery: Recovery, guard: LeaseGuard) -> Recovery:
-        """Run the steps that precede the publication of a manually promoted server; return the updated recovery.
+        """Prepare a manually promoted server before it is recorded as the primary; return the updated recovery.
 
-        If a step fails, close the recovery and raise `DeclarationRefused`.
+        If a step fails, such as enabling semi-synchronous replication, close the recovery and raise
+        `DeclarationRefused`.
         """
         node = self._node
         cluster = node.policies.cluster(recovery.cluster_id, node.state.snapshot)
@@ -318,12 +328,12 @@ class Recoveries:
         registered: asyncio.Future[Recovery] | None = None,
         notes: Sequence[MemberRecord] = (),
     ) -> None:
-        """Register a new recovery and run it to its end.
+        """Record the start of a new recovery in the journal (register it), and run the recovery to its end.
 
         Args:
             block_period: The failover cooldown: the minimum age of the last promotion in the cluster.
             registered: Receives the recovery as soon as it is registered.
-            notes: Changes of the record of its cluster, written with the registration.
+            notes: Member entries to update in the cluster record, together with the registration.
 
         Raises:
             LeaseLost: The recovery was interrupted.
@@ -418,7 +428,8 @@ class Recoveries:
 
         Args:
             by: The more urgent recovery, as text.
-            promotes: Also cancel a recovery that `is_preemptible`, not only a topology change; writes are at stake.
+            promotes: Writes depend on the urgent recovery. Besides a topology change, also cancel a rejoin, a rebuild,
+                a correction of settings, or a switchover that has not blocked writes yet.
         """
         for runner in self._running.values():
             is_less_urgent = runner.recovery.change is not None or (promotes and runner.recovery.is_preemptible)
@@ -450,7 +461,10 @@ class Recoveries:
         self._changed()
 
     def forbids(self, cluster_id: str, instance: InstanceKey) -> RecoveryForbidden | None:
-        """Return why consensus last refused a recovery, unless the registry has changed or the reason has expired."""
+        """Return the error with which the consensus service recently forbade a recovery of an instance, or None.
+
+        The error no longer counts once downtimes, policies or other registry data have changed.
+        """
         registry, since, forbidden = self._forbidden.get((cluster_id, instance), (None, None, None))
         recent = since is not None and utc_now() < since + _FORBIDDEN
         return forbidden if registry is self._node.state.registry and recent else None
@@ -553,17 +567,17 @@ class SurveyPace:
 
     @property
     def must_yield(self) -> bool:
-        """Whether the survey has used up its time slice, and must let other tasks run."""
+        """Whether the running check of all clusters has used up its time slice, and must let other tasks run."""
         return monotonic_s() - self._begun_s >= _SLICE_S
 
     async def yield_to_loop(self, pause_s: float = 0.0) -> None:
-        """Let other tasks run; that time does not count as part of the check."""
+        """Let other tasks run; that time does not count towards the duration of the check of all clusters."""
         self._worked_s += monotonic_s() - self._begun_s
         await asyncio.sleep(pause_s)
         self._begun_s = monotonic_s()
 
     def end(self) -> None:
-        """End a check; the next one is due after a pause."""
+        """Record the end of a check of all clusters; the next one is due after a pause."""
         now_s = monotonic_s()
         self._worked_s += now_s - self._begun_s
         self._due_s = now_s + min(_REST * self._worked_s, _MAX_REST_S) if self._worked_s > _FREE_S else now_s

@@ -115,7 +115,7 @@ class Requests:
         owner: str,
         expected: Precondition = UNCONDITIONAL,
     ) -> Recovery:
-        """Start the requested recovery of an instance; return it as registered."""
+        """Start the requested recovery of an instance; return it once the journal has recorded its start."""
         if (known := await self._recoveries.requested(request_id)) is not None:
             return known
         self._node.require_may_act()
@@ -164,7 +164,7 @@ class Requests:
     async def plan_on(
         self, cluster: str, kind: RecoveryKind, options: RecoveryOptions, expected: Precondition = UNCONDITIONAL
     ) -> Plan:
-        """Return the plan that `start_on` would use; changes nothing."""
+        """Return the plan for a switchover or a forced failover of a cluster; changes nothing."""
         cluster = self._state.cluster_or_standby(cluster) if options.standby else cluster
         self._require_epoch(cluster, expected.epoch)
         primary, _ = self._primary_of(cluster)
@@ -241,7 +241,10 @@ class Requests:
         return self._known_as(options.successor)
 
     def epoch_of(self, cluster: str) -> int:
-        """Return the epoch of a cluster, given its ID, its alias or a member; 0 = it is unknown or not published."""
+        """Return a cluster's epoch, which grows with each change of primary; 0 if no primary is recorded for it.
+
+        `cluster` is an ID, an alias or the endpoint of a member.
+        """
         try:
             primary = self._state.primaries.get(self._state.cluster_or_standby(cluster))
         except ClusterUnknown:
@@ -249,7 +252,7 @@ class Requests:
         return 0 if primary is None else primary.epoch
 
     def _require_epoch(self, cluster: str, expected: int | None) -> int:
-        """Return the epoch of a cluster, or raise `EpochChanged` if the caller saw another one."""
+        """Return a cluster's epoch (its count of primary changes), or raise `EpochChanged` if it is not as expected."""
         epoch = self.epoch_of(cluster)
         if expected is not None and expected != epoch:
             raise EpochChanged(epoch, expected)
@@ -258,7 +261,7 @@ class Requests:
     async def start_rejoin(
         self, instance: InstanceKey, request_id: str, owner: str, expected: Precondition = UNCONDITIONAL
     ) -> Recovery:
-        """Make a server that came back a replica of the current primary; return the recovery as registered."""
+        """Start making a returned server a replica of the primary; return the recovery once it is in the journal."""
         if (known := await self._recoveries.requested(request_id)) is not None:
             return known
         self._node.require_may_act()
@@ -310,9 +313,9 @@ class Requests:
         return await self._start(recovery, epoch, wait_s)
 
     async def _wait_for_durability(self, cluster_id: str, copied: InstanceKey, deadline_s: float) -> None:
-        """Wait briefly for a pending change of durability settings before a rebuild starts.
+        """Delay the rebuild of `copied` while a change of semi-synchronous settings is pending, until `deadline_s`.
 
-        That change would otherwise cancel the rebuild after the data of the server has been deleted.
+        That change has priority, and would otherwise cancel the rebuild after the server's data has been deleted.
         """
         while monotonic_s() < deadline_s and (record := self._state.primaries.get(cluster_id)) is not None:
             known = self._node.situation(record.endpoint, automatic=True)
@@ -322,7 +325,7 @@ class Requests:
         await self._recoveries.wait_for_housekeeping(cluster_id, deadline_s - monotonic_s())
 
     async def plan_rebuild(self, instance: InstanceKey, cluster: str, *, primary_donor: bool = False) -> Plan:
-        """Return the plan that `start_rebuild` would use; changes nothing."""
+        """Return the plan for replacing a server's data with a copy and making it a replica; changes nothing."""
         own = self._instance(instance).cluster_id
         cluster_id = self._state.cluster_of(cluster) or own
         if cluster_id != own and own in self._state.primaries:
@@ -351,7 +354,10 @@ class Requests:
         return plan
 
     async def _plan_attachment(self, situation: Situation, target: InstanceKey | None) -> Plan:
-        """Plan a rejoin or rebuild under `target`, by default the published primary; re-read it and its replicas."""
+        """Plan a rejoin or rebuild that makes `situation.failed` a replica of `target` (None: the recorded primary).
+
+        The target and its replicas are read again first.
+        """
         server, cluster = situation.failed, situation.cluster
         listed = cluster.record
         present = self._known_as(target or (listed.endpoint if listed is not None else None))
@@ -466,7 +472,10 @@ class Requests:
         return planned
 
     def _overlaps_reconciliation(self, known: Situation) -> bool:
-        """Return whether a reconciliation may have been restarting IO threads at or after the time of `known`."""
+        """Return whether a correction of the cluster's settings is running, or ended around or after `known.now`.
+
+        Such a correction may restart IO threads, so replicas may briefly appear disconnected.
+        """
         return any(
             recovery.kind.reconciles and (recovery.end_time is None or recovery.end_time > known.now - _CONNECTING)
             for recovery in self._state.history_of(known.cluster_id)

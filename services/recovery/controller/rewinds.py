@@ -24,16 +24,21 @@ _NO_MEMBER: Final = "it is not a member of a published cluster"
 
 
 class Rewinds:
-    """Handles the rewind requests of agents. The methods have no timeout: the agent limits the delay of a start."""
+    """Handles the requests of host agents to rewind a crashed primary before mysqld starts.
+
+    A rewind cuts unacknowledged transactions from the binary log. The methods have no timeout, because the agent limits
+    how long it delays the start.
+    """
 
     def __init__(self, app: RecoveryApp) -> None:
         self._app = app
         self._node = app.node
 
     async def search_for(self, server: InstanceKey) -> TailSearch | str:
-        """Return what the agent must search for in a server's binary log, or why the server starts without a rewind.
+        """Return the GTIDs and position to keep when an agent cuts unacknowledged transactions from a binary log.
 
-        If a failover from that server is running, wait for its end first.
+        If the log of `server` must not be cut, return the reason as text. If a failover from that server is running,
+        wait for its end first.
         """
         while True:
             cluster, member = self._member(server)
@@ -48,9 +53,9 @@ class Rewinds:
             await asyncio.sleep(_POLL_S)
 
     async def refusal(self, server: InstanceKey, gtid_set: str) -> str:
-        """Trigger decisions about cutting `gtid_set` from a server's binary log; return only a reason for refusal.
+        """Have the control loop consider cutting `gtid_set` from a server's binary log; return why it is refused.
 
-        If the rewind is ordered instead, the caller cancels this wait.
+        If the loop orders the cut, this method keeps waiting, and the caller must cancel it.
         """
         while True:
             cluster, member = self._member(server)

@@ -90,7 +90,11 @@ class PendingCommands:
         return step.number in self._proposed_ns
 
     def guard_for(self, step: Step, guard: LeaseGuard) -> LeaseGuard:
-        """Return the lease guard for a step, with its deadline and that of a former leader's step on the server."""
+        """Return a copy of `guard`, which checks the leader lease, with two deadlines for `step`.
+
+        One is the time by which the step's own statements must end. The other is the time until which statements of a
+        former Raft leader may still be running on the same server.
+        """
         proposed_ns, held = self._proposed_ns.get(step.number), self._held_until_ns
         hold_until_ns = None if step.hold is None or proposed_ns is None else proposed_ns + nanoseconds(step.hold)
         return guard.for_step(hold_until_ns, None if step.instance is None else held.get(step.instance))
@@ -178,11 +182,12 @@ class RecoveryRunner:
     async def register(
         self, block_period: timedelta, policy_revision: int = 0, notes: Sequence[MemberRecord] = ()
     ) -> Actions:
-        """Start a new recovery and register it with its first steps; return the next actions.
+        """Record a new recovery and its first steps in the journal; return the actions to run next.
 
         Args:
+            block_period: The failover cooldown: the minimum age of the last promotion in the cluster.
             policy_revision: Log index of the policies used for the decision; 0 = none.
-            notes: Changes of the record on which the decision rests.
+            notes: Member entries to update in the cluster record, because the decision to recover rests on them.
 
         Raises:
             RecoveryOpen, AntiFlapping, RecoveryForbidden: The log refused it.
@@ -231,12 +236,15 @@ class RecoveryRunner:
         await self._results.put(read)
 
     def conclude(self, published: Step) -> Actions:
-        """Record the publication of a manual promotion; return the remaining actions: hooks and external stores."""
+        """Add the finished step that recorded a manually promoted primary; return the recovery's remaining actions.
+
+        Those actions call hooks and update external stores.
+        """
         self._machine.run.record(published)
         return self.start()
 
     def start(self) -> Actions:
-        """Return the first actions of a recovery that the caller has registered."""
+        """Return the first actions of a recovery whose start the caller has already written to the journal."""
         return self._machine.start(self._newest.snapshot(), self._now())
 
     def _affected(self, snapshot: TopologySnapshot) -> tuple[Instance, ...]:
@@ -249,7 +257,11 @@ class RecoveryRunner:
         )
 
     async def finish(self, actions: Actions) -> JournalRecord:
-        """Run the recovery to its end, and return its closed record; raises like `perform`."""
+        """Run `actions` and the rest of the recovery, and return its final journal record.
+
+        Raise `LeaseLost` without the leader lease, and `DomainError` or `JournalRefused` if the journal refuses a
+        write.
+        """
         await self.perform(actions)
         return await self.close()
 
@@ -288,7 +300,11 @@ class RecoveryRunner:
             raise stopped
 
     async def close(self) -> JournalRecord:
-        """Close the record of a recovery that has ended, and return it; raises like `perform`."""
+        """Mark the recovery as ended in the journal, and return its final record.
+
+        Raise `LeaseLost` without the leader lease, and `DomainError` or `JournalRefused` if the journal refuses the
+        write.
+        """
         recovery = self._machine.recovery
         notes = notes_of_end(self._record_of_cluster, self._machine.run)
         record = await self._repeat(lambda: self._node.consensus.close(recovery, notes))
@@ -338,7 +354,10 @@ class RecoveryRunner:
                 self._node.executor.interrupt(command.step.instance)
 
     async def _watch_lease(self) -> None:
-        """Stop everything, including running statements, as soon as the lease is lost; end copies when cancelled."""
+        """Poll the leader lease, and raise `LeaseLost` once it is lost, which stops the recovery and its statements.
+
+        Also interrupt data copies if the recovery is cancelled, and abandon optional steps on failed servers.
+        """
         interrupted_s, reviewed_s = -_INTERRUPT_S, monotonic_s()
         while True:
             await asyncio.sleep(_WATCH_S)
@@ -378,7 +397,10 @@ class RecoveryRunner:
         raise LeaseLost(_HANDED_OVER)
 
     async def _run(self, actions: Actions, tasks: asyncio.TaskGroup) -> None:
-        """Write steps to the journal, and start each command as soon as its intent is committed."""
+        """Write the steps of `actions` to the journal, and start their commands in `tasks` once that is committed.
+
+        The commands listed in `actions.early` start before the write.
+        """
         if self._guard.draining:
             await self._hand_over(actions)
         early = [command for command in actions.commands if command.step.number in actions.early]
@@ -477,7 +499,10 @@ class RecoveryRunner:
         return prepared
 
     async def _copy_by_hook(self, command: CopyByHookCommand, guard: LeaseGuard) -> StepResult:
-        """Call the `rebuild` hook. If it fails and the data fingerprint is unchanged, report the step as not begun."""
+        """Have the operator's `rebuild` hook replace the data of a server, and return the result of the step.
+
+        If the hook fails and a fingerprint shows that the data is unchanged, the step counts as not begun.
+        """
         executor, server = self._node.executor, command.instance
         assert server is not None
         if self._cancelled:
@@ -500,7 +525,7 @@ class RecoveryRunner:
         return self._agent_copy.progress if self._agent_copy else self._node.executor.progress(server)
 
     async def _unless_needless(self, command: Command, guard: LeaseGuard) -> StepResult:
-        """Run a step that the recovery may do without. `_end_needless_waits` can abandon it if its server fails."""
+        """Run an optional step; its result is `UNKNOWN` if the runner abandons it because the server has failed."""
         step = command.step
         assert step.instance is not None
         try:

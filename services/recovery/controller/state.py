@@ -55,19 +55,21 @@ def is_primary_failure(finding: Finding) -> bool:
 
 @dataclass
 class NodeState:
-    """The newest data of all streams.
+    """This node's copy of the newest data from the discovery, analysis and consensus services.
 
     Attributes:
         registry: The registry: downtimes, policies and settings; a new object after every change.
         publications: Incremented whenever the directory of primaries changes.
-        changed_times: When each server was last changed by a recovery, was claimed, or got another primary.
-        previous_readings, stall_times: See `Cluster`.
+        changed_times: When each server was last changed by a recovery, was marked as being promoted, or had the primary
+            of its cluster change.
+        previous_readings: An earlier reading of each semi-synchronous MariaDB source.
         recovery_events: How often a recovery has begun or ended since this process started, by cluster.
         renewals: How many readings have had only new times and positions, by cluster.
         unrecorded: The back-offs of servers that are in no record; they end with this process.
         conditions: What analysis reports about each cluster, by ID.
         problem_times: Until when these conditions last showed a problem, or were not known.
         synced: Names of the parts that were received at least once.
+        stall_times: Since when each source under strict durability has lacked semi-synchronous acknowledgements.
     """
 
     leadership: ConsensusLeader = field(default_factory=ConsensusLeader)
@@ -144,9 +146,9 @@ class NodeState:
         self._newest_reading_ns = None if staleness is None else boottime_ns() - int(staleness.total_seconds() * 1e9)
 
     def holder_of_our_store(self) -> InstanceKey | None:
-        """Return the managed instance that holds the store of the local consensus member; None = none does.
+        """Return the managed MySQL server in which this node stores its Raft data; None if there is none.
 
-        This member must not lead: a failover of that server would need a decision that depends on the server itself.
+        If there is one, this node must not lead: to fail over that server, it would have to write to that same server.
         """
         uuid = self.leadership.store_server_uuid
         return min(self.snapshot.with_uuid(uuid), default=None) if uuid else None
@@ -154,15 +156,14 @@ class NodeState:
     def version_of(self, cluster_id: str) -> tuple[int, int]:
         """Return a version that increases when a plan for a cluster may change, other than by times and positions.
 
-        It covers the instances, the published primary, the begin and end of recoveries, and the registry.
+        It covers the instances, the recorded primary, the begin and end of recoveries, and the registry.
         """
         return self._versions[_WHOLE], self._versions[cluster_id]
 
     def shape_version_of(self, cluster_id: str) -> tuple[int, int]:
-        """Return a version like `version_of`, except that repeated identical probe failures do not increase it.
+        """Return a version of a cluster's state that ignores times, positions and repeated identical probe failures.
 
-        Decisions depend on each failed probe. The health report does not, and a server that is down fails one probe
-        each second.
+        The health report does not depend on these, and a server that is down fails one probe each second.
         """
         return self._versions[_WHOLE], self._versions[cluster_id] - self._repeated_failures[cluster_id]
 
@@ -262,9 +263,10 @@ class NodeState:
                     self.stall_times[server.key] = since
 
     def _note_return(self, server: Instance) -> None:
-        """Update `gate_time` when an unreachable server responds again.
+        """Record the time at which an unreachable server responded again, as a change of failover preconditions.
 
-        The server may unblock a failover, but the primary may have returned at the same time.
+        The server may make a blocked failover possible. But the primary may have returned at the same time, so earlier
+        probes no longer prove that the primary is down.
         """
         if server.reading.last_check_valid and (seen_time := server.reading.last_seen_time) is not None:
             self._advance_gate_time(server.cluster_id, seen_time)
@@ -359,7 +361,7 @@ class NodeState:
             self._advance_gate_time(recovery.cluster_id, min(restore.start_time, end_time))
 
     def is_named(self, alias: str, *, other_than: str) -> bool:
-        """Return whether another cluster has an alias, by the registry, the directory or a subcluster."""
+        """Return whether a cluster other than `other_than` uses `alias`, for itself or for a group of its members."""
         if (holder := self.with_subcluster(alias)) is not None:
             return holder.cluster_id != other_than
         names = {key: primary.alias for key, primary in self.primaries.items()}
@@ -374,15 +376,15 @@ class NodeState:
         return self.stable_alias(record.cluster_id, cluster.alias) if cluster is not None else record.alias
 
     def with_subcluster(self, name: str) -> ClusterRecord | None:
-        """Return the record that has a subcluster with this name."""
+        """Return the record of the cluster that has a subcluster (a named group of members) called `name`, or None."""
         records = filter(None, map(self.primaries.get, self._with_subclusters))
         return next((record for record in records if name in record.subclusters), None)
 
     def cluster_or_standby(self, name: str) -> str:
-        """Return a cluster ID like `cluster_of`, but also accept the name of one of the cluster's standbys.
+        """Return a cluster's ID, given its ID, alias, a member's endpoint, or the name of one of its standbys.
 
-        Use it only for unambiguous requests. For example, if `dr` is a standby, `primacy failover dr` must not replace
-        the primary from which `dr` replicates.
+        A standby is a group of replicas for disaster recovery. Do not use this method where the difference matters: if
+        `dr` is a standby, `primacy failover dr` must not replace the primary from which `dr` replicates.
         """
         holder = self.with_subcluster(name)
         return self.cluster_of(name) if holder is None else holder.cluster_id
@@ -426,7 +428,10 @@ class NodeState:
         self.changed_times.update(dict.fromkeys(changed, utc_now()))
 
     def gate_time(self, cluster_id: str) -> datetime | None:
-        """Return when a gate of a cluster, such as a pause, last changed, or a server returned; None = never seen."""
+        """Return when a precondition for recovering a cluster, such as a pause, last changed; None = never seen.
+
+        The return of an unreachable server counts as such a change.
+        """
         return max(filter(None, map(self._gate_times.get, (_WHOLE, cluster_id))), default=None)
 
     def member_of_other(self, cluster_id: str, server_uuid: str) -> MemberRecord | None:
@@ -637,7 +642,10 @@ def _age(record: JournalRecord) -> tuple[datetime, str]:
 
 
 def _announced(primary: ClusterRecord) -> object:
-    """Return the part of a record that publishers announce; a change of members alone must not wake them."""
+    """Return the fields of a cluster record that the publishers send to external systems, such as routers.
+
+    The member list is left out, so that a change of members alone does not wake the publishers.
+    """
     return (
         primary.alias,
         primary.endpoint,

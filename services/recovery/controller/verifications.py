@@ -58,7 +58,7 @@ _MAX_AUTOMATIC: Final = 2
 
 @dataclass(frozen=True, slots=True)
 class VerifyProgress:
-    """The verifications of a request, by replica, and what one of them waits for."""
+    """The progress of the requested data comparisons between replicas and their primary, and what delays them."""
 
     verifications: Sequence[Verification]
     cluster_id: str
@@ -71,14 +71,17 @@ class VerifyProgress:
 
 
 class _Poll(NamedTuple):
-    """The verifications whose result a caller has not seen yet; `expire_s` is monotonic."""
+    """A client's wait for the data comparisons begun since `begin_time`; it expires at monotonic time `expire_s`."""
 
     begin_time: datetime
     expire_s: float
 
 
 class Verifier:
-    """Begins verifications, on request and by policy. Requests raise the errors of `PlannedWorkRequests`."""
+    """Runs verifications, which compare the table data of replicas with their primary's, on request and by policy.
+
+    Requests raise the errors of `PlannedWorkRequests`, such as `NotLeader` or `ClusterUnknown`.
+    """
 
     def __init__(self, node: RecoveryNode, store: ClusterStore, open_comparer: Callable[[], TableComparer]) -> None:
         self._node = node
@@ -90,7 +93,10 @@ class Verifier:
         """The verifications that callers are still polling, by the target, tables and owner of the request."""
 
     async def begin(self, target: str, tables: tuple[str, ...], owner: str) -> VerifyProgress:
-        """Begin to verify one replica or all of a cluster, unless this caller still awaits the same verification."""
+        """Start comparing `tables` on a replica, or on all replicas of a cluster (`target`), with the primary.
+
+        If the requester `owner` is still polling an identical request, return the progress of that request instead.
+        """
         request, now = (target, tables, owner), utc_now()
         self._polls = {key: poll for key, poll in self._polls.items() if poll.expire_s > monotonic_s()}
         progress = await self.follow(target, self._polls[request].begin_time, 0) if request in self._polls else None
@@ -114,7 +120,10 @@ class Verifier:
         self._polls = {request: poll for request, poll in self._polls.items() if request[0] != target}
 
     async def follow(self, target: str, begin_time: datetime, wait_s: float) -> VerifyProgress:
-        """Return the verifications begun at or after `begin_time`, once all have ended or `wait_s` has passed."""
+        """Wait up to `wait_s` for data comparisons with the primary to end, and return their progress.
+
+        Only those of `target`, a replica or a cluster, that began at or after `begin_time` count.
+        """
         deadline_s = monotonic_s() + wait_s
         while True:
             cluster, replicas = self._replicas(target)
@@ -176,7 +185,10 @@ class Verifier:
                     await asyncio.wait_for(self._requested.wait(), _SCHEDULE_S)
 
     async def _schedule(self, cluster_id: str) -> bool:
-        """Record due verifications of a cluster as begun, and update obsolete ones; return whether any is running."""
+        """Record the start of the data comparisons that policy makes due in a cluster; return whether any is running.
+
+        Each compares a replica with the primary. Stored comparisons that have become obsolete are updated too.
+        """
         node, now = self._node, utc_now()
         record = node.state.primaries.get(cluster_id)
         policy_of = partial(node.policies.policy, cluster_id)
@@ -198,7 +210,7 @@ class Verifier:
 
 
 class _Run:
-    """The running verifications of one cluster."""
+    """The running comparisons of table data between the replicas of one cluster and their primary."""
 
     def __init__(self, node: RecoveryNode, store: ClusterStore, comparer: TableComparer, cluster_id: str) -> None:
         self._node = node
@@ -242,7 +254,8 @@ class _Run:
     def _primary(self, cluster: Cluster) -> Instance:
         """Return the primary as the reference for a comparison.
 
-        Raise `ComparisonWaits` during a recovery, or if the primary is unreachable, has just restarted or has drift.
+        Raise `ComparisonWaits` during a recovery, or if the primary is unreachable, has just restarted or is recorded
+        as possibly having other rows than its GTIDs imply.
         """
         self._require_quiet()
         primary = cluster.primary
@@ -251,9 +264,10 @@ class _Run:
         return primary.reading
 
     async def _step(self, cluster: Cluster, running: Verifications) -> Verifications:
-        """Advance the verifications that are furthest behind by one step, and return their new states.
+        """Compare the next chunk of rows between the primary and some replicas; return the updated comparisons.
 
-        Replicas at different cursors share the reads of the primary again from the start of a table.
+        The comparisons at the earliest table go first, so that they catch up and share the reads of the primary with
+        the others. A new comparison only lists its tables, and one that fails or has waited too long is ended.
         """
         primary, members = self._primary(cluster), {member.record.endpoint: member for member in cluster.others}
         obstacles = {key: reason for key in running if (reason := rules.why_incomparable(cluster, members[key]))}
@@ -306,7 +320,11 @@ class _Run:
         return chunks
 
     async def _keep(self, before: Verifications, advanced: Verifications) -> None:
-        """Keep the progress of a step, unless a request or a cluster change has altered the verification meanwhile."""
+        """Save the `advanced` state of each replica's data comparison, unless its state is no longer as in `before`.
+
+        Progress stays in memory until an outcome changes or a checkpoint is due, and then goes to the cluster record.
+        Raise `ComparisonWaits` if that write must be retried.
+        """
         cluster = _cluster(self._node, self._cluster_id)
         self._primary(cluster)
         known, stored = dict(self.known(cluster)), rules.recorded(cluster)
@@ -320,7 +338,7 @@ class _Run:
 
 
 def _outcomes(known: Verifications) -> object:
-    """Return the fields of verifications whose change is stored at once, instead of at the next checkpoint."""
+    """Return the fields of each replica's data comparison whose change must be stored at once, such as the result."""
     return {
         key: (verification.state, verification.differs, verification.primary, verification.process, verification.drift)
         for key, verification in known.items()
@@ -341,7 +359,11 @@ def _cluster(node: RecoveryNode, cluster_id: str) -> Cluster:
 
 
 async def _write(node: RecoveryNode, store: ClusterStore, cluster: Cluster, known: Verifications) -> bool:
-    """Store verifications and the resulting data drift in the cluster record; return False if a retry is needed."""
+    """Store `known`, the state of each replica's data comparison with the primary, in the cluster record.
+
+    The write also updates which replicas are marked as having different rows. Return False if this node may not act,
+    the record is missing or has changed, or the journal is unavailable.
+    """
     token, before = node.token, rules.recorded(cluster)
     if token is None or cluster.record is None:
         return False

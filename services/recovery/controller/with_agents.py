@@ -116,7 +116,7 @@ async def rewind(command: RewindCommand, guard: LeaseGuard, agents: Agents, _: E
 
 
 async def check_rows(command: CheckRowsCommand, guard: LeaseGuard, agents: Agents, executor: Executor) -> StepResult:
-    """Fetch the transactions that a rewind has cut from the binary log, and compare their rows with the server's."""
+    """Compare a server's rows with the unacknowledged transactions that its agent has cut from the binary log."""
     assert command.instance is not None
     await _await_agent(command.instance.key, agents)
     try:

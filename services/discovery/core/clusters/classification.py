@@ -145,7 +145,10 @@ class Annotations:
         self.registry = Registry()
 
     def take_drains(self, entries: Iterable[DirectoryEntry]) -> set[InstanceKey]:
-        """Apply the drains of changed clusters; return the endpoints that are or were drained there."""
+        """Store which servers these cluster records list as drained (taken out of service for planned work).
+
+        Return the endpoints that are drained in those clusters now, or were before.
+        """
         concerned: set[InstanceKey] = set()
         for entry in entries:
             concerned.update(self._drained.pop(entry.cluster_id, ()), dict(entry.drained))
@@ -184,14 +187,14 @@ class Annotations:
         self._gaps.pop(key, None)
 
     def classification(self, key: InstanceKey) -> Classification:
-        """Return the classification of an instance from queries and patterns."""
+        """Return the labels of an instance, such as its site, from the configured queries and host name pattern."""
         known = self._classified.get(key)
         if known is None:
             known = self._classified[key] = self._classifiers.by_patterns(key)
         return known
 
     def classify(self, key: InstanceKey, classification: Classification, gaps: tuple[ReadingGap, ...]) -> None:
-        """Record the classification from queries, and the queries that failed."""
+        """Store the labels of an instance from the configured queries; `gaps` describes the queries that failed."""
         self._classified[key] = classification
         self._gaps[key] = gaps
 

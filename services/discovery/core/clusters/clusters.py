@@ -19,7 +19,7 @@ class Clusters:
     """Derives the clusters from their members.
 
     Attributes:
-        all: The published state of each cluster, by id.
+        all: The state of each cluster as clients see it, by id.
         healthy: The ids of those in which nothing needs attention.
     """
 
@@ -64,9 +64,10 @@ class Clusters:
 
 
 def is_healthy(cluster: Cluster, members: Sequence[Instance]) -> bool:
-    """Return whether a cluster has one writable primary, the others replicate, and none is suspect or unsteady.
+    """Return whether a cluster's primary is writable, all other members replicate, and none shows a warning sign.
 
-    This excludes clusters whose commits may be waiting for semi-synchronous replicas.
+    Such signs include a suspected failure, a slow or incomplete probe, errant transactions, and too few
+    semi-synchronous replicas.
     """
     return (
         not cluster.suspect_count

@@ -92,7 +92,7 @@ class Records:
 
     @property
     def primaries(self) -> dict[InstanceKey, str]:
-        """The endpoints of the published primaries, with their server UUIDs."""
+        """The endpoints of the primaries that the cluster records name, with their server UUIDs."""
         return {entry.endpoint: entry.server_uuid for entry in self._by_id.values() if entry.endpoint is not None}
 
     def entry(self, cluster_id: str) -> DirectoryEntry | None:
@@ -177,7 +177,7 @@ class Membership:
         return None if is_copy else member.role
 
     def drift(self, instance: Instance) -> Drifts:
-        """Return the data drift that the cluster record lists for an instance."""
+        """Return the recorded reasons why an instance may have other rows than its GTIDs imply (data drift)."""
         member = self._records.member(self._records.cluster_of(instance.server_uuid) or "", instance.server_uuid)
         return () if member is None else member.drift
 
@@ -198,11 +198,11 @@ class Membership:
 
     @property
     def published_endpoints(self) -> Collection[InstanceKey]:
-        """The endpoints of the published primaries."""
+        """The endpoints of the primaries that the cluster records name."""
         return self._records.primaries.keys()
 
     def recorded_endpoint(self, server_uuid: str) -> InstanceKey | None:
-        """Return the endpoint at which a server is published, or else is a member; None = it is in no record."""
+        """Return the endpoint that a cluster record has for a server, as primary or else as member; None = none."""
         cluster_id = self.recorded_cluster(server_uuid)
         entry, member = self._records.entry(cluster_id), self._records.member(cluster_id, server_uuid)
         if entry is not None and entry.server_uuid == server_uuid:
@@ -248,7 +248,7 @@ class Membership:
         return is_proposed or self._records.member(entry.cluster_id, server.server_uuid) is not None
 
     def missing_primaries(self) -> dict[InstanceKey, str]:
-        """Return the endpoints and server UUIDs of published primaries that this node has never read."""
+        """Return the endpoints and UUIDs of primaries that cluster records name, but this node has never read."""
         return {key: uuid for key, uuid in self._records.primaries.items() if not self._graph.known_under(uuid)}
 
     def take_entries(self, entries: Iterable[DirectoryEntry]) -> set[InstanceKey]:
@@ -310,10 +310,10 @@ class Membership:
         return touched
 
     def _known_cluster(self, key: InstanceKey, top_uuid: str) -> str:
-        """Return the recorded cluster of an instance, else its current one unless that is provisional; or empty.
+        """Return the ID of the cluster whose record lists an instance, else of the cluster it is assigned to now.
 
-        If a cluster has forgotten the topmost server of a replication tree, only a recorded member keeps the tree in
-        that cluster.
+        The current assignment is ignored, and the result is empty, if it is provisional, or if an operator has removed
+        the topmost server of the instance's replication tree (`top_uuid`) from that cluster.
         """
         instance = self._graph.get(key)
         recorded = self._records.cluster_of(instance.server_uuid) if instance is not None else None

@@ -82,11 +82,11 @@ class Graph:
             _discard(self._named_by, neighbour, key)
 
     def neighbours(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
-        """Return `neighbours` of a known instance from a cache, as a server can report thousands of endpoints."""
+        """Return the cached endpoints of the sources, reported replicas and group members of a known instance."""
         return self._neighbours.get(key, ())
 
     def named_by(self, key: InstanceKey) -> frozenset[InstanceKey]:
-        """Return the known instances that have this endpoint as a neighbour."""
+        """Return the known instances that report this endpoint as their source, replica or group member."""
         return frozenset(self._named_by.get(key, ()))
 
     def renew(self, instance: Instance) -> None:
@@ -242,7 +242,7 @@ def may_lead(instance: Instance, published: str) -> bool:
 
     Args:
         instance: The instance as last read.
-        published: Server UUID of the published primary of its cluster; empty = none.
+        published: Server UUID of the recorded primary of its cluster; empty = none.
     """
     if instance.read_only is not False or not instance.channels:
         return False
@@ -255,7 +255,7 @@ def has_left_over_channels(instance: Instance, graph: Graph, published: str) -> 
     Args:
         instance: The instance as last read.
         graph: The replication graph, with the last readings of the other instances.
-        published: As for `may_lead`.
+        published: Server UUID of the recorded primary of the instance's cluster; empty = none.
     """
     if not may_lead(instance, published):
         return False
@@ -310,7 +310,7 @@ class LeftOverChannels:
 
         Args:
             graph: The replication graph; `channels_left_over` of its instances is updated.
-            published: Returns the server UUID of the published primary in the cluster of an instance; empty = none.
+            published: Returns the server UUID of the recorded primary in the cluster of an instance; empty = none.
         """
         self._graph = graph
         self._published = published
@@ -318,7 +318,7 @@ class LeftOverChannels:
         """Candidates for `channels_left_over`; their result depends on the state of other instances."""
 
     def depend_on(self, instance: Instance) -> bool:
-        """Return whether `channels_left_over` of another instance may depend on this one having a valid reading."""
+        """Return whether this instance's reading may affect whether another counts as a primary despite a channel."""
         return bool(self._may_lead) and instance.read_only is False
 
     def forget(self, key: InstanceKey) -> None:
@@ -326,7 +326,9 @@ class LeftOverChannels:
         self._may_lead.discard(key)
 
     def take(self, keys: Iterable[InstanceKey]) -> set[InstanceKey]:
-        """Recompute `channels_left_over`; return the instances in the replication trees that have changed.
+        """Recompute which instances are primaries that still have a channel from their time as a replica.
+
+        Return the instances in the replication trees that have changed as a result.
 
         Args:
             keys: Instances with a new reading or a changed directory entry.

@@ -37,12 +37,13 @@ class CommitProgress:
     def observe(
         self, before: Instance, instance: Instance, cause: WaitCause | None, activity: Rows, status: Rows, now: datetime
     ) -> Instance:
-        """Return a new reading with its `commit_wait`.
+        """Return the new reading `instance` with `commit_wait`: why and since when its commits are blocked, or None.
 
         Args:
-            cause: See `wait_cause`.
-            activity: The row of `select_disk_activity`, or for a lock that of `select_blocker`; empty = not read.
-            status: The rows of `SELECT_STATUS`; empty = not read.
+            before: The previous reading of the server.
+            cause: What writes wait for, according to the process list; None = nothing.
+            activity: The disk activity counters, or for a lock the blocking session; empty = not read.
+            status: The server's status variables; empty = not read.
         """
         # Commits are acknowledged in order. While one waits, clients that try again only make the binary log grow.
         count = by_name(status).get("source_yes_tx") if instance.semi_sync.source_status else None

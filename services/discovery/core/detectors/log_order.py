@@ -39,7 +39,11 @@ def select_first_events(old: Instance, new: Instance) -> str:
 
 
 def with_state_before_writes(old: Instance, new: Instance, events: Rows | None) -> Instance:
-    """Return `new` with `state_before_writes`; `events` are the rows of `select_first_events`, None = not read."""
+    """Return the reading `new` with the MariaDB GTID state before the server's first own write in its binary log.
+
+    `events` are the first events of the current log file. If they were not read (None), the known state is kept, unless
+    the server has restarted since the reading `old`.
+    """
     if events is not None:
         return altered(new, state_before_writes=_state_before_writes(new.server_id, events))
     is_outdated = new.state_before_writes is not None and has_restarted(old, new)

@@ -23,7 +23,7 @@ class ReadOnlyWrites:
         """Whether the server's own position had advanced at the baseline reading, without events that explain it."""
 
     def select_events(self, instance: Instance) -> str:
-        """Return the statement for the events that have advanced the server's own position; empty = none is needed."""
+        """Return the `SHOW BINLOG EVENTS` that lists what a read-only server has newly written; empty if not needed."""
         baseline = self._baseline
         if baseline is None or baseline.read_only_write_time is not None or not self._has_advanced(instance):
             return ""
@@ -34,7 +34,10 @@ class ReadOnlyWrites:
         return f"SHOW BINLOG EVENTS IN {literal(end.file)}{offset} LIMIT {_MAX_EVENTS}"
 
     def observe(self, instance: Instance, events: Rows, now: datetime) -> Instance:
-        """Return a new reading with its `read_only_write_time`; `events` are the rows of `select_events`."""
+        """Return the reading `instance` with the time at which the server was seen writing despite `read_only`.
+
+        `events` are its new binary log events, which distinguish real writes from harmless statements.
+        """
         if self._baseline is not None and not stays_partly_read_only(self._baseline, instance):
             self._baseline = None
         write_time = None if self._baseline is None else continued_write_time(self._baseline, instance, now)

@@ -37,7 +37,10 @@ class SemiSyncWaits:
         self._pending: list[tuple[int, datetime]] = []
 
     def observe(self, instance: Instance, status: Rows, probe_start_time: datetime) -> Instance:
-        """Return a new reading with its `wait_start_time`; `status` are the rows of `SELECT_STATUS`, if it was read."""
+        """Return the reading `instance` with the earliest time at which a current semi-synchronous wait can have begun.
+
+        `status` has the server's status variables, if the probe has read them.
+        """
         if instance.server_uuid != self._server_uuid:
             self._server_uuid, self._wait_start_time, self._pending = instance.server_uuid, None, []
         semi_sync = instance.semi_sync

@@ -51,7 +51,7 @@ def truncated_log_end(old: Instance, logs: Rows) -> BinlogPosition | None:
 
 
 def select_log_head(restarted: Instance) -> str:
-    """Return the statement for the head of the binary log of a server that has restarted; empty = none is needed."""
+    """Return the statement that lists a server's first binary log events since its restart; empty if not needed."""
     start = _log_start(restarted)
     if start is None or len(restarted.executed_gtid_set) > _MAX_SET:
         return ""
@@ -74,7 +74,7 @@ def _next_file(file: str) -> str:
 
 
 def gtids_at_start(instance: Instance, log_head: Rows) -> str | None:
-    """Return the GTID set that a server had at its restart, from the rows of `select_log_head`; None = unknown."""
+    """Return the GTID set that a server had at its restart, from its first binary log events since; None = unknown."""
     state = instance.mariadb_gtid_state
     unlogged = instance.purged_gtid_set if state is None else _applied_at_start(instance, log_head)
     logged = listed_earlier_gtids(log_head)
@@ -97,7 +97,7 @@ def _applied_at_start(instance: Instance, log_head: Rows) -> str:
 
 
 def may_be_set_back(old: Instance, new: Instance) -> bool:
-    """Return whether a server may have lost transactions: a cheap precheck for `setback_of`."""
+    """Return whether a server may have lost transactions between two readings; a cheap check before the exact one."""
     return old.setback is not None or _log_went_back(old, new) or has_restarted(old, new)
 
 
@@ -227,9 +227,10 @@ def _detect(old: Instance, new: Instance, replicas: Iterable[Instance], now: dat
 
 
 def _received_from_source(replica: Instance, channel: ReplicationChannel) -> str:
-    """Return the retrieved GTID set of a channel; on MySQL, without the errant transactions of the replica.
+    """Return the GTIDs that a replica has retrieved on a channel, as evidence of what its current source once had.
 
-    MySQL keeps the retrieved set when the source changes while the applier runs.
+    On MySQL, the replica's errant transactions are left out. They may come from an earlier source, because MySQL keeps
+    the retrieved set when the source changes while the applier runs.
     """
     if replica.flavor is Flavor.MARIADB:
         return channel.received_gtid_set

@@ -33,7 +33,7 @@ class SchemaResult:
     """The last comparison of the schema of a server.
 
     Attributes:
-        definers: As in `SchemaSummary`.
+        definers: For each `DEFINER` account, the name of one object that uses it.
         gaps: What was not compared, each with its reason.
         error: Why the schema was never read; empty = it was, at least once.
     """
@@ -64,9 +64,10 @@ class Confirmations:
     def confirmed(
         self, replica: Instance, differences: Iterable[Shortfall], applied: str, of_primary: str
     ) -> list[Shortfall]:
-        """Return the mismatches of a replica that are already published, or that lag can no longer explain.
+        """Return the `differences` from the primary that replication lag cannot explain, or that are already reported.
 
-        `applied` and `of_primary` are the executed GTID sets of the replica and the primary at this comparison.
+        Lag is ruled out once the replica has applied all that the primary had when the difference was first seen.
+        `applied` and `of_primary` are the current executed GTID sets of the replica and the primary.
         """
         current = {_id(shortfall): shortfall for shortfall in differences}
         earlier, published = self._first_found.get(replica.key, {}), set(map(_id, replica.shortfalls))
@@ -94,7 +95,7 @@ class ClusterComparison:
 
     @property
     def needs_confirmation(self) -> bool:
-        """Whether the last comparison has found a difference for the first time."""
+        """Whether the last comparison of replicas with their primary found a new difference, which may be mere lag."""
         return self._confirmations.has_new
 
     def schema_of(self, replica: Instance) -> SchemaComparison:
@@ -113,7 +114,8 @@ class ClusterComparison:
         """Return the mismatches and failed checks of each member in `results`; none if the primary has no result.
 
         Args:
-            results: The profile of each server that has responded, or the error with which it has refused the query.
+            results: The accounts and settings of each server that has responded, or the error with which it has refused
+                the query.
         """
         keys = {member.key for member in members}
         profiles = self._profiles | {key: result for key, result in results.items() if isinstance(result, Profile)}
@@ -165,7 +167,8 @@ class ClusterComparison:
     def _remaining(self, primary: Instance, own: Profile) -> list[Shortfall]:
         """Return the mismatches that a primary had as a replica and still has, such as a missing account.
 
-        The last profile of a failed server, such as the old primary, still serves as a reference.
+        `own` has the primary's accounts and settings. They are compared with the last known ones of every member, even
+        a failed one such as the old primary.
         """
         subjects = [shortfall.subject for shortfall in primary.shortfalls]
         differing = {
@@ -179,7 +182,7 @@ class ClusterComparison:
 
 
 def published_schema(server: Instance) -> SchemaResult:
-    """Return the last published schema mismatches of a server; they apply while its schema cannot be read."""
+    """Return the schema mismatches that discovery last reported for a server, for use until the next schema read."""
     return SchemaResult([shortfall for shortfall in server.shortfalls if shortfall.lack in OF_SCHEMA])
 
 

@@ -88,14 +88,14 @@ def time_to_silence(channel: ReplicationChannel) -> timedelta | None:
 
 
 def with_evidence(suspicion: Suspicion, evidence: Evidence) -> Suspicion:
-    """Return a suspicion with new evidence from an observer, which replaces its earlier evidence."""
+    """Return a suspected failure with `evidence` added, which replaces earlier evidence from the same observer."""
     others = (one for one in suspicion.evidence if one.observer != evidence.observer)
     in_order = sorted((*others, evidence), key=lambda one: one.observe_time)
     return replace(suspicion, evidence=tuple(in_order))
 
 
 def is_equivalent(one: Suspicion, other: Suspicion) -> bool:
-    """Return whether two states of a suspicion differ only in times and ages."""
+    """Return whether two states of a suspected server failure differ only in times and ages."""
     seen = [
         {evidence.observer: (evidence.kind, evidence.error_number) for evidence in both.evidence}
         for both in (one, other)
@@ -104,7 +104,7 @@ def is_equivalent(one: Suspicion, other: Suspicion) -> bool:
 
 
 def is_over(suspicion: Suspicion, now: datetime) -> bool:
-    """Return whether a suspicion was completed long ago and is no longer shown."""
+    """Return whether the check of a suspected server failure ended so long ago that discovery stops reporting it."""
     return suspicion.complete_time is not None and now - suspicion.complete_time > KEPT
 
 
@@ -120,7 +120,7 @@ class Burst:
     """The state of one burst: the rapid probes that confirm or refute the suspected failure of `subject`."""
 
     def __init__(self, subject: InstanceKey, started_ns: int, length_ns: int, hung_length_ns: int) -> None:
-        """Start a burst.
+        """Start a burst: a series of rapid probes that checks whether the server `subject` has failed.
 
         Args:
             started_ns: The current boot time; only probes that started later count.

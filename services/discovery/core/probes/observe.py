@@ -425,7 +425,7 @@ def _channels(
 def _with_kept(
     channels: tuple[ReplicationChannel, ...], before: tuple[ReplicationChannel, ...]
 ) -> tuple[ReplicationChannel, ...]:
-    """Return the channels with rarely read values from the last full probe."""
+    """Return `channels` with the values that only a full probe reads copied from the same channels in `before`."""
     known = {channel.name: channel for channel in before}
     return tuple(_kept(channel, known[channel.name]) if channel.name in known else channel for channel in channels)
 

@@ -73,7 +73,7 @@ class Profile:
 
 
 def select_profile(dialect: Dialect) -> str:
-    """Return the one statement that reads a profile. It reads no table of an application."""
+    """Return the query that reads a server's accounts, settings and certificate expiry, but no application table."""
     return " UNION ALL ".join(_selects(dialect))
 
 
@@ -127,7 +127,7 @@ def _selects(dialect: Dialect) -> Iterator[str]:
 
 
 def profile_of(rows: Rows, series: tuple[int, ...]) -> Profile:
-    """Return the profile in the rows of `select_profile`."""
+    """Parse a server's accounts, settings and certificate expiry from `rows`; `series` is its release series."""
     parts = defaultdict[str, list[tuple[str, str, str]]](list)
     for row in rows:
         parts[str(row["kind"])].append((str(row["name"] or ""), str(row["value"] or ""), str(row["detail"] or "")))

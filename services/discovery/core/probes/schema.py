@@ -293,7 +293,7 @@ def select_objects(dialect: Dialect, row_counts: Mapping[int, int]) -> list[str]
 
 
 def objects_of(*results: Rows) -> SchemaObjects:
-    """Return the objects in the results of `select_objects`; raise the errors of `summary_of`."""
+    """Parse schema objects from query results; malformed rows raise `LookupError`, `TypeError` or `ValueError`."""
     *batches, position = results
     parts = defaultdict[tuple[int, ObjectName], list[tuple[str, str, int]]](list)
     for row in (row for batch in batches for row in batch):

@@ -200,7 +200,12 @@ def _select_skip_trace(dialect: Dialect) -> str:
 
 
 def statements_for(dialect: Dialect, depth: ProbeDepth, last: Instance, *, fresh: bool) -> Mapping[str, str]:
-    """Return the statements of a probe by name, in order; `fresh`: its connection is new."""
+    """Return the SQL statements of a probe by name, in the order of execution.
+
+    Args:
+        last: The previous reading of the server, which shows the replication features to query.
+        fresh: The connection is new, so the probe reads everything, regardless of `depth`.
+    """
     asked = ProbeDepth.FULL if fresh else depth
     semi_sync = bool(last.semi_sync.source_enabled or last.semi_sync.replica_enabled)
     # A primary may have a channel from an upstream, and no replica.

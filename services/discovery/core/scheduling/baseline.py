@@ -80,11 +80,11 @@ class Baseline:
     """
 
     def __init__(self, server: Instance, rows: Mapping[str, LazyRows], origin: bytes, *, stands_still: bool) -> None:
-        """Start with a parsed reading, and its results of the routine statements.
+        """Create the reference for detecting unchanged probe responses, from a parsed reading and its raw `rows`.
 
         Args:
-            origin: See `origin_of`; that of the primary of its cluster.
-            stands_still: See `CommitProgress`.
+            origin: The text before the transaction numbers of the cluster's primary in a GTID set, such as `uuid:`.
+            stands_still: The server is writable, but its last probe showed no completed commit.
         """
         self.origin, self.newest = origin, 0
         self._server = server
@@ -99,7 +99,9 @@ class Baseline:
         self._has_same_shape(rows)
 
     def keep(self, response: Response, least: int) -> bool:
-        """Keep a response if it is unchanged, and return whether it is. After a change, only `take` may be called.
+        """Store a probe response unparsed if it shows nothing but normal progress; return whether it was stored.
+
+        After a result of False, this baseline is invalid, and the caller may only `take` the stored responses.
 
         Args:
             least: The transaction number that the server must have reached: a stalled replica may report no lag.
@@ -163,7 +165,10 @@ class Baseline:
         return (cells.get("Seconds_Behind_Source") or cells.get("Seconds_Behind_Master")) in _NO_LAG
 
     def _commits(self, before: Mapping[str, bytes], counters: Mapping[str, str]) -> bool:
-        """Return whether a primary is still busy, or still idle, and the commits that were waiting are complete."""
+        """Return whether a primary is still busy, or still idle, and the commits that were waiting are complete.
+
+        `before` and `counters` are the positions and the semi-synchronous status counters of the previous probe.
+        """
         if self._server.semi_sync.source_status:
             acknowledged = int(self._counters["source_yes_tx"]) - int(counters["source_yes_tx"])
             if acknowledged < max(int(counters["source_wait_sessions"]), 0 if self._stands_still else 1):

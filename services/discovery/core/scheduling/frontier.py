@@ -82,7 +82,7 @@ def _why_denied(topology: Topology, probed: Instance) -> str:
 
 
 def _is_only_registered(key: InstanceKey, named_by: Instance) -> bool:
-    """Return whether an instance only reports an endpoint as a replica that does not read its binary log."""
+    """Return whether `named_by` refers to `key` only as a registered replica that is not reading the binary log."""
     members = () if named_by.group is None else (member.key for member in named_by.group.members)
     reports = [report for report in named_by.replica_reports if report.key == key]
     return bool(reports) and all(report.idle for report in reports) and key not in (*named_by.sources, *members)
@@ -308,13 +308,13 @@ class Frontier:
         self.drop(key)
 
     def dismiss(self, key: InstanceKey) -> None:
-        """Ignore the entry of a server in the primary directory from now on."""
+        """Stop treating a cluster record that names this server as primary as a reason to probe it."""
         known = self._topology.instances.get(key)
         uuid = known.server_uuid if known is not None else ""
         self._dismissed.add(uuid or self._topology.missing_primaries().get(key, ""))
 
     def published(self, now_ns: int) -> list[InstanceKey]:
-        """Return the endpoints of published primaries that this node does not know or probe yet."""
+        """Return the endpoints of primaries that cluster records name, and that this node should start to probe."""
         unknown = [key for key in sorted(self._published()) if not self.is_followed(key) and not self.is_filtered(key)]
         return self._forgotten.allowed(unknown, now_ns)
 
@@ -330,7 +330,10 @@ class Frontier:
         return key in self._tried_out or (key in self._seeds and not self._topology.endpoints.uuid_of(key))
 
     def is_unexpected(self, probed: Instance) -> bool:
-        """Return whether a server is unexpected or filtered, and refuse it if so; else clear an earlier refusal."""
+        """Return whether a probed server is excluded by a filter or does not belong to the topology.
+
+        Record the reason if so; otherwise clear any earlier refusal of its endpoint.
+        """
         asked_for = self.is_asked_for(probed.key)
         reason = self._filters.refusal_of(probed) or ("" if asked_for else why_not_in_topology(self._topology, probed))
         if self._refuse(probed.key, reason):

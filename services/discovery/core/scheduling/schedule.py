@@ -109,16 +109,16 @@ class Schedule:
         return key in self._primaries
 
     def note_started(self, now_ns: int) -> None:
-        """End the long intervals of the start, once all instances have been probed."""
+        """End the startup phase, in which probe intervals are longer, and bring distant due times forward."""
         self._starting = False
         for key, due_ns in list(self._due_ns.items()):
             if due_ns - now_ns > self._pace.poll_ns:
                 self.at(key, now_ns + int((due_ns - now_ns) / MAX_STRETCH))
 
     def note_begin(self, key: InstanceKey, begin_ns: int, *, is_overloaded: bool = False) -> None:
-        """Record the start of a probe of a healthy replica, before `after_probe`; late ones increase `stretch`.
+        """Record when the probe of a healthy replica began: late starts lengthen probe intervals, others shorten them.
 
-        The first probes do not count: at the start, all instances are due at once.
+        Call it before `after_probe`. First probes do not count: at startup, all instances are due at once.
 
         Args:
             is_overloaded: The event loop keeps running late, so the probe counts as late in any case.
@@ -271,7 +271,7 @@ and ask again cost more processor time than those that run."""
 
 @dataclass(frozen=True, slots=True, order=True)
 class Slot:
-    """The priority with which a probe requests a slot. The smaller of two values takes precedence.
+    """The pool and priority of a probe that waits for its turn to run. The smaller of two values goes first.
 
     Attributes:
         read_s: When the instance was last read, in seconds of wall time; 0 = never.
@@ -337,7 +337,10 @@ class ProbePools:
         return PoolState(pool.name.lower(), self._sizes[pool], self._taken[pool], len(waiting), longest)
 
     def set_aside(self, key: InstanceKey) -> list[InstanceKey]:
-        """Let a long routine probe continue without a slot, up to `PLACES_ASIDE`; return the probes that can start."""
+        """Stop counting a slow routine probe against its pool's concurrency limit; return the probes that can start.
+
+        At most `PLACES_ASIDE` probes are exempt at a time.
+        """
         pool = self._placed.get(key)
         if pool not in (Pool.PRIMARY, Pool.ROUTINE) or len(self._aside) >= PLACES_ASIDE:
             return []
@@ -388,7 +391,7 @@ class ProbePools:
 
 
 def rank_of(topology: Topology, key: InstanceKey) -> Rank:
-    """Return the rank of an instance; an unknown one counts as a replica without replicas."""
+    """Return the probe priority of an instance: that of a primary, of another source, or of any other server."""
     instance = topology.instances.get(key)
     has_replicas = topology.has_replicas(key)
     if instance is not None and (is_published(topology, instance) or _looks_primary(instance, has_replicas)):
@@ -397,7 +400,7 @@ def rank_of(topology: Topology, key: InstanceKey) -> Rank:
 
 
 def is_published(topology: Topology, instance: Instance) -> bool:
-    """Return whether an instance is the published primary of its cluster."""
+    """Return whether discovery reports an instance as the primary of its cluster."""
     cluster = topology.clusters.get(instance.cluster_id)
     return cluster is not None and cluster.primary == instance.key
 
@@ -421,6 +424,6 @@ def place_of(rank: Rank, failure: ProbeFailure | None, read_time: datetime | Non
 
 
 def after_hanging(rank: Rank, failure: ProbeFailure | None) -> Rank:
-    """Return the rank for a probe: one lower if the last probe hung, as the next one may occupy its slot for long."""
+    """Return a probe's priority: `rank`, or one lower if the last probe timed out, as this one may hang too."""
     hung = failure is not None and failure.kind is FailureKind.TIMEOUT
     return Rank(min(rank + 1, Rank.LEAF)) if hung else rank

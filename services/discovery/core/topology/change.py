@@ -135,7 +135,10 @@ def shows_new_positions(known: Instance, seen: Instance) -> bool:
 
 
 def _are_same(one: Instance, other: Instance, facts: _Getter, semi_sync: _Getter, channel: _Getter) -> bool:
-    """Return whether two instances have the same values, as selected by three functions."""
+    """Return whether two instances are equal in the fields that three functions select.
+
+    `facts` selects from the instance, `semi_sync` from its semi-synchronous state, and `channel` from each channel.
+    """
     return (
         facts(one) == facts(other)
         and semi_sync(one.semi_sync) == semi_sync(other.semi_sync)

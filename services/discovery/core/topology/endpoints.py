@@ -217,7 +217,10 @@ class Endpoints:
         return with_sources(replica, self, self._listing(replica) if replica.flavor is Flavor.MARIADB else ())
 
     def _listing(self, replica: Instance) -> Collection[Instance]:
-        """Return the instances that list a replica by server ID and endpoint; empty if all its sources were read."""
+        """Return the possible sources of a replica: the instances that list its server ID and endpoint as a replica.
+
+        The result is empty if discovery has already read every source that the replica's channels name.
+        """
         if all(self.uuid_of(self.known_as(channel.endpoint)) for channel in replica.channels):
             return ()
         known = self.at(replica.key) or replica

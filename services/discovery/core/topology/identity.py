@@ -82,7 +82,14 @@ def _why_not_this_server(
     keys: Iterable[InstanceKey | None],
     named_by: Collection[Instance],
 ) -> str:
-    """Return a refusal if a server claims, without confirmation, the identity of a server in another cluster."""
+    """Return a refusal if `probed` reports the identity of a known server in another cluster; else empty.
+
+    Args:
+        homes: The IDs of the clusters in which `probed` is expected.
+        keys: The endpoints of the known servers with the same identity.
+        named_by: The instances that refer to `probed`. The identity is accepted if the known server sends its binary
+            log to one of them, or its replicas could not be listed.
+    """
     own = (probed.key, topology.endpoints.known_as(probed.key))
     twins = (topology.instances.get(key) for key in keys if key is not None and key not in own)
     for twin in twins:
@@ -147,10 +154,10 @@ def _confirms(source: Instance, replica: Instance) -> bool:
 
 
 def _is_listed(probed: Instance, mates: Collection[Instance], hosts: Collection[str]) -> bool:
-    """Return whether another member lists a server; members of a Galera cluster know at most addresses.
+    """Return whether the other members of a replication group (`mates`) list `probed`, or list no members at all.
 
     Args:
-        hosts: The host of the server and its addresses.
+        hosts: The host name and addresses of `probed`. Galera members list each other by address, not by UUID.
     """
     listed = [member for mate in mates if mate.group is not None for member in mate.group.members]
     return not listed or any(

@@ -32,7 +32,10 @@ class ResultMerger:
         return result if outcome is result.outcome else replace(result, outcome=outcome)
 
     def apply(self, result: ProbeResult) -> Delta:
-        """Apply a result from `with_main_endpoints`; an unknown endpoint becomes known."""
+        """Apply a probe result to the topology, and return the changes; an unknown endpoint becomes known.
+
+        The caller must first normalize the source endpoints in the result with `with_main_endpoints`.
+        """
         key, outcome = result.key, result.outcome
         if isinstance(outcome, ProbeFailure):
             if self._endpoints.known_as(key) == key:

@@ -64,7 +64,7 @@ _NO_TREND: Final = LatencyTrend()
 
 
 class Topology:
-    """All instances and clusters. `instances` and `clusters` have the published state; treat them as read-only."""
+    """All instances and clusters. `instances` and `clusters` are what clients see; treat them as read-only."""
 
     def __init__(
         self,
@@ -112,7 +112,7 @@ class Topology:
 
     @property
     def clusters(self) -> Mapping[str, Cluster]:
-        """The published state of all clusters, by id."""
+        """The state of all clusters as clients see it, by id."""
         return self._clusters.all
 
     @property
@@ -150,7 +150,10 @@ class Topology:
         return self._aged((key,))
 
     def apply_kept(self, result: ProbeResult) -> Delta:
-        """Apply a probe result whose parsing was deferred by `note_unchanged`; an expired reading stays expired."""
+        """Apply an earlier probe result that was left unparsed because it showed nothing new; return the changes.
+
+        If the instance's reading has expired since, it stays expired.
+        """
         delta = self._apply(result)
         if result.key not in self._expired or isinstance(result.outcome, ProbeFailure):
             return delta
@@ -210,9 +213,9 @@ class Topology:
         return cluster.instance_count > 1 and cluster.primary == instance.key
 
     def _as_recent(self, instance: Instance) -> Instance:
-        """Return a steady instance with its outdated reading marked as current; any other instance unchanged.
+        """Return an instance with its outdated reading marked as current, if that reading showed nothing unusual.
 
-        The reading also stays outdated if `channels_left_over` of another instance may depend on it.
+        The reading stays outdated if it may affect whether another instance counts as a primary despite its channels.
         """
         if not (instance.reading.outdated and instance.steady):
             return instance
@@ -223,7 +226,7 @@ class Topology:
         return Delta({key: self.instances[key] for key in keys}, moved=frozenset(keys))
 
     def _stays_healthy(self, known: Instance, reading: Reading) -> bool:
-        """Return whether an instance was steady before a reading, and the reading is complete: the usual case."""
+        """Return whether an instance showed nothing unusual before, and its new probe was complete and not slow."""
         if not known.steady or known.grey or not known.reading.last_check_valid or reading.slow or reading.gaps:
             return False
         return not self._trends[known.key].rising
@@ -248,7 +251,10 @@ class Topology:
         return self._update(old, now, freshness.while_hanging(old.reading, now, self._limits))
 
     def note_write(self, key: InstanceKey, number: int | None, latency: timedelta, now: datetime) -> Delta:
-        """Record the result of a write probe (see `grey_failures.write_state`); ignored for an unknown instance."""
+        """Record the result of a test write on an instance; ignored for an unknown instance.
+
+        `number` is the error number of MySQL or the operating system; 0 = timeout; None = success.
+        """
         if key not in self.instances:
             return Delta()
         before = self._writes.get(key, GreyState())
@@ -293,7 +299,7 @@ class Topology:
             self._elsewhere.discard(key)
 
     def suspect(self, key: InstanceKey, suspicion: Suspicion, now: datetime) -> Delta:
-        """Record the state of a suspicion; ignored for an unknown instance."""
+        """Record the state of the check whether an instance has failed; ignored for an unknown instance."""
         if key not in self.instances:
             return Delta()
         self._suspicions[key] = suspicion
@@ -382,13 +388,13 @@ class Topology:
         return self._publish(affected, now, touched={*placed, *(entry.cluster_id for entry in entries)})
 
     def classification(self, key: InstanceKey) -> Classification:
-        """Return the classification of an instance from queries and patterns."""
+        """Return the labels of an instance, such as its site, from the configured queries and host name pattern."""
         return self._annotations.classification(key)
 
     def classify(
         self, key: InstanceKey, classification: Classification, gaps: tuple[ReadingGap, ...], now: datetime
     ) -> Delta:  # fmt: skip
-        """Record the classification of a known instance from queries, and the queries that failed."""
+        """Store the labels of a known instance from the configured queries; `gaps` describes the failed queries."""
         self._annotations.classify(key, classification, gaps)
         return self._publish((key,), now)
 
@@ -416,7 +422,7 @@ class Topology:
 
     @property
     def published_endpoints(self) -> Collection[InstanceKey]:
-        """The endpoints of the published primaries."""
+        """The endpoints of the primaries that the cluster records name."""
         return self._membership.published_endpoints
 
     def recorded_endpoint(self, key: InstanceKey, elsewhere: Instance) -> InstanceKey | None:
@@ -481,7 +487,7 @@ class Topology:
         return self._membership.recorded_cluster(server_uuid)
 
     def missing_primaries(self) -> Mapping[InstanceKey, str]:
-        """Return the endpoints and server UUIDs of published primaries that this node has never read."""
+        """Return the endpoints and UUIDs of primaries that cluster records name, but this node has never read."""
         return self._membership.missing_primaries()
 
     def failure_timeout(self, key: InstanceKey) -> timedelta | None:
@@ -493,7 +499,7 @@ class Topology:
         return None
 
     def is_healthy(self, cluster_id: str) -> bool:
-        """Return whether nothing in a cluster needs attention: see `clusters.is_healthy`."""
+        """Return whether a cluster's primary is writable, the others replicate, and none shows a warning sign."""
         return cluster_id in self._clusters.healthy
 
     @property
@@ -548,12 +554,12 @@ class Topology:
         return self._publish(affected, now, raw=instance, reading=reading, touched=touched)
 
     def _is_misplaced(self, key: InstanceKey) -> bool:
-        """Return whether the cluster or depth of an instance differs from its published one."""
+        """Return whether the computed cluster or replication depth of an instance differs from what clients see."""
         known, placed = self.instances[key], self._membership
         return known.cluster_id != placed.cluster_id(key) or known.depth != placed.depth(key)
 
     def _published(self, key: InstanceKey) -> str:
-        """Return the server UUID of the published primary in the cluster of an instance; empty = none."""
+        """Return the server UUID of the recorded primary in the cluster of an instance; empty = none."""
         entry = self._membership.published(self._membership.cluster_id(key))
         return entry.server_uuid if entry is not None else ""
 
@@ -573,10 +579,11 @@ class Topology:
         reading: Reading | None = None,
         touched: Iterable[str] = (),
     ) -> Delta:
-        """Recompute the derived fields of instances and their clusters; publish them, and return the changes.
+        """Recompute and store the derived fields of instances and their clusters; return the changes for clients.
 
         Args:
             raw: The one instance with a new reading, without derived values; the others are unchanged.
+            reading: The outcome and the times of the probe that has read `raw`.
             touched: Clusters whose members have changed.
         """
         clusters = set(touched)
