@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.process import has_restarted
 
 MAX_BACKUP_HOURS: Final = 2
 _MAX_BACKUP: Final = timedelta(hours=MAX_BACKUP_HOURS)
@@ -34,14 +35,21 @@ class Backups:
 
     def __init__(self) -> None:
         self._stops: dict[InstanceKey, _Stop] = {}
+        self._last_replicating: dict[InstanceKey, Instance] = {}
+        """The last reading in which each server replicated, or else its first."""
         self.excused: dict[InstanceKey, str] = {}
 
     def update(self, servers: Iterable[Instance], now: datetime) -> None:
         """Take the newest readings. After a backup, a replica gets as long to catch up as it was stopped."""
         earlier, self._stops, self.excused = self._stops, {}, {}
+        last_replicating, self._last_replicating = self._last_replicating, {}
         for server in servers:
+            before = server if server.replicating else last_replicating.get(server.key, server)
+            self._last_replicating[server.key] = before
             stop, reason = earlier.get(server.key), ""
             if server.channels and all(map(_only_receives, server.channels)):
+                if has_restarted(before, server):
+                    continue  # It has not replicated since its restart, so no backup tool will start it.
                 stop = stop if stop is not None and stop.end_time is None else _Stop(now)
                 reason = f"the SQL thread of {server.key} is stopped, as for a backup of up to {MAX_BACKUP_HOURS} hours"
             elif stop is not None and server.replicating:
