@@ -186,8 +186,8 @@ _OF_A_SECOND_READER: Final = (
     Mutant("short-timeout-proves", f"{_CORE}.safety.loss:_why_unproven", "timeout < NO_FALLBACK", "not timeout"),
     Mutant(
         "failed-attempt-counts-as-flapping",
-        f"{_CORE}.decision.earlier_recoveries:_too_recent",
-        " or not recovery.state.succeeded",
+        f"{_CORE}.model.recovery:Recovery.starts_cooldown",
+        " and self.state.succeeded",
         "",
     ),
 )

@@ -58,7 +58,10 @@ def repetition(finding: Finding, context: GateContext) -> Closed | None:
         finding,
         context,
         lambda recovery: (
-            not recovery.counts_as_promotion and recovery.failed == finding.instance and recovery.kind is kind
+            recovery.state.succeeded
+            and not recovery.counts_as_promotion
+            and recovery.failed == finding.instance
+            and recovery.kind is kind
         ),
         "its recovery is on hold for {remaining}, because the same one has just run",
     )
@@ -67,14 +70,14 @@ def repetition(finding: Finding, context: GateContext) -> Closed | None:
 def _too_recent(
     finding: Finding, context: GateContext, concerns: Callable[[Recovery], bool], reason: str
 ) -> Closed | None:
-    """Return why a recovery is blocked by the cooldown (`block_period`) after a successful one; None = it is not.
+    """Return why a recovery is blocked by the cooldown (`block_period`) after an earlier one; None = it is not.
 
     `concerns` selects the earlier recoveries that start a cooldown; those that an operator has acknowledged are
     ignored. `reason` is a message template with the field `remaining`.
     """
     for record in context.records:
         recovery, closed = record.recovery, record.close_time
-        if closed is None or not recovery.state.succeeded or record.acknowledgement is not None:
+        if closed is None or record.acknowledgement is not None:
             continue
         until = closed + context.policy.block_period
         if concerns(recovery) and _evidence_time(finding, context) < until:
