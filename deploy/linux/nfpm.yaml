@@ -42,6 +42,7 @@ contents:
   - {src: examples/haproxy/haproxy.cfg, dst: /usr/share/doc/primacy/examples/haproxy/haproxy.cfg}
   - {src: examples/hikari/Write.java, dst: /usr/share/doc/primacy/examples/hikari/Write.java}
   - {src: examples/rebuild/mariadb-backup.sh, dst: /usr/share/doc/primacy/examples/rebuild/mariadb-backup.sh}
+  - {src: examples/repair-rows.sh, dst: /usr/share/doc/primacy/examples/repair-rows.sh}
   - {src: compose/observability, dst: /usr/share/doc/primacy/compose/observability, type: tree}
   - {src: LICENSE, dst: /usr/share/doc/primacy/copyright, packager: deb}
   - {src: LICENSE, dst: /usr/share/licenses/primacy/LICENSE, type: license, packager: rpm}

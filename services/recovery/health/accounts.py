@@ -15,7 +15,7 @@ from services.recovery.core.servers.replicate_from import configured_delay
 from services.recovery.health.group import not_ready
 from services.shared.advice.login import ENCRYPT_PASSWORD
 from services.shared.mysql.auth_plugins import HAS_ACTIVE_PLUGIN
-from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.password_hash import is_password_of
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
@@ -145,7 +145,7 @@ def select_password_hashes(dialect: Dialect, user: str) -> str:
     if dialect.mariadb:
         table, has_second = "mysql.user JOIN mysql.global_priv USING (User, Host)", "Priv LIKE '%auth_or%'"
     select = f"SELECT IF({has_second}, '', HEX(authentication_string)) AS hash FROM {table}"  # noqa: S608
-    return f"{select} WHERE HEX(User) = '{user.encode().hex().upper()}' LIMIT {_MAX_HOSTS + 1}"
+    return f"{select} WHERE HEX(User) = {literal(user.encode().hex().upper())} LIMIT {_MAX_HOSTS + 1}"
 
 
 def has_other_password(password: str, rows: Sequence[Mapping[str, Any]]) -> bool:

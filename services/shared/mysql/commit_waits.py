@@ -9,7 +9,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from services.shared.mysql.dialect import Dialect
+from services.shared.mysql.dialect import Dialect, literal
 from services.shared.mysql.results import Row
 from services.shared.topology.server import WaitCause
 
@@ -52,7 +52,8 @@ _HAS_OPEN_TABLE: Final = (
 """An idle transaction keeps its metadata locks, but only `LOCK TABLES` keeps a table open."""
 _IS_AWAITED_TABLE: Final = (
     "(OBJECT_SCHEMA, OBJECT_NAME) IN (SELECT OBJECT_SCHEMA, OBJECT_NAME FROM performance_schema.metadata_locks"  # noqa: S608
-    f" JOIN performance_schema.threads ON THREAD_ID = OWNER_THREAD_ID WHERE PROCESSLIST_STATE = '{_TABLE_FLUSH}')"
+    f" JOIN performance_schema.threads ON THREAD_ID = OWNER_THREAD_ID"
+    f" WHERE PROCESSLIST_STATE = {literal(_TABLE_FLUSH)})"
 )
 _LOCK_REQUEST: Final = re.compile(r"\s*(FLUSH|BACKUP|SET GLOBAL read_only)\b", re.IGNORECASE)
 
