@@ -240,6 +240,12 @@ class Checker:
             cluster.promote_by_sql(server)
             self._hidden[server] = False
 
+    def _awaits_adoption(self, cluster: Cluster, server: Server) -> bool:
+        """Return whether primacy knows that a person has made a server writable in place of the dead primary."""
+        is_promoted = server is cluster.rightful and server.origin is Origin.PERSON and not server.variables.read_only
+        is_primary_dead = cluster.published is not None and not cluster.published.running
+        return is_promoted and is_primary_dead and server in self._recorded
+
     def _end_hidden_promotion(self, cluster: Cluster) -> None:
         """Undo a person's promotion of a server that no node could read before the primary returned.
 
@@ -284,6 +290,9 @@ class Checker:
         if recovery.kind is RecoveryKind.REBUILD and operation == op.SetReadOnly(True, administrators=False):
             self._copied.add(server)
         self._gates.before_operation(cluster, server, recovery)
+        is_fence = (recovery.kind, recovery.started_by, recovery.failed) == (RecoveryKind.FENCE, AUTOMATIC, server.key)
+        if is_fence and self._awaits_adoption(cluster, server) and not self.orders.may_be_closed:
+            self.violate(Violation.POLICY_IGNORED, f"{server} is fenced, although a person has promoted it")
         if op.Threads.SQL in op.started_threads((operation,)):
             self._gates.before_applier_starts(server, recovery)
         if operation.enables_writes and self.orders.is_surely_closed and cluster is self._clusters[0]:
