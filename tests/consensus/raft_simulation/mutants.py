@@ -59,7 +59,7 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(Defect.LEADER_WORD_FORGOTTEN, "L2", "e2_promise_outlives_role_change"),
     Mutant(Defect.LEASE_FROM_ACK_ARRIVAL, "L2", "l2_slow_answers_are_worth_less"),
     Mutant(Defect.LEASE_FROM_LAST_TICK, "L1", "read_index_without_lease"),
-    Mutant(Defect.LEASE_AFTER_SURRENDER, "L1"),
+    Mutant(Defect.LEASE_AFTER_SURRENDER, "L1", "transfer_aborted_after_surrender"),
     Mutant(Defect.FORCE_WITHOUT_TERM_CHECK, "E8", "e8_forced_vote_at_wrong_term"),
     Mutant(Defect.OLD_TERM_COMMIT, "R5", "r5_figure_8"),
     Mutant(Defect.TRUNCATE_WITHOUT_CONFLICT, "R1", suite=Suite.BARE),
