@@ -19,6 +19,7 @@ from primacy.consensus.v1 import raft_pb2 as pb
 
 from lab.nodes.consensus_group import STEADY, Group, MemberProcess, consensus_group
 from services.consensus.settings import ConsensusSettings
+from services.shared.group_version import MAX_GROUP_VERSION
 from tests.consensus.fuzz.attacks import ATTACKS, Target
 
 _AT_ONCE: Final = 8
@@ -97,6 +98,7 @@ def target_of(group: Group, member: MemberProcess) -> Target:
     hello = pb.Hello(
         protocol_min=1,
         protocol_max=1,
+        group_version_max=MAX_GROUP_VERSION,
         group_id=group_id_of(member),
         member_id=sender.member_id,
         to_member_id=member.member_id,

@@ -16,6 +16,7 @@ from primacy.consensus.v1 import raft_pb2, raft_pb2_grpc, state_pb2, state_pb2_g
 from lab.eventually import eventually
 from lab.nodes.certificates import Authority, Certificate
 from lab.nodes.consensus_group import STEADY, Group, MemberProcess, consensus_group
+from services.shared.group_version import MAX_GROUP_VERSION
 
 
 @pytest.fixture
@@ -67,6 +68,7 @@ async def append(
     hello = raft_pb2.Hello(
         protocol_min=1,
         protocol_max=1,
+        group_version_max=MAX_GROUP_VERSION,
         group_id=group_id,
         member_id=99,
         to_member_id=member.member_id,
