@@ -86,7 +86,9 @@ async def test_failed_label_query_allows_no_promotion_in_another_data_centre(lab
     queries = "SELECT name AS region FROM lab.missing; SELECT data_center FROM lab.placement"
     async with Suite(fleet, tmp_path, nodes=1, settings={"PRIMACY_DISCOVERY_LABELS_QUERY": queries}) as suite:
         await suite.set_policy(prevent_cross_region=True)
-        await suite.settled(fleet)
+        # The fleet never counts as settled, because the failing query leaves each reading incomplete.
+        await eventually(suite.node(1).primaries, within=60, message=suite.logs)
+        await suite.caught_up()
         await expect_readiness(suite, "failover-refused")
         await suite.set_policy(prevent_cross_data_center=True, failure_timeout=timedelta(seconds=2))
         await expect_readiness(suite, "")
