@@ -1,1 +1,1 @@
-"""What is known about a cluster: its record and its readings, as values."""
+"""Immutable values that describe a MySQL cluster: its stored record (members and roles) and its probe results."""

@@ -1,4 +1,8 @@
-"""Classifies a member once, by its record and its reading. The decision and the guards match on the result. Pure."""
+"""Classifies each server of a cluster as unchanged, restarted, replaced or unreachable. Pure.
+
+The state comes from comparing the server's last probe with its stored record. The recovery rules and the safety checks
+both use that state.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ class State(enum.Enum):
     SAME_PROCESS = "same process"
     """The member responds, and its mysqld process is the recorded one."""
     UNCONFIRMED = "unconfirmed"
-    """The member responds, but the record names no process: the member is new, or a replica without `read_only`."""
+    """The member responds, but no mysqld start time is stored for it: it is new, or a replica without `read_only`."""
     RESTARTED = "restarted"
     """The member responds, and its mysqld process is not the recorded one."""
     LOST_DATA = "lost data"
@@ -30,7 +34,7 @@ class State(enum.Enum):
     SILENT = "silent"
     """The last probe of the member failed, or discovery does not find the member in this cluster."""
     UNREAD = "unread"
-    """The member has not been read since primacy changed it, since it was `claimed`, or since the primary changed."""
+    """The member's last probe is outdated: it predates a change of the member, its promotion, or a new primary."""
 
 
 NEW_PROCESS: Final = (State.RESTARTED, State.LOST_DATA)

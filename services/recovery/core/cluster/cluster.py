@@ -1,9 +1,9 @@
-"""A cluster as one value: its record, the readings of its servers, and its policy. Pure.
+"""One MySQL cluster as an immutable value: its stored members and roles, their probe results, and its policy. Pure.
 
-Identity is the data, not the address. A member is found by its server UUID; if another server responds at its address,
-the member is absent. A reading counts only if it began after the member was last changed.
+A member is identified by its server UUID. If a server with another UUID responds at its address, the member is absent.
+A probe result (a reading) is used only if the probe began after primacy last changed that member.
 
-A value is built for each decision and each plan, so everything that follows from its fields is derived on first use.
+A new `Cluster` is built for each decision and each plan, so derived properties are computed on first use.
 """
 
 from __future__ import annotations
@@ -79,7 +79,7 @@ class Cluster:
 
     @cached_property
     def members(self) -> tuple[Member, ...]:
-        """The servers in the record, each with its reading."""
+        """The servers that are recorded as members of the cluster, each with its last probe result."""
         return tuple(map(self.member_of, self._records))
 
     @cached_property
@@ -104,7 +104,7 @@ class Cluster:
 
     @property
     def awaits_reading(self) -> bool:
-        """Whether a member has not been read since its last change."""
+        """Whether any member has not been probed since primacy last changed it."""
         return any(member.state is State.UNREAD for member in self.members)
 
     def with_role(self, *roles: Role) -> list[Member]:
@@ -116,7 +116,10 @@ class Cluster:
         return self.snapshot.members(self.cluster_id)
 
     def member_at(self, key: InstanceKey) -> Member | None:
-        """Return the member that responds at an endpoint, else the one that is recorded there; the primary first."""
+        """Return the member that responds at a host and port, else the member recorded there; None = neither exists.
+
+        If the primary is recorded at that address, return the primary, whichever server responds.
+        """
         record = self.record_at(key)
         return None if record is None else self.member_of(record)
 
@@ -157,7 +160,7 @@ class Cluster:
         return Member(record, key if instance is None else instance.key, state, instance, reading, other)
 
     def is_current(self, instance: Instance) -> bool:
-        """Return whether a server responds, and was read after its last change."""
+        """Return whether the last probe of a server succeeded, and began after primacy last changed that server."""
         return instance.reading.last_check_valid and self.is_read_after_change(instance, instance.key)
 
     def is_read_after_change(self, instance: Instance, changed: InstanceKey) -> bool:
@@ -174,11 +177,11 @@ class Cluster:
     # The record, by address.
 
     def addresses_of(self, *roles: Role) -> list[InstanceKey]:
-        """Return where the record has members with these roles, whichever servers respond there."""
+        """Return the recorded addresses of the members with these roles, even if other servers respond there now."""
         return [self.snapshot.known_as(record.endpoint) for record in self._records if record.role in roles]
 
     def role_and_state(self, server: Instance) -> tuple[Role | None, State]:
-        """Return the role that is recorded for a server's address, and the server's state by its last reading.
+        """Return the role recorded for a server's address, and the server's state, such as restarted or unreachable.
 
         The address decides, not the UUID, because clients reach the server even if it is no member. An unrecorded
         address has the role `replica`. The role is None if the cluster has no record.
@@ -208,7 +211,11 @@ class Cluster:
         return self.leaving.union(self.snapshot.known_as(drain.endpoint) for drain in drains)
 
     def drift_of(self, server: Instance) -> Drifts:
-        """Return why a server may have other rows than its GTIDs imply: by the record, and by the readings."""
+        """Return a server's data drift: the reasons why its rows may differ from what its GTIDs imply.
+
+        Examples are a replication filter and a skipped transaction. The result combines the stored reasons with those
+        that the last probes show.
+        """
         record = self._record_of(server)
         if self.record is not None and record is not None and has_filters(server):
             # Those of an import exclude nothing of the cluster.
@@ -251,7 +258,7 @@ class Cluster:
         return self.handling_of(server).hides_loss or has_filters(server)
 
     def kept_stopped(self, replica: Instance, channel: ReplicationChannel) -> Threads:
-        """Return the threads that an operator has stopped. Without a record, no cause of a stop is known."""
+        """Return the threads (IO, SQL) of a channel that an operator has stopped; none if the replica is no member."""
         record = self._record_of(replica)
         return NO_THREADS if record is None else stopped_by_operator(record, replica, channel)
 
@@ -289,9 +296,11 @@ class Cluster:
         return server is not None and server.cluster_id == self.cluster_id
 
     def may_import(self, primary: Instance) -> bool:
-        """Return whether a primary may start its channels from upstreams (sources outside the cluster).
+        """Return whether a primary may start its replication channels from sources outside the cluster.
 
-        A channel from a member, which a restart can restore, could deliver the same transactions.
+        A restart can restore an obsolete channel from a member of the cluster, which could deliver the same
+        transactions a second time. A primary with such a channel must head the topology, and must not have restarted
+        since primacy last checked it.
         """
         record = self._record_of(primary)
         is_confirmed = record is not None and match_process(primary, record.process) is ProcessMatch.SAME
@@ -337,7 +346,10 @@ class Cluster:
 
     @cached_property
     def subclusters(self) -> Mapping[InstanceKey, str]:
-        """The name of each member's group: the primary's, or a disaster-recovery one; empty if there are no groups."""
+        """By server, the name of its subcluster: the primary's part of the cluster, or a disaster-recovery part.
+
+        Empty if the cluster has no disaster-recovery replicas.
+        """
         parts = (record for record in self._records if record.subcluster)
         names = {self.snapshot.known_as(record.endpoint): record.subcluster for record in parts}
         return names if self.adopted is None else {**names, self.adopted: self.active_subcluster}
@@ -368,7 +380,7 @@ class Cluster:
         return f"promotion_ignore_hosts excludes it by {item!r}" if item else ""
 
     def readiness_of(self, replica: Instance, primary: Instance, *, by_gtid: bool) -> Readiness:
-        """Return how ready a replica is for a promotion, by its reading, its drift and any ban on promoting it."""
+        """Return whether a replica could replace `primary`, judged by its last probe, data drift and promotion bans."""
         drifts, ban = self.drift_of(replica), self.banned(replica)
         record = self._record_of(replica)
         if record is not None and has_stop_order(record, replica):
@@ -403,12 +415,15 @@ class Cluster:
 
     @cached_property
     def reassigned(self) -> frozenset[InstanceKey]:
-        """The servers that were promoted or attached since the registry last stored the semi-sync state."""
+        """The servers that were promoted or given a new source since primacy last stored the semi-sync state."""
         return frozenset(self._effect_times(EffectKind.REASSIGNED))
 
     @cached_property
     def waits_in_doubt(self) -> Mapping[InstanceKey, datetime]:
-        """By server, when fencing it may have disabled semi-sync, if after primacy last stored the semi-sync state."""
+        """The servers on which a fencing attempt may have disabled semi-sync, each with the time of that attempt.
+
+        Attempts from before primacy last stored the cluster's semi-sync state are left out.
+        """
         return self._effect_times(EffectKind.WAIT_IN_DOUBT)
 
     def _effect_times(self, kind: EffectKind) -> dict[InstanceKey, datetime]:
@@ -423,13 +438,13 @@ class Cluster:
         return replace(self, snapshot=self.snapshot.with_instances(readings))
 
     def with_members(self, records: Sequence[MemberRecord]) -> Cluster:
-        """Return the cluster as if its record had these members; the same object if it has."""
+        """Return a copy of the cluster with `records` as its members; the cluster itself if nothing would change."""
         if self.record is None or tuple(records) == self.record.members:
             return self
         return replace(self, record=replace(self.record, members=tuple(records)))
 
     def with_drift(self, server: Instance, drifts: Drifts) -> Cluster:
-        """Return the cluster as if a server had this drift too; the same object if there is none."""
+        """Return a copy of the cluster in which `server` also has `drifts`: reasons why its rows may differ."""
         if not drifts:
             return self
         known = self._record_of(server) or MemberRecord(server.server_uuid, server.key, Role.REPLICA)
@@ -437,11 +452,14 @@ class Cluster:
         return self.with_members(list(records.values()))
 
     def with_drained(self, leaving: Collection[InstanceKey]) -> Cluster:
-        """Return the cluster as if these servers were drained too."""
+        """Return a copy of the cluster in which the servers `leaving` also count as drained (out of service)."""
         return replace(self, leaving=frozenset(leaving))
 
     def within_subcluster_of(self, key: InstanceKey) -> Cluster:
-        """Return the cluster as if promotions chose from the group (subcluster) of server `key`, not the primary's."""
+        """Return a copy of the cluster in which only the servers of the same subcluster as `key` may be promoted.
+
+        This changes something only if `key` is in a standby: a group of disaster-recovery replicas.
+        """
         return replace(self, chosen_standby=standby) if (standby := self.standby_of(key)) else self
 
     def for_successor(self, successor: InstanceKey | None, *, automatic: bool) -> Cluster:

@@ -23,7 +23,7 @@ from services.shared.topology.server import Flavor
 
 
 def drift_of(record: MemberRecord | None, server: Instance | None) -> Drifts:
-    """Return the recorded drift of a server, with what its own reading adds."""
+    """Return why a server's rows may differ despite equal GTIDs: the stored causes, plus those in its last probe."""
     recorded = () if record is None else record.drift
     shown = () if server is None else tuple(_shown_by(server, record))
     return merged(*recorded, *shown) if shown else recorded
@@ -52,7 +52,7 @@ def drift_by_restart(record: MemberRecord, server: Instance) -> Iterator[Drift]:
 
 
 def drift_by_writes(server: Instance, role: Role, primary: Instance) -> Iterator[Drift]:
-    """Yield the drift that local writes on a MariaDB member cause.
+    """Yield the data drift (reasons why rows may differ) that writes made directly on a MariaDB replica cause.
 
     MariaDB resumes replication by sequence number, whichever server has used the number. For example, a replica that
     wrote 0-2-101 itself can skip 0-1-101 of the primary.
@@ -69,7 +69,7 @@ def drift_by_writes(server: Instance, role: Role, primary: Instance) -> Iterator
 
 
 def passed_on(drifts: Iterable[Drift], candidate: Instance | None = None) -> Drifts:
-    """Return the part of a server's drift that spreads to servers which replicate from it.
+    """Return those causes of a server's data drift, such as a skipped transaction, that also affect its replicas.
 
     Args:
         candidate: The recipient, if it is about to fetch only the transactions that it has not received. None: the
@@ -85,9 +85,10 @@ def _has_received_affected(candidate: Instance, drift: Drift) -> bool:
 
 
 def after_promotion(primary: MemberRecord) -> Drifts:
-    """Return the data drift (why rows may differ despite equal GTIDs) to record for all members but a new primary.
+    """Return the data drift that all other members get when a server with data drift has become the primary.
 
-    The promoted server's rows are now the reference, so if that server had drift, the other members differ from it.
+    Data drift means that rows may differ although the GTIDs agree. For example, a replica has skipped a transaction and
+    is then promoted. Its rows are now the reference, so every other member may differ from it.
     """
     return merged(*(_beside(drift, primary.position) for drift in primary.drift))
 

@@ -1,4 +1,4 @@
-"""What is known about the errant transactions of a MySQL replica, and when they are injected automatically. Pure.
+"""Decides when errant transactions of a MySQL replica are fixed by empty transactions on the primary. Pure.
 
 `FLUSH PRIVILEGES` or `ANALYZE TABLE` on a replica takes a GTID, but changes no data. An empty transaction with that
 GTID on the primary ends the difference.
@@ -17,7 +17,7 @@ from services.shared.topology.server import Flavor
 
 
 class ErrantContent(enum.Enum):
-    """What the binary log of a replica shows about all its errant transactions."""
+    """Whether the errant transactions of a replica change data, according to its binary log."""
 
     BEING_READ = enum.auto()
     NO_DATA = enum.auto()
@@ -38,7 +38,8 @@ def is_worth_reading(replica: Instance) -> bool:
 def is_harmless(replica: Instance, content: ErrantContent | None) -> bool:
     """Return whether a replica differs from its source only by transactions of its own that change no data.
 
-    An empty transaction with the GTID of another server is a skip. Its injection would make all servers skip that one.
+    An empty transaction with the GTID of another server is not harmless: the replica has skipped the real transaction.
+    Injecting that GTID on the primary would make all servers skip it.
     """
     if content is not ErrantContent.NO_DATA or replica.role is not Role.REPLICA or replica.drift or replica.setback:
         return False

@@ -1,4 +1,4 @@
-"""A member of a cluster: its record together with its reading. Pure."""
+"""One server of a cluster: its stored record together with its last probe result. Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from services.shared.topology.role import Role
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A server in the record of its cluster, with what was read of it.
+    """A server that is recorded as part of a cluster, with its last probe result.
 
     Attributes:
         instance: The last reading of the server, however old; None: discovery does not find it in this cluster.

@@ -1,9 +1,9 @@
-"""The input of a plan: a cluster, and what one recovery was asked for and has learned. Pure.
+"""The input for planning a recovery: the cluster, the request, and the results of the steps so far. Pure.
 
-If the direct replicas of a failed primary died with it, the nearest servers below them that answer take their place:
-the surviving descendants. They have what their dead source had sent them; no other surviving server has more. Only
-descendants with GTID auto-positioning count: a position in the binary log of another dead server is meaningless to the
-others.
+If the direct replicas of a failed primary died with it, the nearest responding servers further down the replication
+chain become the candidates for promotion. They are called surviving descendants. For example, in A -> B -> C with A and
+B dead, C is one. Only servers with GTID auto-positioning qualify, because a position in the binary log of one dead
+server means nothing to the replicas of another.
 """
 
 from __future__ import annotations
@@ -48,9 +48,10 @@ from services.shared.topology.snapshot import TopologySnapshot
 
 
 def dead_between(snapshot: TopologySnapshot, failed: InstanceKey) -> frozenset[InstanceKey]:
-    """Return the dead instances between a failed primary and its nearest surviving descendants.
+    """Return the dead intermediate replicas between a failed primary and the nearest servers below it that respond.
 
-    The result is empty if one of its direct replicas responds, or if no descendant does.
+    For example, in the chain A -> B -> C with A and B dead, return B. The result is empty if a direct replica of the
+    primary responds, or if no server below the primary does.
     """
     between: set[InstanceKey] = set()
     level = {replica.key: replica for replica in snapshot.direct_replicas(failed)}
@@ -62,7 +63,7 @@ def dead_between(snapshot: TopologySnapshot, failed: InstanceKey) -> frozenset[I
 
 
 def descendants_below(snapshot: TopologySnapshot, between: Collection[InstanceKey]) -> tuple[Instance, ...]:
-    """Return the surviving replicas of these dead instances, as last read, by endpoint."""
+    """Return the replicas of the dead servers `between` that have one channel and use GTIDs, sorted by address."""
     descendants = {
         replica.key: replica
         for key in between
@@ -89,7 +90,7 @@ def sources_above(snapshot: TopologySnapshot, key: InstanceKey) -> tuple[Instanc
 
 
 def as_direct_replica(descendant: Instance, failed: InstanceKey) -> Instance:
-    """Return a surviving descendant as if it were a direct replica of the failed primary, for the comparison."""
+    """Return a copy of an indirect replica with the failed primary as its source, to compare it with direct ones."""
     return replace(descendant, channels=tuple(channel.from_source(failed) for channel in descendant.channels))
 
 
@@ -135,7 +136,7 @@ _FORCED: Final = (RecoveryKind.FORCED_FAILOVER, RecoveryKind.FORCED_TAKEOVER)
 
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """The input of a plan.
+    """The input for planning a recovery, such as a failover: the cluster, the request, and the results so far.
 
     Attributes:
         failed: The instance that failed, or, for a switchover, the primary.
@@ -145,7 +146,8 @@ class Situation:
         automatic: No operator has requested the recovery.
         has_agent: An agent responds on the host of the failed instance, and knows its process.
         fence: The result of the attempt to make the failed primary read-only; None: there was none.
-        rescue: The last result of a rescue from its agent; None: there was none.
+        rescue: The result of fetching the failed primary's binary log through the agent on its host; None: there was
+            none.
         ended: Servers whose port refused a connection during this recovery.
         maybe_promoted: Servers whose promotion by this recovery has no known result.
         made_writable: Running servers that others have made writable during this recovery.
@@ -156,7 +158,7 @@ class Situation:
         extra: REJOIN: what is known about the errant transactions of the instance; None = nothing.
         primary_donor: A rebuild must copy from the primary.
         rebuild_hook: The hook that copies a server, as steps name it; empty: there is none.
-        copy_hosts: What agents report about copies.
+        copy_hosts: What the agents on the database hosts report about their ability to copy a server.
         passed_over: Replicas chosen instead of the most advanced one that did not catch up with it.
         catch_up_timeout: Longest wait for a replica that has changes to apply.
         between: Dead replicas of the failed primary whose own replicas are candidates; None: as in the snapshot.
@@ -223,7 +225,7 @@ class Situation:
 
     @property
     def claimed(self) -> InstanceKey | None:
-        """The already promoted member that an automatic failover adopts; None for any other recovery."""
+        """The server promoted outside this automatic failover, which only completes that promotion; otherwise None."""
         return self.target if self.automatic and self.kind.counts_as_promotion else None
 
     @property
@@ -234,8 +236,9 @@ class Situation:
     def kept_stopped(self, replica: Instance) -> Threads:
         """Return the threads of a replica that this recovery leaves stopped, because they were stopped by hand.
 
-        There are two exceptions in a failover: the replica that an operator has named, and the IO threads alone if
-        all replicas have stopped them. That is the first step of every failover by hand or by another tool.
+        A failover makes two exceptions. It may start the threads of the replica that an operator has named as the new
+        primary. It may also start the IO threads if they were stopped on all replicas, because every manual failover
+        begins with that.
         """
         channel, is_failover = channel_from(replica, read_from(replica, self.failed)), self.kind.begins_with_freeze
         if channel is None or (is_failover and replica.key == self.target):
@@ -250,7 +253,7 @@ class Situation:
         return NO_THREADS if is_frozen else kept
 
     def is_stopped_for_backup(self, replica: Instance) -> bool:
-        """Return whether a replica's stop may be that of a backup, so that a failover may start its SQL thread."""
+        """Return whether a backup tool may have stopped a replica's SQL thread; a failover may then start it again."""
         record, channel = self.cluster.record_at(replica.key), channel_from(replica, read_from(replica, self.failed))
         return (
             record is not None and channel is not None and is_backup_stop(record, channel, self.kept_stopped(replica))
@@ -274,7 +277,7 @@ class Situation:
 
     @property
     def refused_fence(self) -> bool:
-        """Whether the primary has refused a login or a statement of its fence, which proves that it is alive."""
+        """Whether the primary answered the attempt to fence it with an error, which proves that it is alive."""
         return isinstance(self.fence, FenceResult) and self.fence.refused
 
     @property
@@ -299,7 +302,7 @@ class Situation:
 
     @property
     def process_ended(self) -> bool:
-        """Whether the process of the primary is known to have ended: any that responds later is another one."""
+        """Whether the primary's mysqld process is known to have ended, because its port has refused a connection."""
         return self.failed in self.ended or self.primary.reading.error_number == errno.ECONNREFUSED
 
     @property
@@ -322,10 +325,11 @@ class Situation:
         return server if has is None else replace(server, executed_gtid_set=str(self.without_imports(has)))
 
     def with_waiting_commits(self, primary: Instance, replica: Instance) -> Instance:
-        """Return a primary as if it had completed the waiting commits that one of its replicas has executed.
+        """Return a copy of `primary` whose executed GTID set includes its commits that `replica` has executed.
 
-        MySQL sends a commit before it is acknowledged, and shows its GTID as executed only afterwards. A replica has
-        no other transactions with the UUID of the primary, unless that has lost some in a restart.
+        A MySQL commit that waits for a semi-sync acknowledgement has been sent to the replicas, but is not yet in the
+        primary's `gtid_executed`, so the replica would seem to have errant transactions. `primary` is returned
+        unchanged if it has enough semi-sync replicas, or may have lost transactions in a restart.
         """
         member, has, sent = self.cluster.primary, executed(primary), executed(replica)
         if (
@@ -360,10 +364,10 @@ class Situation:
         return is_stopped and own_transactions(server, self.primary) != Same()
 
     def complete_alternatives(self, writer: Instance) -> list[InstanceKey]:
-        """Return the servers that could be the primary instead of a replica with drift that was made writable.
+        """Return the servers that would be a better primary than `writer`, a writable replica that may lack rows.
 
-        They may have more rows, whatever the GTIDs show. The result is empty for a server without a channel: only
-        a complete promotion shows that an operator has chosen it.
+        For example, `writer` has a replication filter, and the servers returned have none. The result is empty if
+        `writer` has no replication channel left: an operator has then evidently chosen it.
         """
         if not (writer.channels_in_use and self.cluster.may_lack_rows(writer)):
             return []
@@ -381,7 +385,7 @@ class Situation:
 
     @property
     def candidates(self) -> tuple[Instance, ...]:
-        """The possible candidates: the failed server's direct replicas, and any surviving descendants needed."""
+        """The servers that might be promoted: direct replicas and, where needed, the replicas of dead replicas."""
         between = self._between
         descendants = descendants_below(self.snapshot, between) if between else ()
         return (*self.direct_replicas, *map(self._unreadable_if_excluded, descendants))

@@ -1,9 +1,10 @@
-"""Whether a replica may have skipped a transaction between two probes, according to `Instance.skip_trace`. Pure.
+"""Detects that a replica may have skipped a transaction between two probes. Pure.
 
-The record stores the last trace of each member, so that each new trace causes drift only once.
+A probe reports the evidence as a string, `Instance.skip_trace`. The last trace of each member is stored, so that each
+new trace marks the member with data drift (rows that may differ) only once.
 
-MariaDB shows only that `sql_slave_skip_counter` was set at some time in its process. From then on, each start of a
-replication thread changes the trace, which has the form `PROCESS/STARTS`. While primacy expects a start, the record has
+MariaDB shows only that `sql_slave_skip_counter` was set at some time since mysqld started. From then on, any start of a
+replication thread may be a skip, so the trace has the form `PROCESS/STARTS`. While primacy expects a start, it stores
 only `PROCESS/`, which matches any number. Otherwise each switchover and each nightly backup would cause drift.
 """
 

@@ -30,7 +30,10 @@ def has_conflict(replica: Instance) -> bool:
 
 
 def has_passed_conflict(record: MemberRecord, replica: Instance) -> bool:
-    """Return whether an applier runs again after a conflict. No status shows if the transaction was skipped."""
+    """Return whether a replica's SQL thread runs again after it had stopped at a data conflict, such as error 1062.
+
+    The transaction may have been skipped; the replication status does not show whether it was.
+    """
     if record.stop_cause is not StopCause.CONFLICT or not replica.channels:
         return False
     return all(channel.sql_state is ThreadState.ON for channel in replica.channels)
@@ -39,8 +42,8 @@ def has_passed_conflict(record: MemberRecord, replica: Instance) -> bool:
 def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
     """Return why the replication of a member has stopped; None: no thread is stopped.
 
-    The record supplies the causes that a restart has erased. A permanent cause stays until all threads run again. A
-    missing channel is permanent, because `START REPLICA` cannot fix it.
+    A restart erases the replication errors, so the cause stored in `record` is also used. A permanent cause stays until
+    all threads run again. A missing channel is permanent, because `START REPLICA` cannot fix it.
     """
     if has_conflict(replica) or (record.stop_cause is StopCause.CONFLICT and not has_passed_conflict(record, replica)):
         return StopCause.CONFLICT
@@ -67,8 +70,9 @@ def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
 def is_held_back(record: MemberRecord, replica: Instance, channel: ReplicationChannel) -> bool:
     """Return whether an operator keeps a replica from applying further transactions, such as a `DROP TABLE`.
 
-    That is a stop of its applier, an `UNTIL`, or any stop of a delayed replica, also by `skip_replica_start`. A member
-    with another role than `replica` may have been stopped by a procedure, so its record decides.
+    The signs are a SQL thread stopped without an error, `START REPLICA UNTIL`, or any stop of a delayed replica, also
+    by `skip_replica_start`. If the member's role is not `replica`, primacy itself may have stopped the threads, so the
+    stored cause of the stop decides.
     """
     if record.role in (Role.PRIMARY, Role.COPYING):
         return False
@@ -118,9 +122,9 @@ def _is_receiver_stopped(channel: ReplicationChannel) -> bool:
 
 
 def pauses_past_return(replica: Instance, source: Instance) -> bool:
-    """Return whether a replica is in a long pause between connection attempts, during which its source has started.
+    """Return whether a replica's source has restarted, but the IO thread may wait long before it reconnects.
 
-    By default that pause lasts a minute, and semi-synchronous commits wait for as long.
+    `SOURCE_CONNECT_RETRY` is a minute by default, and semi-synchronous commits on the source wait for as long.
     """
     if len(replica.channels) != 1 or source.uptime is None:
         return False

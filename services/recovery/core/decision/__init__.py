@@ -1,1 +1,4 @@
-"""The inputs, evidence and gates of a decision, and the changes of a cluster's record. Begin with `rules/rules.py`."""
+"""The parts of deciding on a recovery: inputs, evidence, preconditions (gates), and changes of stored roles.
+
+Begin with `rules/rules.py`, which combines them.
+"""

@@ -1,4 +1,4 @@
-"""Which of the servers that discovery proposes become members, and which members have left. Pure."""
+"""Decides which newly discovered servers join a cluster's stored member list, and which members leave it. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from services.shared.topology.role import Role
 
 
 def with_admissions(known: DecisionInput) -> DecisionInput:
-    """Add the replicas that the record lacks, and remove members whose address another member has taken."""
+    """Return `known` with newly discovered replicas as members, and without members whose address another has taken."""
     record = known.cluster.record
     assert record is not None
     recorded = {member.server_uuid for member in record.members}

@@ -1,8 +1,8 @@
-"""Attempts without a recovery: findings that were blocked, and requests that were refused. Pure.
+"""Tracks recoveries that did not start: blocked automatic ones, and refused requests of operators. Pure.
 
-Each node keeps its newest thousand in memory only: the replicated log is for completed actions. All nodes record
-blocked findings, so that the next leader knows them; only the node that was asked records a refused request. A recovery
-that started and failed has a replicated record like any other, which `RecoveryFilter` finds.
+Each node keeps its newest thousand, in memory only. All nodes track blocked recoveries, so that the next Raft leader
+knows them; a refused request is known only to the node that received it. A recovery that started and failed is in the
+replicated journal instead, where `RecoveryFilter` finds it.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ KEPT: Final = 1_000
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """One attempt; fields as in `recovery.proto`."""
+    """A recovery that was blocked or refused before it started, with the reason; fields as in `recovery.proto`."""
 
     cluster: str
     instance: InstanceKey | None
@@ -37,7 +37,7 @@ class Attempt:
 
 
 class Attempts:
-    """The newest attempts of this node."""
+    """This node's in-memory list of the most recent recoveries that were blocked or refused before they started."""
 
     def __init__(self) -> None:
         self._ended: deque[Attempt] = deque(maxlen=KEPT)
@@ -74,7 +74,7 @@ class Attempts:
 
 @dataclass(frozen=True, slots=True)
 class RecoveryFilter:
-    """The filter for a list; empty = every recovery; fields as in `ListRecoveriesRequest`."""
+    """The criteria for listing recoveries, as in `ListRecoveriesRequest`; an empty field matches every recovery."""
 
     cluster: str = ""
     instance: InstanceKey | None = None
@@ -86,7 +86,7 @@ class RecoveryFilter:
     unacknowledged: bool = False
 
     def has(self, recovery: Recovery) -> bool:
-        """Return whether a recovery matches, regardless of its cluster."""
+        """Return whether a recovery meets all criteria of this filter except `cluster`, which the caller checks."""
         began = recovery.start_time
         return (
             self.instance in (None, recovery.failed, recovery.successor)

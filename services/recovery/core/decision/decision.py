@@ -1,4 +1,4 @@
-"""The input and the result of `decide`, and the names of its rows."""
+"""The input and result types of `decide`, which chooses the automatic actions for a cluster, and the rule names."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from services.shared.topology.key import InstanceKey
 
 
 class Row(enum.Enum):
-    """The names of the rows in `rules.py`."""
+    """The name of each automatic recovery rule, that is, of each row in the tables of `rules.py`."""
 
     DEAD_PRIMARY = enum.auto()
     RESTARTED_PRIMARY = enum.auto()
@@ -100,11 +100,11 @@ class Row(enum.Enum):
     ROLLBACK_IS_NEEDLESS = enum.auto()
 
     RECONCILIATION = enum.auto()
-    """In no table, and applied last: aligns semi-sync, upstreams and standbys with the record and the policy."""
+    """The last rule, in no table: corrects semi-sync, external channels, and sources of disaster-recovery replicas."""
 
 
 _ALARMS: Final = range(Row.DEAD_PRIMARY.value, Row.WRITABLE_CO_PRIMARY.value + 1)
-"""The rows about the primary, and about the other writers that primacy does not fence."""
+"""The rules whose blocked action is an alarm: those about the primary, a split brain or a writable co-primary."""
 _FINDINGS: Final = {
     RecoveryKind.DEAD_PRIMARY: FindingKind.DEAD_PRIMARY,
     RecoveryKind.FENCE: FindingKind.NEEDS_FENCE,
@@ -123,11 +123,11 @@ _FINDINGS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """A procedure that a row calls for.
+    """A recovery, such as a failover or a rejoin, that a rule requests for one server.
 
     Attributes:
-        finding: Its reason, with the server and the kind of procedure.
-        target: The server to adopt, or the primary that the server is compared with or attached to.
+        finding: The problem that the recovery is to solve, with the server and the kind of recovery.
+        target: The server to make the primary, or the primary that the server is compared with or attached to.
         is_reported: The analysis service has reported the finding; otherwise it follows from the record.
         is_requested: The action is only a dry run, planned as if an operator had requested it.
     """
@@ -140,7 +140,7 @@ class Action:
 
     @property
     def kind(self) -> RecoveryKind | None:
-        """The kind of procedure; None: no procedure exists for the finding."""
+        """The kind of recovery to run, such as a failover; None: primacy has no recovery for this problem."""
         return self.finding.recovery
 
     @property
@@ -158,10 +158,10 @@ class Action:
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Something that primacy does not do now, with the reason and the advice.
+    """A problem on which primacy does not act now, with the reason and advice for the operator.
 
     Attributes:
-        on_leader: What blocks it on the leader, as far as this node can tell.
+        on_leader: What blocks the recovery on the Raft leader, as far as this node can tell.
         action: The procedure that is held back; None: only an operator can decide.
         is_obsolete: The finding mistakes a replaced server or a passive co-primary for the primary, so no recovery is
             needed.
@@ -186,7 +186,7 @@ class Wait:
 
     @property
     def is_alarm(self) -> bool:
-        """Whether this wait affects writes or a failover, rather than only the repair of one replica."""
+        """Whether this blocked action affects writes or a failover, rather than only the repair of one replica."""
         return self.row.value in _ALARMS
 
     @property
@@ -201,12 +201,13 @@ class Wait:
 
 @dataclass(frozen=True, slots=True)
 class DecisionInput:
-    """Everything that `decide` knows about one cluster. The callable attributes are pure, too.
+    """All that is needed to decide on the automatic actions in one cluster. The callable attributes are pure, too.
 
     Attributes:
         findings: The findings about the cluster's servers, the most urgent first.
         open: The procedure that is running.
-        gate_time: When a gate of the cluster last changed, or a server returned; evidence of a failure must be newer.
+        gate_time: When a precondition of recoveries, such as a downtime, last changed, or a server returned; evidence
+            of a failure must be newer.
         durability_differs: The semi-sync settings of the servers differ from the cluster's durability.
         has_replication_account: This node is configured with a replication account, for servers without a channel.
         other_record: Returns the member of another cluster that has a server UUID.
@@ -239,7 +240,7 @@ class DecisionInput:
         return self.cluster.primary
 
     def with_members(self, records: Sequence[MemberRecord]) -> DecisionInput:
-        """Return the input as if the record had these members."""
+        """Return a copy of this input in which the cluster has `records` as its members."""
         cluster = self.cluster.with_members(records)
         return self if cluster is self.cluster else replace(self, cluster=cluster)
 
@@ -256,7 +257,7 @@ class DecisionInput:
         return Action(row, replace(finding, procedure=kind), target)
 
     def dry_run(self, kind: RecoveryKind, server: InstanceKey, target: InstanceKey | None = None) -> Plan:
-        """Return the dry run of a procedure that an operator would request."""
+        """Return the plan of a recovery of `server` as if an operator had requested it, without changing any server."""
         finding = Finding(self.cluster.cluster_id, "", server, FindingKind.UNKNOWN, actionable=True, procedure=kind)
         return self.plan(Action(Row.OTHER_FINDING, finding, target, is_requested=True))
 
@@ -273,20 +274,20 @@ class DecisionInput:
 
 @dataclass(slots=True)
 class Decision:
-    """What is to be recorded and done in one cluster.
+    """The result of applying the recovery rules to one cluster: what to store, what to start, and what is blocked.
 
     Attributes:
-        rows: The rows that have matched.
-        publish: A writer to publish without a procedure; nothing else is decided then.
-        notes, removed: Changes of the record: members, and server UUIDs.
-        procedure: The one to start. It was chosen with the notes, so they are written with its registration.
-        fences: Servers that the open procedure must fence.
+        rows: The rules that have matched.
+        publish: A writable server to record as the primary without a recovery; nothing else is decided then.
+        notes, removed: The member records to store, and the server UUIDs of the members to remove.
+        procedure: The recovery to start. It relies on `notes`, so both are stored in one Raft log entry.
+        fences: Servers that the running recovery must fence.
         cancels_changes: Servers with a finding for which an open topology change is cancelled.
-        cancels_repairs: Servers for which any preemptible open procedure is cancelled.
-        upstreams: The upstreams to record; None = unchanged.
-        is_settled: The decision stays empty until its deadline, or until the record, the registry or more than a
-            position changes.
-        deadline: When time alone changes the decision, and commits wait for that; None = no such time.
+        cancels_repairs: Servers for which a less urgent running recovery is cancelled.
+        upstreams: The replication channels from outside the cluster to record; None = unchanged.
+        is_settled: Nothing is to be done until `deadline`, or until the record, the registry, or more than the
+            replication position of a server changes.
+        deadline: When to decide again, because commits will have waited too long for semi-sync; None = no such time.
     """
 
     rows: set[Row] = field(default_factory=set)

@@ -1,6 +1,7 @@
-"""Checks what an operator declares about a cluster, and returns the change of its record. Pure.
+"""Validates an operator's commands that change a cluster's stored record, such as adopt, split or forget. Pure.
 
-Each function takes new readings of the servers, and raises `DeclarationRefused` with the reason and the remedy.
+Each function takes fresh probe results of the servers. It returns the change as a `Declaration`, or raises
+`DeclarationRefused` with the reason and the remedy.
 """
 
 from __future__ import annotations
@@ -30,19 +31,19 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 
 _PASSWORD_NAME: Final = re.compile(r"[\w.-]{1,100}", re.ASCII)
-"""The name of a password becomes part of a file name, and must not allow path traversal."""
+"""The valid names for the password of an external channel. The name is used in a file path, so `/` is excluded."""
 
 
 @dataclass(frozen=True, slots=True)
 class Declaration:
-    """A change of a record.
+    """A validated change of a cluster's stored record that an operator has requested, with its consequences.
 
     Attributes:
         effects: One sentence for each consequence.
-        primary: The server to publish before the update, whose notes are then part of the publication; None = none.
+        primary: The server to record as the new primary, together with the member records in `update`; None = none.
         abandoned: By member, the transactions that the primary lacks; empty = the member cannot be compared.
         doubt: Why the primary may lack more than the GTIDs show; see `Loss`.
-        rivals: The entries of `abandoned` for members that were promoted and not published.
+        rivals: The entries of `abandoned` for members that were promoted, but never recorded as the primary.
     """
 
     effects: tuple[str, ...]
@@ -243,7 +244,7 @@ def split(record: ClusterRecord, servers: Sequence[Instance], server: Instance, 
 
 
 def branch_of(top: Instance, servers: Sequence[Instance]) -> list[Instance]:
-    """Return a server and all that are below it, the nearest first."""
+    """Return `top` and all its direct and indirect replicas among `servers`, the nearest first."""
     branch = [top]
     for source in branch:
         branch += [other for other in servers if source.key in other.sources and other not in branch]
@@ -377,7 +378,7 @@ def _with_upstream(record: ClusterRecord, changed: Upstream) -> RecordUpdate:
 
 
 def forgetting(record: ClusterRecord, servers: Sequence[Instance], endpoint: InstanceKey) -> Declaration:
-    """End the membership of the server at an endpoint, and of absent members that had this endpoint."""
+    """Return the record change that removes the server at `endpoint`, and any earlier one there, from its cluster."""
     server = next((server for server in servers if server.key == endpoint), None)
     uuid = "" if server is None else server.server_uuid
     named = [member for member in record.members if member.endpoint == endpoint or member.server_uuid == uuid]

@@ -1,13 +1,12 @@
-"""Tracks which findings the detection hooks were called for, and the results. Pure: the time is a parameter.
+"""Tracks the calls of detection hooks: the operator's scripts that run when a failure is detected. Pure.
 
-Hooks are called at most once per period for an instance without a possible recovery, and once for one with a possible
-recovery, even if its code changes. A successful recovery after which the instance was healthy, or an acknowledged one,
-ends the detection: the next finding is a new one. Hooks that vetoed a recovery are called again, after growing pauses.
+Within one period, the hooks are called at most twice for a server: once for a problem that has no automatic recovery,
+and once for a problem that has one. The count starts again after a recovery that has solved the problem, or that an
+operator has acknowledged. A hook that has vetoed a recovery is called again with exponential backoff.
 
-Every node tracks this, and the leader calls the hooks. A new leader therefore knows which calls its predecessor made:
-those for detections that it has seen itself for a while under that leader. For more recent ones it calls the hooks
-again, with the same idempotency key if both nodes saw the same start time: hooks are called at least once per
-detection.
+Every node tracks detections, but only the Raft leader calls hooks. A new leader assumes that its predecessor has called
+them for all but the most recent detections, and repeats those calls. So hooks are called at least once. A repeated call
+has the same idempotency key if both nodes saw the same detection time.
 """
 
 from __future__ import annotations
@@ -27,22 +26,22 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 
 _FIRST_PAUSE, _MAX_PAUSE = timedelta(seconds=5), timedelta(minutes=10)
-"""A hook that has vetoed a recovery is called again after pauses that double."""
+"""The first and the longest delay before a hook that has vetoed a recovery is called again; the delay doubles."""
 _CALLED_BY_LEADER: Final = timedelta(seconds=2)
-"""Another leader is assumed to have called the hooks if it led for this long after a detection."""
+"""How long after detecting a failure a Raft follower assumes that the leader has called the detection hooks."""
 _NAMESPACE: Final = uuid.UUID("6d1f2b0e-6a52-4d55-9d7c-0c9b0b8a5b1d")
 _KINDS: Final = (
     ("GROUP_MEMBER", RecoveryKind.DEAD_GROUP_MEMBER),
     ("INTERMEDIATE", RecoveryKind.DEAD_INTERMEDIATE),
     ("CO_PRIMARY", RecoveryKind.DEAD_CO_PRIMARY),
 )
-"""The recovery kind to report to hooks for a finding that has no recovery, by a part of the finding's name."""
+"""The recovery kind that hooks get for a detected problem without a recovery, by a substring of the problem's name."""
 
 Key = tuple[InstanceKey, bool]
 
 
 class HookProgress(enum.Enum):
-    """The progress of a detection's hooks."""
+    """How far the operator's hooks (scripts) for one detected failure have run; `SEEN` = not called yet."""
 
     SEEN = "seen"
     RUNNING = "running"
@@ -75,7 +74,7 @@ class Detections:
     def update(
         self, findings: Iterable[Finding], records: Iterable[JournalRecord], now: datetime, *, leads: bool, led: bool
     ) -> tuple[Finding, ...]:
-        """Update from the current findings; return those whose hooks must be called, and mark these as started.
+        """Take the currently detected problems; return those whose hooks must be called now, and mark them as running.
 
         Args:
             leads: This node is the leader, and its lease is valid.
@@ -98,11 +97,11 @@ class Detections:
         return tuple(begun)
 
     def ended(self, finding: Finding, problem: str = "", refused_at: datetime | None = None) -> None:
-        """Record the result of the hooks.
+        """Record that the operator's detection hooks for a failure (`finding`) have ended, and schedule any retry.
 
         Args:
             problem: The failed hook and its error; empty = none.
-            refused_at: The time, if the failure blocks the recovery; None = it does not.
+            refused_at: The current time, if the hook's error blocks the recovery; None = it does not.
         """
         key = finding.instance, finding.actionable
         known = self._known.get(key)
@@ -119,7 +118,7 @@ class Detections:
         self._known[key] = replace(known, progress=failed, problem=problem, failures=failures, again_at=again_at)
 
     def interrupted(self, finding: Finding) -> None:
-        """Record that the lease was lost during the calls: the next leader repeats them."""
+        """Mark a failure's detection hooks as not called, because this node lost its leader lease while they ran."""
         key = finding.instance, finding.actionable
         if key in self._known:
             self._known[key] = replace(self._known[key], progress=HookProgress.SEEN)
@@ -154,10 +153,10 @@ def _ends(record: JournalRecord, key: Key, since: datetime, present: Collection[
 def detection_call(
     hook: Hook, finding: Finding, snapshot: TopologySnapshot, node: str, token: int, attempt: int = 1
 ) -> HookCall:
-    """Return the call of a detection hook.
+    """Return the arguments and the idempotency key for calling an operator's hook about a detected failure.
 
     Args:
-        attempt: 1-based.
+        attempt: The number of this call for the same failure, starting at 1.
     """
     cluster, failed = snapshot.clusters.get(finding.cluster_id), snapshot.instances.get(finding.instance)
     primary = cluster.primary if cluster is not None else None

@@ -1,4 +1,4 @@
-"""Relates the primary in the record of a cluster to the topology, for findings and requests. Pure."""
+"""Determines which server is the primary of a cluster, from the recorded primary and the discovered topology. Pure."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
 
 def sole_writer(snapshot: TopologySnapshot, cluster_id: str) -> Instance | None:
-    """Return the only server of a cluster that is writable as a primary, if it has a replica or a group."""
+    """Return the only server that acts as a cluster's primary, if it has a replica or replication group; else None."""
     leaders = [member for member in snapshot.members(cluster_id) if member.leads]
     if in_one_galera_cluster(leaders):  # Any member is sufficient.
         leaders = leaders[:1]
@@ -89,7 +89,9 @@ def why_superseded(finding: Finding, snapshot: TopologySnapshot, record: Cluster
 def primary_to_replace(
     name: str, cluster: Cluster, snapshot: TopologySnapshot, listed: ClusterRecord | None
 ) -> Instance:
-    """Return the primary of a cluster: from the directory, else from discovery, else the dead source of its replicas.
+    """Return the primary that a requested failover or switchover of a cluster would replace.
+
+    That is the recorded primary (`listed`), else the one that discovery reports, else the dead source of the replicas.
 
     Args:
         name: The cluster as named in the request: its ID, its alias, or a member.
@@ -123,7 +125,7 @@ def _dead_sources(cluster_id: str, snapshot: TopologySnapshot) -> list[InstanceK
 
 
 _PATIENCE: Final = timedelta(seconds=10)
-"""An unpublished cluster is logged only after this time: a newly discovered one has no primary yet."""
+"""How long a cluster may have no recorded primary before that is logged; a newly discovered one has none yet."""
 _AGAIN: Final = timedelta(minutes=5)
 
 

@@ -1,13 +1,13 @@
-"""Gates closed by earlier recoveries, until time has passed or an operator has acknowledged those recoveries. Pure.
+"""Blocks an automatic recovery because of earlier ones: failover cooldown, circuit breaker and retry backoff. Pure.
 
-The failover cooldown (anti-flapping) and the circuit breaker read the journal, and the back-off reads the record of the
-cluster. So they apply on every node, and survive a change of the leader.
+Each block ends after some time, or when an operator acknowledges the earlier recoveries. All are computed from state
+that Raft replicates, so they survive a change of the leader.
 
-Only completed failovers that primacy has decided start the cooldown. A requested failover, an adoption, a re-pointed
-replica or a failed attempt does not. Acknowledged recoveries do not count.
+Only a completed automatic failover starts the cooldown (anti-flapping). A requested failover, a promotion by hand, a
+re-pointed replica or a failed attempt does not.
 
-For a failover, a cooldown or a back-off ends only with the next probe: the primary may have returned since the last
-one.
+When a cooldown or a backoff expires, a failover still waits for the next probe, because the primary may have returned
+since the last one.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ CIRCUIT_BREAKER_RESET: Final = by_hand("check them").then(advised.acknowledge_al
 
 
 def flapping(finding: Finding, context: GateContext) -> Closed | None:
-    """Block a failover during the cooldown after an automatic one in this cluster, or to this instance."""
+    """Block a failover during the cooldown after an automatic one in this cluster, or one that promoted this server."""
     if not promotes(finding, context):
         return None
     return _too_recent(
@@ -99,7 +99,7 @@ def _evidence_time(finding: Finding, context: GateContext) -> datetime:
 
 
 def _remaining(span: timedelta) -> str:
-    """Return a remaining time that changes at most once a minute: watchers receive each change."""
+    """Return a remaining time as text such as "5 more minutes"; it is coarse because clients are sent each change."""
     minutes = math.ceil(span.total_seconds() / 60)
     if minutes <= 1:
         return "less than a minute"
@@ -136,8 +136,11 @@ It grows by this much with each ineffective restart, so that a finding that last
 
 FIRST_START_PAUSE: Final = timedelta(seconds=5)
 _FURTHER_START_PAUSE: Final = timedelta(seconds=2)
-"""The pause after an automatic start of a stopped replica grows by this much with each one in `START_PERIOD`. Starts
-never end, because a link or a lock may return at any time. They settle at one in 90 s, which spares the journal."""
+"""How much the delay before restarting a replica's stopped threads grows with each start in `START_PERIOD`.
+
+primacy never gives up, because a network fault or a lock can end at any time. The rate levels off at one start in 90 s,
+so that the starts do not fill the journal.
+"""
 START_PERIOD: Final = timedelta(hours=1)
 
 
@@ -223,7 +226,7 @@ def back_off(finding: Finding, context: GateContext) -> Closed | None:
 
 
 def last_attempt(finding: Finding, context: GateContext) -> Recovery | None:
-    """Return the last ended recovery for a finding, to explain a back-off; None: the journal has none (any more)."""
+    """Return the last finished recovery of the same kind and server as `finding`; None: the journal has none."""
     ended = (record for record in context.records if not record.open and record.recovery.failed == finding.instance)
     attempts = (record for record in ended if record.recovery.kind is finding.recovery)
     last = max(attempts, key=lambda record: record.log_index, default=None)

@@ -1,4 +1,4 @@
-"""What the readings prove about a primary: that it has failed, or what it has lost in a restart. Pure."""
+"""Determines from probe results whether a primary has failed, and which transactions it lost in a restart. Pure."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from services.shared.topology.role import Role
 
 
 def failure_of_primary(known: DecisionInput) -> Finding | None:
-    """Return the finding of analysis that calls for a failover of the primary."""
+    """Return the analysis service's current report that the primary needs a failover; None = there is none."""
     for finding in known.findings:
         is_failure = finding.actionable and finding.recovery is not None and finding.recovery.counts_as_promotion
         if is_failure and finding.instance == known.primary.key and is_current(finding, known):
@@ -97,7 +97,7 @@ def _has_complete_original(member: Member, known: DecisionInput) -> bool:
 
 
 def ahead_of_replicas(known: DecisionInput) -> list[Member]:
-    """Return the replaced primaries that have transactions of the primary which none of its replicas has executed."""
+    """Return the former primaries that hold transactions of the current primary which no responding replica has."""
     situation = known.situation(known.primary.key)
     lacking = [kept_by_replaced(situation, replica) for replica in witnesses(known)]
     return [member for member in known.cluster.responding if lacking and all(member.key in kept for kept in lacking)]
@@ -145,9 +145,9 @@ def lost_in_restart(known: DecisionInput) -> str:
 
 
 def ahead_of_primary(known: DecisionInput) -> list[Member]:
-    """Return the responding members, with or without drift, that have transactions which the primary has lost.
+    """Return the responding members that have transactions which the primary has lost in a restart.
 
-    The no-avoidable-loss guard does not make the primary writable while there is such a member.
+    primacy does not make the primary writable while there is such a member.
     """
     if (reading := known.primary.reading) is None:
         return []
@@ -199,7 +199,10 @@ def may_have_lost_unseen(primary: Member) -> bool:
 
 
 def _has_waited_for_replicas(primary: Instance, known: DecisionInput) -> bool:
-    """Return whether availability comes first, and `replica_wait` has passed since a primary restarted with a loss."""
+    """Return whether a primary that lost transactions in a restart has waited long enough for unreachable replicas.
+
+    The wait ends after the policy's `replica_wait`, but only if the policy prefers availability to avoiding data loss.
+    """
     policy, setback = known.cluster.policy, primary.setback
     if policy.loss_rule is not LossRule.AVAILABILITY_FIRST or setback is None:
         return False

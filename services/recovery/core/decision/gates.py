@@ -1,10 +1,10 @@
-"""The ordered list of gates between a finding and an automatic recovery. Pure.
+"""The preconditions (gates) that must hold before a detected problem gets an automatic recovery. Pure.
 
-The first closed gate is reported, with what would open it: every action and every omission has a visible reason. A
-requested recovery bypasses the gates that protect from automatic mistakes (the global switch, a pause, downtime, too
-few observers, the cooldown, the circuit breaker, the back-off), never those that prevent two writable servers (lease,
-policy, a running recovery). Consensus checks some gates again when the recovery is registered; its refusals are
-reported in the same way.
+They are checked in order, and the first that fails (is closed) is reported with a remedy. An operator's request
+bypasses those that only guard against mistakes of automation: the global switch, a pause, a downtime, confirmation by
+other nodes, the cooldown, the circuit breaker and the backoff. It never bypasses those that prevent two writable
+servers: the leader lease, the policy, and one recovery at a time. The consensus service checks some gates again when it
+stores the new recovery.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from services.shared.topology.key import InstanceKey
 
 @dataclass(frozen=True, slots=True)
 class Gate:
-    """One possible reason not to recover.
+    """One precondition of an automatic recovery, such as "not in downtime". The gate is open if it is met.
 
     Attributes:
         passed: The text that an open gate adds to the recovery's record.
@@ -51,7 +51,10 @@ class Gate:
     is_bypassed: bool = False
 
     def holds(self, finding: Finding, context: GateContext) -> Closed | None:
-        """Return why this gate blocks a recovery, with any request that bypasses it as advice; None = it is open."""
+        """Return why this precondition blocks a recovery; None = it is met.
+
+        If an operator's request would bypass the precondition, the advice in the result includes that command.
+        """
         closed = self.check(finding, context)
         if closed is None or not self.is_bypassed or (request := request_for(finding)) is None:
             return closed
@@ -63,7 +66,7 @@ class Gate:
 
 
 def request_for(finding: Finding) -> Request | None:
-    """Return the request that starts the recovery of a finding."""
+    """Return the command with which an operator can start the recovery for a detected problem; None = there is none."""
     match finding.procedure:
         case None if finding.actionable:
             return advised.recover(finding.instance)

@@ -1,4 +1,4 @@
-"""When the failover cooldown ends early. Pure.
+"""Decides when the cooldown that blocks further failovers after an automatic one may end early. Pure.
 
 The cooldown prevents a cascade of failovers, each with fewer servers and less data. There is no cascade if nothing was
 lost and every member is back. primacy then acknowledges the failover, as an operator would.
@@ -37,12 +37,14 @@ def healed_promotions(
     block_period: timedelta,
     now: datetime,
 ) -> list[Recovery]:
-    """Return the failovers whose cooldown can end now: all that are in their cooldown, or none.
+    """Return the failovers whose anti-flapping cooldown can end early: nothing was lost, and all servers are back.
+
+    The result has either all failovers of the cluster that are in their cooldown, or none.
 
     Args:
         records: The records of the cluster in the journal.
-        since: Since when analysis has reported no problem, except the absence of a member that counts as back; None =
-            it reports one.
+        since: Since when analysis has reported no problem, except the absence of a former primary that needs a rebuild
+            only for unacknowledged commits; None = it reports one.
     """
     ended = [(now - record.close_time, record.recovery) for record in records if record.close_time is not None]
     is_whole = all(map(is_back, cluster.members))
@@ -56,7 +58,9 @@ def healed_promotions(
 def healable_promotions(
     ended: Sequence[tuple[timedelta, Recovery]], history: Sequence[Recovery], block_period: timedelta
 ) -> list[Recovery]:
-    """Return the failovers whose cooldown ends once every member is back and healthy: all in their cooldown, or none.
+    """Return the failovers whose anti-flapping cooldown will end early once the cluster is healthy again.
+
+    The result is empty if any failover in its cooldown may have lost data, or there were `MAX_PER_HOUR` in an hour.
 
     Args:
         ended: The ended recoveries of the cluster, as pairs of the time since the end and the recovery.

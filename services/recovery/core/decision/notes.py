@@ -1,7 +1,7 @@
-"""How a procedure changes the record of its cluster. Pure.
+"""Computes how a recovery changes the stored records of a cluster's servers, such as their roles. Pure.
 
-A note is the new record of one member, written in the same log entry as its cause. A role is therefore stored before
-the statement that needs it is sent, and stays when the journal has long evicted the recovery.
+A note is the new record of one server. It is written in the same Raft log entry as the step that causes it. So a new
+role is stored before the SQL statement that relies on it is sent, and outlives the recovery's entry in the journal.
 """
 
 from __future__ import annotations
@@ -58,7 +58,11 @@ _PAUSES: Final = {
     RecoveryKind.STANDBY: (timedelta(seconds=1), timedelta(minutes=5)),
     RecoveryKind.REBUILD: (timedelta(seconds=1), timedelta(hours=4)),
 }
-"""The initial and maximum back-off. A failed fence leaves a second writer; each rejoin kills a server's sessions."""
+"""The first and the longest retry delay, by kind of recovery.
+
+A fence is retried soon, because its failure leaves a second writer. A rejoin is retried less often, because each
+attempt kills the server's sessions.
+"""
 _PAUSE_OF_FINDINGS: Final = (timedelta(seconds=5), timedelta(minutes=1))
 _CAUSING_DRIFT: Final = (StepKind.CATCH_UP, StepKind.CHANGE, StepKind.REWIND)
 _STARTS: Final = (ChangeKind.START_REPLICATION, ChangeKind.RESTART_REPLICATION)
@@ -161,13 +165,16 @@ def notes_of_publication(
     before: Cluster | None = None,
     restored: Sequence[MemberRecord] = (),
 ) -> list[MemberRecord]:
-    """Return the member records to store with a new primary. Only replicas that a recovery must move become `left`.
+    """Return the records of a cluster's servers to store when `primary` is recorded as the new primary.
+
+    In a recovery, the old primary gets the role `deposed`. Replicas that the recovery has yet to re-point get the role
+    `left` (left behind).
 
     Args:
-        servers: Those of the cluster, as last read.
-        primary: In a recovery, as it was before its promotion.
+        servers: The servers of the cluster, as last read.
+        primary: The new primary; in a recovery, as it was read before its promotion.
         before: The cluster with its old primary, to detect drift that the record may not have yet.
-        restored: See `Cluster.restored`. A note replaces the stored member, so it must repeat these facts.
+        restored: Member records from a backup of primacy's state, whose facts the result keeps.
     """
     moved = {candidate.instance for candidate in recovery.candidates} if recovery is not None else set()
     doubtful = recovery.maybe_promoted if recovery is not None else frozenset()
@@ -224,10 +231,13 @@ def _inherited(successor: Instance, replaced: MemberRecord) -> str:
 
 
 def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
-    """Return the member records to store when a recovery ends: roles, drift, errant transactions and back-off.
+    """Return the updated records of the servers that a finished recovery has affected, for the caller to store.
+
+    For example, a rejoined server gets the role `replica`, a fenced former primary gets the list of its errant
+    transactions, and a server whose recovery failed gets the time of the next attempt.
 
     Args:
-        record: As this node knows it now, which may be without the notes of the last steps.
+        record: The stored record of the cluster. This node's copy may still lack the changes of the last steps.
     """
     if record is None:
         return []
@@ -338,7 +348,10 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
 
 
 def _has_fenced(run: Run) -> bool:
-    """Return whether this leader has fenced the server. A restart may have ended the fence of a former leader."""
+    """Return whether the current Raft leader has itself fenced the server that the recovery is about.
+
+    A fence by an earlier leader does not count, because a restart of the server may have undone it since.
+    """
     return run.fence is not None and run.is_done(StepKind.FENCE, run.recovery.failed)
 
 

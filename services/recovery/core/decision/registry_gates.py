@@ -1,4 +1,4 @@
-"""Gates that operators control: policy, the global switch, pause, downtime, observers, the circuit breaker. Pure.
+"""The preconditions of automatic recoveries that operators configure, such as policy, pause and downtime. Pure.
 
 - Observers: enough nodes, by policy, must see the same failure. Analysis reports what each node sees, and when the
   others have had time to respond. A single node, or one of two, needs no other observer unless a policy says so.
@@ -34,11 +34,11 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.snapshot import scope_argument
 
 COUNT_SETTING: Final = "brake.recoveries"
-"""Setting: maximum number of recoveries, absolute or as a share of the clusters (`40%`); `0` = no circuit breaker."""
+"""The name of the setting that limits automatic failovers: a count, a share of the clusters (`40%`), or `0` = off."""
 PERIOD_SETTING: Final = "brake.period"
 """Setting: the period in which the circuit breaker counts recoveries, with a unit, such as `10m`."""
 LEAST: Final = 10
-"""Minimum for a limit given as a share of the clusters."""
+"""The circuit breaker allows at least this many failovers per period if its limit is a percentage of the clusters."""
 _SHARE: Final = "40%"
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
@@ -91,10 +91,10 @@ def _counted(records: Iterable[JournalRecord]) -> Iterator[datetime]:
 
 
 def circuit_breaker_of(settings: Mapping[str, pb.Setting], clusters: int) -> CircuitBreaker:
-    """Return the circuit breaker from the settings; invalid values count as missing.
+    """Return the fleet-wide limit on automatic failovers from the settings; an invalid value gets the default.
 
     Args:
-        clusters: How many clusters have a primary in the directory.
+        clusters: How many clusters have a recorded primary.
     """
     count, period = settings.get(COUNT_SETTING), settings.get(PERIOD_SETTING)
     span = None if period is None else _span(period.value)
@@ -119,16 +119,17 @@ def _span(text: str) -> timedelta | None:
 
 @dataclass(frozen=True, slots=True)
 class GateContext:
-    """The input of the gates besides the finding.
+    """The state against which the preconditions (gates) of an automatic recovery are checked.
 
     Attributes:
         policy: The policy of the instance, which may differ from the policy of its cluster.
         records: The recoveries of the cluster, and those that name the instance.
         now: The time, by the clock that also timestamps the records.
-        forbidden: Why consensus refused the last registration, as long as the reason has not changed.
+        forbidden: Why the consensus service refused to store the last new recovery, as long as the reason has not
+            changed.
         paused_until: When the tripped circuit breaker resets; None = it has not tripped.
         hook_refusal: Why detection hooks block the recovery; empty if they do not.
-        unrecorded: The back-off of the instance, if it is in no record; None = it has none.
+        unrecorded: The retry backoff of a server that is no member of any cluster; None = it has none.
     """
 
     cluster: Cluster
@@ -152,11 +153,11 @@ class GateContext:
 
 @dataclass(frozen=True, slots=True)
 class Closed:
-    """The reason why a gate is closed.
+    """Why a precondition (gate) blocks an automatic recovery, with advice for the operator.
 
     Attributes:
-        until: When it opens automatically; None = never, or not known.
-        by: Who closed it; empty = no person.
+        until: When the block ends by itself; None = never, or not known.
+        by: The operator who caused the block; empty = no person.
     """
 
     blocker: BlockerKind
@@ -170,7 +171,7 @@ Check = Callable[[Finding, GateContext], Closed | None]
 
 
 def allowing_changes(scope: Scope | None, registry: Registry) -> Advice:
-    """Return how to let recovery act if a policy forbids it.
+    """Return advice on setting the policy's mode to `act`, which allows primacy to change servers.
 
     Args:
         scope: Scope of the policy; None = it is a setting of the node.
@@ -272,7 +273,10 @@ _ALWAYS_RECORDED: Final = ("mode", "loss_rule", "fence_required", "block_period"
 
 
 def policy_lines(policy: Policy) -> tuple[str, ...]:
-    """Return the main fields and all others that a policy sets, each with its source."""
+    """Return the policy as lines of text for a recovery's record: each option, its value, and where it was set.
+
+    Options with their default value are omitted, except those in `_ALWAYS_RECORDED`.
+    """
     return tuple(
         f"{option_name(name)} {value_text(value)}: {policy.source_of(name)}"
         for name in FIELDS

@@ -1,4 +1,7 @@
-"""Checks that servers may become a standby, or cease to be one. Pure; see `declarations.py` for the conventions."""
+"""Validates an operator's commands that add or release a standby: a group of disaster-recovery replicas. Pure.
+
+As in `declarations.py`, a function raises `DeclarationRefused` with the reason and the remedy.
+"""
 
 from __future__ import annotations
 
@@ -44,13 +47,17 @@ def standby(
     rebuild: bool = False,
     force: bool = False,
 ) -> Declaration:
-    """Put servers into a subcluster. With the first standby, the other members form a subcluster named `alias`.
+    """Return the record change that makes `joining` the disaster-recovery group (standby) `name` of a cluster.
+
+    If it is the cluster's first standby, the existing members become a group named `alias`, so that a later switchover
+    can return to them by name.
 
     Args:
-        servers: Those of the cluster, read after `joining`.
-        joining: A tree of servers, its top first.
+        servers: The servers of the cluster, read after `joining`.
+        joining: A replication tree, its root first.
         merged: The record of the cluster that they leave; None = there is none.
-        rebuild: Servers that cannot follow with their data join as diverged, instead of being refused.
+        rebuild: Servers that cannot replicate with their present data are marked for a rebuild, instead of being
+            refused.
         force: The operator confirms that MariaDB servers of another cluster were a copy of this one.
     """
     top, primary = joining[0], next((server for server in servers if server.server_uuid == record.server_uuid), None)

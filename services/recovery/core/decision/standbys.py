@@ -1,7 +1,8 @@
-"""Standbys: their shape, their state, and the member that a request promotes. Pure.
+"""Manages standbys, the groups of disaster-recovery replicas: their topology, lag and promotion. Pure.
 
-A standby is a subcluster in the record of the cluster that it follows, so one epoch, one open recovery and one guard
-cover both. The record stores only which members it has. Its primary is the member that replicates from outside it.
+A standby is stored as a named part (subcluster) of the cluster that it replicates from, so the rules of one writer and
+one recovery at a time cover both. Only its list of members is stored. The standby's own top server, called its primary,
+is the member whose source is outside the standby.
 """
 
 from __future__ import annotations
@@ -48,9 +49,10 @@ def servers_in(record: ClusterRecord, snapshot: TopologySnapshot, subcluster: st
 
 
 def tops_of(record: ClusterRecord | None, servers: Sequence[Instance]) -> list[Instance]:
-    """Return those of `servers` that replicate from none of the others, the best source for the rest first.
+    """Return the roots of the replication trees among `servers`, the one best suited as the source of all first.
 
-    primacy re-points the rest to the first one. More replicas only raise its rank, so it stays first meanwhile.
+    A root replicates from none of the other `servers`. primacy re-points the other roots to the first one. Gaining
+    replicas only raises a root's rank, so the choice is stable while they are moved.
     """
     keys = {server.key for server in servers}
 
@@ -63,7 +65,10 @@ def tops_of(record: ClusterRecord | None, servers: Sequence[Instance]) -> list[I
 
 
 def _can_lead(record: ClusterRecord | None, server: Instance) -> bool:
-    """Return whether a replica can feed a disaster-recovery group: it relays all without delay, and writes nothing."""
+    """Return whether a replica can be the source for a group of disaster-recovery replicas.
+
+    It must be read-only, log all that it replicates, and have no delay, errant transactions or data drift.
+    """
     is_clean = server.read_only is True and not server.errant_gtid_set
     member = None if record is None else record.member(server.server_uuid)
     return is_clean and not (why_no_source(server) or configured_delay(server) or drift_of(member, server))

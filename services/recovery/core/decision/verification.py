@@ -1,7 +1,8 @@
-"""When the rows of a replica are compared with those of its primary, and what the result means for its drift. Pure.
+"""Schedules verifications, which compare a replica's rows with the primary's, and records their results. Pure.
 
-A verification is no recovery: it changes no server, so no failover has to wait for it or to roll it back. What it has
-compared counts only while the replica has the same process, drift and last conflict; otherwise it starts again.
+A verification changes no server, so no failover has to wait for it or roll it back. It starts again from the beginning
+if the replica restarts, has a new applier conflict, or gets a new cause of data drift (rows that may differ although
+the GTIDs agree).
 """
 
 from __future__ import annotations
@@ -34,15 +35,15 @@ from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
 
 Verifications = Mapping[InstanceKey, Verification]
-"""Verifications by the recorded endpoint of their replica."""
+"""The running or last comparison of each replica's rows with the primary's, by the replica's recorded address."""
 
 _AGAIN: Final = timedelta(hours=1)
-"""The delay before an automatic verification replaces one that covered only some tables, or ended early."""
+"""The delay before primacy compares a replica's rows again, after a comparison that was partial or ended early."""
 _DAY: Final = timedelta(days=1)
 _MAX_RESULTS: Final = 20
 _MAX_RESULTS_WITH_KEYS: Final = 5
 _MAX_KEY_CHARACTERS: Final = 1500
-"""These limit the size of the record, which every node watches."""
+"""The size limit of a table's list of differing keys. It keeps the cluster record, sent to every node, small."""
 _DIFFERENT_ROWS: Final = Drift(Cause.DIFFERENT_ROWS)
 
 
@@ -183,7 +184,7 @@ def why_incomparable(cluster: Cluster, member: Member) -> str:
 
 
 def shares_gtids(replica: Instance, primary: Instance) -> bool:
-    """Return whether GTIDs show when a replica has applied what its primary has."""
+    """Return whether a replica's progress can be compared with its primary's by GTID: same flavor, and GTIDs on."""
     return replica.flavor is primary.flavor and not primary.allows_anonymous
 
 
@@ -229,7 +230,10 @@ def still_valid(cluster: Cluster, known: Verifications) -> dict[InstanceKey, Ver
 
 
 def _is_mended(record: MemberRecord, verification: Verification) -> bool:
-    """Return whether a finished row comparison is obsolete: it left the replica marked with data drift, now cleared."""
+    """Return whether the result of comparing a replica's rows with the primary's is obsolete, as after a rebuild.
+
+    That is so if the replica was marked with data drift when the comparison ended, and no longer is.
+    """
     return not verification.is_running and bool(verification.drift) and not record.drift
 
 
@@ -276,7 +280,7 @@ def with_tables(
 
 
 def excluded(cluster: Cluster, member: Member, table: Table) -> Chunk | None:
-    """Return the row comparison's result for a table that a replication filter excludes; None = it replicates."""
+    """Return the result "not compared" if a replication filter keeps `table` from a replica; None = no filter does."""
     for server in _path(cluster, member):
         if any(filters is not None and filters.exclude(*table) for filters in filters_of(server)):
             return Chunk(result=TableResult(str(table), False, f"a replication filter of {server.key} excludes it"))
@@ -318,7 +322,7 @@ def lists_all_keys(result: TableResult) -> bool:
 
 
 def _bounded(result: TableResult) -> TableResult:
-    """Return a table's comparison result without the keys of differing rows that follow the list's size limit.
+    """Return a table's comparison result with its list of differing rows' keys cut to the size limit.
 
     No key is truncated, because repairing a row needs the whole key.
     """

@@ -1,4 +1,4 @@
-"""The conditions in `rules.py`. Each is a statement about one member. Pure."""
+"""The conditions of the recovery rules in `rules.py`: predicates about one server of a cluster. Pure."""
 
 from __future__ import annotations
 
@@ -31,7 +31,10 @@ from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import Flavor
 
 _MAX_REBOOT: Final = timedelta(hours=1)
-"""A replica that starts below a former primary later than this after the promotion was put there on purpose."""
+"""How long after a promotion a restarted replica's channel to the old primary is blamed on a power cut.
+
+A power cut can undo MariaDB's `CHANGE MASTER`. After this time, such a channel is taken to be intended.
+"""
 
 # Any member.
 
@@ -59,9 +62,9 @@ def has_no_procedure(member: Member, known: DecisionInput) -> bool:
 
 
 def repairs_wait(_: Member, known: DecisionInput) -> bool:
-    """No rejoin or rebuild can fence the member now.
+    """Rejoins and rebuilds of servers must wait, so they cannot be relied on to fence this member soon.
 
-    Another recovery is running, the primary is out of service, or a member is being promoted (role `claimed`).
+    They wait while another recovery is running, the primary is out of service, or a member is being promoted.
     """
     is_judged = known.primary.state is not State.UNREAD  # Its reading is due, and lets one fence also compare.
     return known.open is not None or (is_judged and not known.cluster.is_repairable)
@@ -123,9 +126,9 @@ def _stays_after_restart(primary: Member, known: DecisionInput) -> bool:
 def is_promoted(member: Member, known: DecisionInput) -> bool:
     """The member looks promoted: it is writable, and none of its IO threads is connected.
 
-    A restart alone can cause that state, so the member must also have no channel in use, unless primacy saw the same
-    mysqld process read-only. In such a process, an unfinished promotion (role `claimed`) qualifies even with a
-    connected IO thread, if the demotion of the old primary has not been rolled back.
+    A restart alone can cause that state. So unless primacy has seen the same mysqld process read-only, the member must
+    also have no replication channel in use. One exception allows a connected IO thread: primacy's own promotion of the
+    member was interrupted before it removed the channel, and the old primary is still demoted.
     """
     reading = member.reading
     if reading is None or not reading.writable:
@@ -220,9 +223,10 @@ def is_attached(member: Member, known: DecisionInput) -> bool:
 
 
 def may_keep_source(member: Member, known: DecisionInput) -> bool:
-    """The member's source is not a former primary, or no automatic rejoin could move the member to the primary.
+    """The member may stay with its present source, and need not be re-pointed to the primary.
 
-    Below a former primary, a replica acknowledges no commit of the current one.
+    False only if the source is a former primary and primacy can move the member automatically. The move matters because
+    an indirect replica sends no semi-sync acknowledgements to the current primary.
     """
     cluster, reading, primary = known.cluster, member.reading, known.primary.instance
     assert reading is not None
@@ -321,7 +325,10 @@ def is_reinstalled(member: Member, _: DecisionInput) -> bool:
 
 
 def is_starting(member: Member, known: DecisionInput) -> bool:
-    """The agent on the member's host delays mysqld's start after a crash, and has found a binary log tail to cut."""
+    """The member has crashed, and primacy's agent on its host delays the start of mysqld.
+
+    The agent has found transactions at the end of the binary log that could be cut off before crash recovery.
+    """
     return member.key in known.tails
 
 
@@ -336,7 +343,7 @@ def may_be_rewound(member: Member, known: DecisionInput) -> bool:
 
 
 def may_rejoin(member: Member, known: DecisionInput) -> bool:
-    """The member's policy has `rejoin_automatically`."""
+    """The policy lets primacy attach the member to the primary as a replica without an operator's request."""
     return known.policy_of(member.key).rejoin_automatically
 
 
@@ -416,7 +423,7 @@ def has_missed_return(member: Member, known: DecisionInput) -> bool:
 
 
 def may_be_started(member: Member, known: DecisionInput) -> bool:
-    """The member's policy has `start_stopped_replication`."""
+    """The policy lets primacy start the member's stopped replication threads (`start_stopped_replication`)."""
     return known.policy_of(member.key).start_stopped_replication
 
 
@@ -585,7 +592,7 @@ def must_degrade(primary: Member, known: DecisionInput) -> bool:
 
 
 def has_pending_rollback(primary: Member, _: DecisionInput) -> bool:
-    """The primary is marked to be restored: a recovery could not undo its demotion, or a write freeze has ended."""
+    """The primary is due to be made writable: the rollback of its demotion failed, or a write freeze has ended."""
     return primary.record.owes_writes
 
 

@@ -1,4 +1,4 @@
-"""Applies the tables of `rules.py` to a cluster. Pure."""
+"""Decides what a cluster needs now, such as a failover or a changed role, by the rules in `rules.py`. Pure."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from services.shared.topology.role import Role
 
 
 def decide(stored: DecisionInput) -> Decision:
-    """Return what to record and to do in a cluster now, and what is waited for."""
+    """Return the decision for a cluster: the role changes to store, the recovery to start, and the blocked ones."""
     decision = Decision()
     if (writer := _new_primary(stored, decision.rows)) is not None:
         return replace(decision, publish=writer)
@@ -135,10 +135,10 @@ def _calls_of(table: Table[Call], members: Iterable[Member], known: DecisionInpu
 
 
 def _without_idle_back_offs(known: DecisionInput, calls: Iterable[Action | Wait]) -> Iterator[MemberRecord]:
-    """Yield the record of each member, without the retry delay of a failed recovery that is no longer needed.
+    """Yield the record of each member, with its retry backoff cleared if the failed recovery is no longer needed.
 
-    `calls` has the recoveries that are needed now. A delay is cleared only if the member responds and the primary
-    works.
+    For example, a rejoin has failed, and an operator has since attached the server by hand. `calls` has the recoveries
+    that are needed now. A backoff is cleared only if the member responds and the primary works.
     """
     needed = {(call.server, call.kind) for call in calls if isinstance(call, Action)}
     is_judged = known.cluster.is_led  # Otherwise most rows call for nothing.

@@ -1,7 +1,8 @@
-"""Chooses among the procedures that the rows of `decide` call for, and records why the others wait. Pure.
+"""Chooses which of the recoveries that a cluster needs starts now, and records why the others wait. Pure.
 
-A procedure starts if every gate is open and its dry run succeeds. The first one that can start wins. While a procedure
-is open, only fences run beside it, and an outage cancels it if it is less urgent.
+The first recovery starts whose preconditions (gates) are met and whose dry run succeeds. While a recovery runs, only
+the fencing of a server may run in parallel. A more urgent recovery, such as a failover, cancels a less urgent one, such
+as a rebuild.
 """
 
 from __future__ import annotations
@@ -31,12 +32,15 @@ _LONG_TERM_BLOCKERS: Final = (
     BlockerKind.DOWNTIME,
     BlockerKind.RECOVERIES_DISABLED,
 )
-"""Gates that stay closed for minutes, so that a dry run for their advice delays no failover."""
+"""Reasons that block a recovery for minutes, so there is time for a dry run of the workaround before advising it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Refused:
-    """Why a procedure cannot start: a closed gate or a refused dry run (`plan`). Both None: a reading is outdated."""
+    """Why a recovery cannot start: an unmet precondition (`blocked`), or a refused dry run (`plan` is set too).
+
+    If both are None, the failure report is based on an outdated probe.
+    """
 
     blocked: BlockedFinding | None = None
     plan: Plan | None = None

@@ -1,4 +1,4 @@
-"""Writes the drift of each member into the record, before any row of the decision applies. Pure."""
+"""Updates each member's data drift (why its rows may differ despite equal GTIDs) before the rules run. Pure."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def _with_reading(member: Member, drifts: Drifts) -> MemberRecord:
 
 
 def _feeding(member: Member, known: DecisionInput) -> Iterator[Member]:
-    """Yield the sources of a member whose drift may have spread to it through replication."""
+    """Yield the replication sources of a member from which wrong or missing rows may have spread to it."""
     last = member.instance if member.state is State.SILENT else member.reading  # It may still replicate.
     for source in (source for source in known.cluster.members if last is not None and source.key in last.sources):
         # MariaDB accepts a replica of a domain that it has lost altogether, and sends it nothing.

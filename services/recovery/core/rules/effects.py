@@ -1,4 +1,4 @@
-"""What a row of `rules.py` does with a member: it changes its record, calls for a procedure, or waits. Pure."""
+"""The effects of the rules in `rules.py`: change a server's record, request a recovery, or advise an operator. Pure."""
 
 from __future__ import annotations
 
@@ -144,9 +144,10 @@ def follow_findings(row: Row, _: Member, known: DecisionInput) -> Iterator[Actio
 
 
 def reopen(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
-    """Kill sessions of old recoveries, remove stray channels, and make the primary writable if no write freeze is set.
+    """Yield the recovery that puts the primary back into service after a restart or an incomplete rollback.
 
-    This is called reopening the primary.
+    That recovery kills the sessions of earlier recoveries, removes obsolete replication channels, and makes the primary
+    writable unless an operator has frozen writes.
     """
     if not primary.has_restarted:
         yield known.action(row, RecoveryKind.READ_ONLY_PRIMARY, primary.key, _REASONS[row])
@@ -163,7 +164,10 @@ def degrade(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]
 
 
 def rewind(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
-    """Let the member's agent save the unacknowledged end of the binary log and cut it; crash recovery rolls it back."""
+    """Yield the recovery that removes unacknowledged commits from a crashed former primary before mysqld starts.
+
+    The agent on its host saves them and cuts them from the binary log, so that crash recovery rolls them back.
+    """
     reason = "it is about to start with transactions that it never acknowledged"
     yield known.action(row, RecoveryKind.REWIND, member.key, reason, known.primary.key)
 
@@ -212,7 +216,7 @@ def advise_read_only(row: Row, member: Member, known: DecisionInput) -> Iterator
 
 
 def advise_adoption(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
-    """Wait for an operator, and advise `primacy adopt` of the most complete member."""
+    """Advise the operator to make the member with the most transactions the primary, with `primacy adopt`."""
     remedy = outage.of_missing_replica(known, evidence.manual_candidates(known))
     yield known.wait(row, RecoveryKind.DEAD_PRIMARY, primary.key, *remedy)
 
@@ -223,7 +227,7 @@ def advise_detachment(row: Row, primary: Member, known: DecisionInput) -> Iterat
 
 
 def advise_start(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
-    """Wait for an operator, and advise starting or forgetting the unreachable replicas."""
+    """Advise the operator to start or remove the unreachable replicas that may be ahead of a restarted primary."""
     remedy = outage.of_unreachable_replicas(primary, evidence.unreachable_replicas(known))
     yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *remedy)
 

@@ -1,10 +1,10 @@
-"""When primacy does anything to a cluster, as five tables. `docs/concepts/roles.md` is generated from them. Pure.
+"""The rules for all that primacy does to a cluster automatically, as five tables. Pure.
 
-In each table, one row applies to a member: the first that matches, unless it names a row to come `after`, and that
-one matches too.
+In each table, at most one rule (row) applies to a server: the first that matches. If that rule names another in
+`after`, and the other matches too, the other applies instead. `docs/concepts/roles.md` is generated from the tables.
 
-A row exists for a situation of an ordinary day, or because safety or a true status needs it. A rare coincidence gets
-none: the member has drift, or is a rival, and an operator decides.
+A rule exists for a common situation, or because safety or a correct status needs it. A rare coincidence gets no rule:
+the server is marked with data drift or as a side of a split brain, and an operator decides.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ Effect = TypeVar("Effect")
 
 @dataclass(frozen=True, slots=True)
 class Rule(Generic[Effect]):
-    """A row of a table: it matches a member with one of its roles and one of its states, if all conditions hold."""
+    """A rule: `effect` applies to a server that has one of `roles` and one of `states`, if all `conditions` hold."""
 
     row: Row
     sentence: str
@@ -45,7 +45,10 @@ class Rule(Generic[Effect]):
 
 
 class Table(Generic[Effect]):
-    """Rules in the order of the documentation. The first match applies, but rows in `Rule.after` take precedence."""
+    """An ordered list of rules, of which the first that matches a server applies.
+
+    The rules that a rule names in `after` are tried before it, wherever they stand in the list.
+    """
 
     def __init__(self, title: str, *rules: Rule[Effect]) -> None:
         self.title = title
@@ -329,7 +332,7 @@ NOTES: Final = Table[Note](
          " pending rollback.",
          PRIMARY, SAME, [it.has_pending_rollback, it.is_ready, it.cannot_be_reopened], do.confirm),
 )
-"""The rules that update the record from the readings. The tables that start procedures see these changes."""
+"""The rules that change only a server's stored record, such as its role; applied before any recovery is chosen."""
 # fmt: on
 
 TABLES: Final = (OF_PRIMARY, WRITERS, REPAIRS, PUBLICATIONS, NOTES)

@@ -1,1 +1,1 @@
-"""The invariants of `docs/concepts/safety.md`, one module each. Pure."""
+"""The safety checks of recoveries, such as a single writer and no avoidable loss; see `docs/concepts/safety.md`."""

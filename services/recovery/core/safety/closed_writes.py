@@ -1,6 +1,7 @@
-"""Write freeze: while an operator has closed a cluster's writes, only the request to open them enables writes. Pure.
+"""Enforces a write freeze: the primary stays read-only until an operator ends the freeze. Pure.
 
-Procedures run as usual, without the operations that enable writes. See `docs/concepts/safety.md#closed-writes`.
+Failovers and other recoveries run as usual, but omit the statements that would make a server writable. See
+`docs/concepts/safety.md#closed-writes`.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from services.recovery.core.servers.record import Closure
 
 
 def closure_by(recovery: Recovery) -> Closure | None:
-    """Return the write freeze to store when a recovery is registered; None: the recovery sets none."""
+    """Return the write freeze (owner, reason, time) that an operator requests with this recovery; otherwise None."""
     if recovery.change is None or not recovery.change.closes_writes:
         return None
     assert recovery.start_time is not None
@@ -27,7 +28,7 @@ def opens_writes(recovery: Recovery) -> bool:
 
 
 def why_closed(cluster: Cluster, recovery: Recovery) -> str:
-    """Return why a recovery must not enable writes; empty if it may."""
+    """Return a description of the write freeze that forbids a recovery to make a server writable; empty = none."""
     record = cluster.record
     if record is None or record.closure is None or opens_writes(recovery):
         return ""

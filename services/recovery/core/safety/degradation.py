@@ -1,12 +1,14 @@
-"""When the primary of a strict cluster stops waiting for replicas, and when it waits again. Pure.
+"""Decides when a primary stops waiting for semi-sync acknowledgements (degrades), and when it waits again. Pure.
 
-Invariant: unless the record of the cluster is degraded, a replica has every acknowledged write. Two orders keep it:
+Invariant under strict durability (semi-sync without a timeout): a replica has every write that a client saw committed,
+unless the cluster is recorded as degraded. That fact is committed through Raft, in this order:
 
     in sync -> degraded:  commit the fact -> end the wait                                        (operation `Degrade`)
     degraded -> in sync:  kill older sessions -> enable the wait -> read the end of the binary log
                           -> replicas receive that far -> commit the fact                 (operation `EndDegradation`)
 
-The fact changes with the journal entry of such a step. A cluster has one open recovery, so no failover runs meanwhile.
+The fact is committed with the journal entry of the step. A cluster runs one recovery at a time, so no failover can
+intervene.
 """
 
 from __future__ import annotations
@@ -25,19 +27,16 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 _PROBE_INTERVAL: Final = timedelta(seconds=1)
-"""`wait_start_time` is the time of the probe before the oldest commit began to wait: early by up to this much."""
+"""The most by which the estimated start of a commit's semi-sync wait is early: it is the previous probe's time."""
 
 
 def may_degrade(situation: Situation) -> bool:
-    """Return whether the policy lets the primary commit without a replica, and applies to this cluster."""
+    """Return whether primacy manages a cluster's semi-sync, and may turn it off when no replica acknowledges."""
     return situation.policy.may_degrade and enforced(situation) is not None
 
 
 def is_still_degraded(situation: Situation) -> bool:
-    """Return whether commits may still lack semi-sync acknowledgements, as recorded before this recovery began.
-
-    That state (degraded) lasts until a step of the recovery has ended it.
-    """
+    """Return whether the cluster is recorded as committing without semi-sync, and this recovery has not ended that."""
     has_ended = any(step.state is StepState.DONE and step.operations_of(EndDegradation) for step in situation.steps)
     return situation.cluster.is_degraded and not has_ended
 
@@ -63,7 +62,10 @@ def stall_time(kept: datetime | None, before: Instance | None, source: Instance)
 
 
 def degrade_deadline(cluster: Cluster, primary: InstanceKey) -> datetime | None:
-    """Return when a primary has waited long enough for an acknowledgement; None: it is not waiting, or has no limit."""
+    """Return when to turn semi-sync off on a primary that gets no acknowledgements, by the policy's `degrade_after`.
+
+    None if the primary does not lack acknowledgements, or the policy lets it wait forever.
+    """
     since, delay = cluster.stall_times.get(primary), cluster.policy.degrade_after
     if since is None or delay is None or not cluster.policy.may_degrade:
         return None
@@ -71,7 +73,7 @@ def degrade_deadline(cluster: Cluster, primary: InstanceKey) -> datetime | None:
 
 
 def why_degrade(situation: Situation) -> str:
-    """Return why the primary should stop waiting for replicas now; empty if it should not."""
+    """Return why the primary should stop waiting for semi-sync acknowledgements now; empty if it should not."""
     primary, cluster, waits = situation.primary, situation.cluster, situation.primary.semi_sync
     if not (may_degrade(situation) and waits.source_enabled and cluster.is_in_place(primary)):
         return ""
@@ -87,7 +89,7 @@ def why_degrade(situation: Situation) -> str:
 
 
 def replicas_in_service(situation: Situation) -> list[Instance]:
-    """Return the connected replicas that are meant to acknowledge, and are not drained."""
+    """Return the connected replicas that should send semi-sync acknowledgements, and are not out of service."""
     return [
         replica
         for replica in situation.direct_replicas
@@ -97,6 +99,6 @@ def replicas_in_service(situation: Situation) -> list[Instance]:
 
 
 def nearly_in_sync(situation: Situation) -> list[Instance]:
-    """Return the acknowledging replicas in service that have received what the primary had logged at its last probe."""
+    """Return the semi-sync replicas in service that have received the primary's binary log as of its last probe."""
     primary, replicas = situation.primary, filter(acknowledges, replicas_in_service(situation))
     return [replica for replica in replicas if has_received(replica, primary.key, primary.binlog_position)]

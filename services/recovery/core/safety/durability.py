@@ -1,6 +1,7 @@
-"""The desired semi-synchronous settings of each server, and what the registry remembers of a cluster. Pure.
+"""Computes the semi-sync settings that each server should have, and the semi-sync state that primacy stores. Pure.
 
-`desired` is the one source for promotions, reopenings, rejoins and the reconciliation. See `docs/how-to/durability.md`.
+Every recovery that sets semi-sync, such as a promotion or a rejoin, takes the settings from `desired`. See
+`docs/how-to/durability.md`.
 """
 
 from __future__ import annotations
@@ -86,7 +87,10 @@ def why_unattainable(situation: Situation) -> str:
 
 
 def failover_warnings(situation: Situation) -> tuple[str, ...]:
-    """Return what would go wrong after a single failure, once the durability of the policy is in force."""
+    """Return warnings on what one server's failure would cause under the policy's semi-sync mode.
+
+    For example, with one replica and semi-sync without a timeout, commits block when the replica fails.
+    """
     if situation.policy.durability in (None, Durability.ASYNC):
         return ()
     untested = tuple(
@@ -207,10 +211,10 @@ def _as_remembered(situation: Situation, primary: Instance, server: Instance, *,
 def before_writes(situation: Situation, primary: Instance) -> tuple[SetSemiSync, ...]:
     """Return the semi-sync operations to run before `primary` becomes writable.
 
-    If the policy requires semi-sync without a timeout, they enable it, but only if it has been in force before: the
-    first activation needs a check that commits can complete. If the cluster is recorded as committing without replicas
-    (degraded) and the policy allows that, they disable the wait instead, except on a server that is not yet the
-    recorded primary.
+    Usually there are none. If the policy requires semi-sync without a timeout, and the cluster has had it before, the
+    operation enables it; the first activation happens elsewhere, after a check that commits can complete. If the
+    cluster is allowed and recorded to commit without replicas (degraded), and `primary` is already the recorded
+    primary, the operation disables semi-sync instead.
     """
     cluster, settings = situation.cluster, desired(situation, primary, primary)
     if cluster.is_degraded and cluster.policy.may_degrade and cluster.role_of(primary.key) is Role.PRIMARY:
@@ -219,11 +223,11 @@ def before_writes(situation: Situation, primary: Instance) -> tuple[SetSemiSync,
 
 
 def imports_asynchronously(cluster: Cluster) -> bool:
-    """Return whether replica-side semi-sync must be off on a primary, because it imports from an upstream.
+    """Return whether replica-side semi-sync must be off on a primary that replicates from outside its cluster.
 
-    That setting applies to all channels of a server, so an import would acknowledge commits of its source, which
-    cannot fail over to it. It is left alone on a co-primary, as the channel from its partner may need it, and where an
-    operator has given primacy neither an upstream nor a durability.
+    The setting applies to all channels, so the primary would acknowledge the commits of an external source that can
+    never fail over to it. The setting is left alone on a co-primary, which may need it for its partner, and where an
+    operator has neither accepted an external source nor set a durability policy.
     """
     states = {upstream.state for upstream in cluster.upstreams} - {UpstreamState.REMOVED}
     is_managed = UpstreamState.ACCEPTED in states or cluster.policy.durability is not None
@@ -254,7 +258,7 @@ def awaited_servers(situation: Situation) -> list[Instance]:
 
 
 def has_other_acknowledger(situation: Situation, copied: InstanceKey) -> bool:
-    """Return whether a member other than `copied` is reachable, and could acknowledge commits without a rebuild."""
+    """Return whether a reachable member besides `copied`, the server being rebuilt, could be a semi-sync replica."""
     return any(
         should_acknowledge(situation, situation.primary, member.instance)
         for member in situation.cluster.others
@@ -280,7 +284,10 @@ def remembered_channel(state: DurabilityState) -> ReplicationChannel | None:
 
 
 def state_to_remember(situation: Situation, read_time: datetime, record_version: int) -> DurabilityState | None:
-    """Return the semi-sync state to store in the registry, which may be unchanged; None: it cannot be confirmed now.
+    """Return the cluster's semi-sync settings and semi-sync replicas, to be stored for later failovers and restarts.
+
+    The result may equal the stored state. It is None if the state cannot be confirmed now, as after a restart of the
+    primary.
 
     Args:
         situation: Without an open recovery, and with a primary that was read before its replicas.
@@ -329,10 +336,10 @@ def state_to_remember(situation: Situation, read_time: datetime, record_version:
 
 
 def is_provisional(state: DurabilityState, situation: Situation) -> bool:
-    """Return whether `state`, an observation of semi-sync without a timeout, must be taken and stored again.
+    """Return whether the semi-sync state was observed so soon after a server's start that it must be observed again.
 
-    It must if it is so close to a server's start that their order is uncertain. A failover would then assume that the
-    server has restarted since, and could not rely on the observed settings.
+    Start times are imprecise. A failover would have to assume that the server restarted after the observation, and
+    could not rely on the settings in `state`. This matters only for semi-sync without a timeout.
     """
     servers = (server for server in (situation.primary, *situation.direct_replicas) if server.reading.last_check_valid)
     return state.strict and any(may_have_started_after(server, state.read_time.ToDatetime(UTC)) for server in servers)

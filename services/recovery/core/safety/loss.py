@@ -1,8 +1,8 @@
-"""The loss of a failover: which acknowledged transactions the new primary may lack. Pure.
+"""Computes the data loss of a failover: which commits that clients saw succeed the new primary may lack. Pure.
 
-`expected_loss` is the claim at the promotion, and `actual_loss` corrects it when the old primary has returned. What
-cannot be proven is unknown, and unknown is not zero. `docs/concepts/safety.md#the-stated-loss` has the three proofs and
-their assumptions.
+`expected_loss` is the estimate at the promotion, and `actual_loss` corrects it when the old primary has returned. A
+loss that cannot be proven is reported as unknown, never as zero. `docs/concepts/safety.md#the-stated-loss` has the
+three proofs and their assumptions.
 """
 
 from __future__ import annotations
@@ -70,14 +70,21 @@ from services.shared.topology.server import Flavor
 _LONGEST: Final = timedelta(days=365)
 """A cap on the semi-sync timeout: some servers accept values that would overflow a date."""
 _MERGED_READINGS: Final = timedelta(seconds=3)
-"""Discovery merges readings that differ only in positions, so there may have been probes between two of them."""
+"""The longest gap between two probe results that still count as consecutive.
+
+It exceeds the probe interval, because discovery does not pass on every result in which only positions have changed.
+"""
 _NO_OPEN_RESTART: Final = "its option file lets it acknowledge no commit alone if it restarts unseen"
-"""MariaDB can persist neither `read_only` nor semi-sync."""
+"""An assumption in the loss report for MariaDB, which has no `SET PERSIST` for `read_only` or semi-sync."""
 _SHUTDOWN: Final = "a normal shutdown acknowledges waiting commits, and no replica is known to have received them"
 _CRASH_ASSUMED: Final = (
     "its binary log ends in a crash, so primacy assumes that it was not killed during a normal shutdown while cut off"
 )
-"""Such a shutdown acknowledges waiting commits and leaves no trace. A power loss looks alike, and is far likelier."""
+"""An assumption in the loss report for an old MySQL primary whose binary log ends in a crash.
+
+A normal shutdown reports success to commits that wait for semi-sync. If mysqld is killed during that shutdown, its log
+looks as after a power loss, which is far likelier.
+"""
 _ANONYMOUS: Final = "the gtid_mode of the old primary is not ON, so it may have transactions without a GTID"
 
 
@@ -144,11 +151,11 @@ def _size(loss: Loss) -> tuple[bool, int]:
 
 
 def _at_previous_reading(situation: Situation) -> Situation | None:
-    """Return the situation with the previous position of an unreachable MariaDB primary; None: the last one must count.
+    """Return `situation` with the GTID position that the failed MariaDB primary had at an earlier probe.
 
-    MariaDB's position includes commits that still wait for an acknowledgement, and so overstates the loss. The proof by
-    semi-sync may use the earlier reading if the later one shows that no commit has completed without a replica in
-    between.
+    MariaDB's position includes commits that still wait for a semi-sync acknowledgement, so the last position overstates
+    the loss of a failover. Return None if the earlier position must not be used, for example because a commit may have
+    completed without a replica between the two probes.
     """
     last, previous = situation.primary, situation.cluster.previous_readings.get(situation.failed)
     if previous is None or last.reading.last_check_valid or situation.fenced is not None:
@@ -166,9 +173,10 @@ def _at_previous_reading(situation: Situation) -> Situation | None:
 
 
 def previous_reading(kept: Instance | None, before: Instance, moved: Instance) -> Instance:
-    """Return the reading to keep when the position of a MariaDB source moves from `before` to `moved`.
+    """Return which earlier probe of a semi-sync MariaDB source to keep for computing the loss of a failover.
 
-    While the oldest commits still wait for an acknowledgement, the reading from before those commits (`kept`) stays.
+    `before` and `moved` are successive probe results with different GTID positions. The result is normally `before`.
+    While the same commits still wait for an acknowledgement, it remains `kept`, the probe from before those commits.
     """
     wait_start = moved.semi_sync.wait_start_time
     is_stuck = wait_start is not None and wait_start == before.semi_sync.wait_start_time
@@ -331,10 +339,10 @@ def _log_position(primary: Instance, replicas: Iterable[Instance]) -> BinlogPosi
 def _acknowledgers(
     situation: Situation, holdings: Mapping[InstanceKey, Held]
 ) -> tuple[set[InstanceKey], list[Instance]]:
-    """Return the n servers that may have acknowledged commits, and those whose acknowledgements were all read.
+    """Return the servers that may have sent semi-sync acknowledgements, and those of them whose GTIDs are known.
 
-    With wait count k, any n - k + 1 of them together have every acknowledged commit, and the rest cannot complete
-    another. For example, with three semi-sync replicas and k = 1, all three must be read; with k = 2, any two.
+    If the primary waits for k of n replicas, any n - k + 1 of them together have every acknowledged commit, and the
+    rest cannot complete another. For example, with n = 3 and k = 1, all three must be read; with k = 2, any two.
     """
     primary, policy, replicas = situation.primary, situation.policy, situation.direct_replicas
     intact = [replica for replica in replicas if _accounted(replica, holdings[replica.key], primary, situation.now)]
@@ -372,8 +380,8 @@ def _is_retired(situation: Situation, replica: Instance) -> bool:
 def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> bool:
     """Return whether every server that could have an acknowledged transaction was read, and the successor lacks none.
 
-    After a power cut, servers that do not flush each commit cannot prove that nothing was lost. Refusing the failover
-    would not recover anything either.
+    A failover may then proceed without a proof of zero loss. For example, servers that do not flush each commit can
+    give no such proof after a power cut, but refusing the failover would not bring any transaction back.
     """
     contenders = situation.cluster.addresses_of(Role.CLAIMED, Role.RIVAL)
     holders = {*situation.cluster.acknowledgers, *situation.maybe_promoted, *contenders}
@@ -387,7 +395,7 @@ def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> boo
 
 
 def is_unacknowledged(loss: Loss) -> bool:
-    """Return whether the primary is proven not to have acknowledged any of the transactions of a loss."""
+    """Return whether it is proven that no client saw any of the transactions in a failover's `loss` committed."""
     if loss.state is LossState.BOUNDED and loss.acknowledged.state is AcknowledgedState.BOUNDED:
         for kind in (MysqlGtidSet, MariadbGtidSet):
             with suppress(GtidFormatError):
@@ -480,7 +488,10 @@ def _why_not_semi_sync(failed: Instance, now: datetime) -> str:
 def actual_loss(
     recovery: Recovery, fence: FenceResult, primary: Instance | None, cluster: Cluster
 ) -> tuple[Loss, ExtraTransactions]:
-    """Return the transactions that only a fenced former primary has: as a loss, and by whether clients saw them commit.
+    """Compare a fenced former primary with the current one, and return the transactions that the failover lost.
+
+    The first result is the loss with its proof. The second splits the same transactions by whether clients may have
+    seen them committed.
 
     Args:
         recovery: Has what the failover recorded about acknowledged transactions, and an earlier classification.
@@ -549,7 +560,7 @@ def _why_set_back(cluster: Cluster, former: Instance, primary: Instance) -> str:
 
 
 def unbound_warning(primary: InstanceKey, clients: Collection[str]) -> str:
-    """Return what a switchover cannot promise while privileged clients use a MariaDB primary; empty without any."""
+    """Return a switchover's warning that these privileged clients bypass MariaDB's `read_only`; empty without any."""
     if not clients:
         return ""
     return (
@@ -561,7 +572,8 @@ def unbound_warning(primary: InstanceKey, clients: Collection[str]) -> str:
 def corrected(expected: Loss | None, actual: Loss) -> Loss:
     """Return the expected loss of a failover, corrected by the comparison with its returned old primary.
 
-    Transactions that were already known to be lost stay in the result, and so does a doubt.
+    Transactions that were already known to be lost stay in the result, and so does any reason why the loss may be
+    larger.
     """
     actual = actual.with_doubt_of(expected)
     if expected is None or (not expected.gtid_set and (actual.gtid_set or actual.state is LossState.PROVEN_NONE)):
@@ -577,14 +589,15 @@ def corrected(expected: Loss | None, actual: Loss) -> Loss:
 
 
 def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Recovery:
-    """Return a failover or a switchover with the loss that the first later comparison of its old primary has found.
+    """Return a past failover or switchover with its data loss corrected by what was later found on the old primary.
 
-    A closed record cannot be changed. A comparison that finds no acknowledged transaction corrects nothing: the server
-    may have lost some in its crash. If it is known to have lost some, an unknown loss stays unknown.
+    The stored record of a finished recovery is immutable, so the correction comes from the first later recovery, such
+    as a rejoin, that found extra transactions on that server. If no client saw them committed, the loss stays as it
+    was: the server may have lost others in its crash.
 
-    Once that server has been a replica, a fence still counts, which shows that clients have kept writing there. So does
-    a rebuild of MariaDB within a day: its `read_only` does not stop every client that still has the old address. What
-    other rebuilds find are errant transactions, as on any replica.
+    Once the old primary has been a replica again, its extra transactions are ordinary errant ones, and no loss. The
+    exceptions suggest that clients kept writing to the old address: the server had to be fenced again, or it is
+    MariaDB, whose `read_only` exempts privileged accounts, and was rebuilt within a day.
 
     Args:
         recoveries: Those of its cluster, oldest first, including the failover.
@@ -615,7 +628,7 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
 
 @dataclass(frozen=True, slots=True)
 class FormerPrimaryHistory:
-    """What a former primary can have done since it was last seen as the primary.
+    """Evidence on whether a former primary has restarted or completed commits between its failover and its fencing.
 
     Attributes:
         start_time: When the process that was fenced had started; None = not read.

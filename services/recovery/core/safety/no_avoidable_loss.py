@@ -1,8 +1,8 @@
 """No avoidable loss: no operation abandons or deletes a transaction that a reachable server still has. Pure.
 
-A transaction counts whether it is executed or only received. The only exception is a loss that the record states and
-that policy has allowed. It never covers what a replica has executed and can hand over, whatever the state of its
-applier. See `docs/concepts/safety.md#no-avoidable-loss`.
+This covers executed transactions, and those that are only in a relay log. The one exception is a loss that the policy
+allows and the recovery reports. Even then, the new primary must first fetch what another replica has executed and can
+send, whether or not that replica's SQL thread runs. See `docs/concepts/safety.md#no-avoidable-loss`.
 """
 
 from __future__ import annotations
@@ -53,11 +53,13 @@ from services.shared.topology.process import start_time
 from services.shared.topology.server import Flavor
 
 _OLDEST_READING: Final = timedelta(seconds=30)
-"""Discovery's reading of a healthy replica can be this old in the largest fleets."""
+"""The maximum age of the last probe of a healthy replica, in the largest fleets."""
 
 
 def why_abandons(situation: Situation, target: Instance, allowed: Loss | None = None) -> str:
-    """Return which transactions would be abandoned if a server accepted writes now; empty = none.
+    """Return a message naming transactions that another server has and `target`, about to become writable, lacks.
+
+    The result is empty if making `target` writable abandons nothing.
 
     Args:
         allowed: The loss that policy has allowed for this promotion.
@@ -94,7 +96,7 @@ def kept_by_replaced(situation: Situation, replica: Instance) -> dict[InstanceKe
 
 
 def lost_in_setback(record: MemberRecord | None, primary: Instance, holder: Instance) -> GtidSet | None:
-    """Return the transactions that a primary has newly lost, and that a member disconnected from it still has.
+    """Return the transactions that a primary lost in a restart, and that its disconnected replica `holder` has.
 
     The primary may have used these GTIDs again, so that no comparison of positions shows them.
     """
@@ -107,8 +109,8 @@ def lost_in_setback(record: MemberRecord | None, primary: Instance, holder: Inst
 def is_fed(replica: Instance, primary: Instance) -> bool:
     """Return whether a replica is really connected to a primary, which may have restarted and lost transactions.
 
-    After a power cut, an IO thread reports its connection to the ended process until `replica_net_timeout`. Each
-    process writes a new file, so the position of such a thread is in another one.
+    After a power cut, an IO thread reports its connection to the ended process until `replica_net_timeout`. Each start
+    of mysqld begins a new binary log file, so such a thread is recognized by its position in an older file.
     """
     written, read = primary.binlog_position, received_position(replica, primary.key)
     is_stale = primary.setback is not None and written is not None and read is not None and read.file != written.file
@@ -116,7 +118,7 @@ def is_fed(replica: Instance, primary: Instance) -> bool:
 
 
 def complete_original(situation: Situation, replica: Instance) -> InstanceKey | None:
-    """Return a server that has all transactions of a replica with drift, and so may have more of their rows.
+    """Return a server that has all GTIDs of `replica`, and may have rows that `replica` lacks; None = there is none.
 
     For example, a filtered replica has the GTIDs of its former primary, but not all rows. The server returned is a
     replaced primary, or the current one if it has lost recorded transactions. No comparison of GTIDs shows the missing
@@ -167,11 +169,13 @@ def _has_tried_to_catch_up(situation: Situation, candidate: Instance) -> bool:
 
 
 def abandoned(situation: Situation, target: Instance, *, with_imports: bool = False) -> dict[InstanceKey, GtidSet]:
-    """Return the primary's transactions that a server has not executed, by the reachable member that has them.
+    """Return, for each reachable server, the primary's transactions that it has and `target` has not executed.
 
-    Errant transactions do not count: they never were on the primary, and stay where they are. Nor do the waiting
-    commits of a stalled primary: it cannot send what it has not synced, and has acknowledged none of them.
-    The primary keeps importing while it is read-only, so imported transactions do not count in a comparison with it.
+    Promoting `target` now would abandon them. Errant transactions are left out: they never were on the primary. So are
+    the waiting commits of a primary with a stalled disk, which no client saw succeed.
+
+    A read-only primary keeps replicating from sources outside the cluster, so a comparison with the primary ignores
+    those transactions, unless `with_imports` is set.
     """
     servers, primary = situation.servers, situation.primary
     if situation.failed_uuid not in ("", primary.server_uuid):  # It has returned without its data.
@@ -204,10 +208,11 @@ def _lacking_of_record(situation: Situation, server: Instance) -> GtidSet | None
 
 
 def shows_waiting_commits(situation: Situation) -> bool:
-    """Return whether the transactions that only an unfenced MariaDB primary showed were all still unacknowledged.
+    """Return whether GTIDs seen on a failed MariaDB primary, but on no replica, were never acknowledged to clients.
 
-    MariaDB's position includes commits that wait for a replica. The replicas had everything when strict durability was
-    confirmed, and unless a server has restarted, they have everything that was acknowledged since.
+    MariaDB's GTID position includes commits that still wait for semi-sync. If semi-sync without a timeout was confirmed
+    and no server has restarted or changed its role since, the replicas have every acknowledged commit, so any others
+    were still waiting. False if the primary was fenced and read afterwards.
     """
     primary = situation.primary
     if primary.flavor is not Flavor.MARIADB or situation.fenced is not None or not is_confirmed_strict(situation):

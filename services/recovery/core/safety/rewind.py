@@ -23,7 +23,7 @@ from services.shared.topology.server import Flavor
 
 _GTIDS_IN_INNODB: Final = (8, 0, 17)
 _MAX_SET: Final = 200
-"""Maximum characters of the GTID set to cut. The last transactions of a server are consecutive, so the set is short."""
+"""The longest GTID set, in characters, that may be cut from a binary log. A valid one is consecutive, and so short."""
 
 
 def why_no_rewind(member: Member, policy: Policy, now: datetime) -> str:
@@ -57,7 +57,10 @@ def why_no_rewind(member: Member, policy: Policy, now: datetime) -> str:
 
 
 def _was_fenced(server: Instance) -> bool:
-    """Return whether a server has a fence that may have completed waiting commits; MySQL's `offline_mode` does not."""
+    """Return whether a server shows signs of fencing that may have completed commits which waited for semi-sync.
+
+    The signs are `read_only`, or a partial fence on MariaDB. MySQL's `offline_mode` completes no commits.
+    """
     return bool(server.read_only) or (server.flavor is Flavor.MARIADB and server.is_partly_fenced)
 
 
@@ -114,7 +117,7 @@ def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
 
 
 def why_may_have(member: Member, primary: InstanceKey, gtid_set: str) -> str:
-    """Return why a member may have some transactions that the primary lacks; empty if it has none of them."""
+    """Return why a member may have received part of `gtid_set`, which the primary lacks; empty if it has none."""
     last = member.instance
     has_followed = last is not None and member.role is Role.REPLICA and primary in last.sources
     if last is None or not (member.reading is not None or has_followed):
@@ -139,6 +142,6 @@ def _received(server: Instance) -> str:
 
 
 def _newest(server: Instance) -> dict[tuple[int, int], int]:
-    """Return the last sequence number that a MariaDB server has of each domain and writer."""
+    """Return the highest GTID sequence number that a MariaDB server has, by domain ID and server ID."""
     state = server.mariadb_gtid_state
     return newest_by_server(f"{_received(server)},{state.binlog_state if state else ''}")

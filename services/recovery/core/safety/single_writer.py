@@ -21,7 +21,10 @@ from services.shared.topology.role import REPLACED, Role
 
 
 class Waiver(enum.Enum):
-    """The exceptions to the single-writer rule; the record of a recovery states each one that it used."""
+    """The reasons for which a server may be made writable although another one is not confirmed read-only.
+
+    A recovery records each of these exceptions that it has used.
+    """
 
     FAILED_PRIMARY = "policy allows a promotion without a fence of the failed primary"
     STALLED_PRIMARY = "its waiting commits have lost their clients, and policy does not require a complete fence"
@@ -37,7 +40,7 @@ class Waiver(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Writer:
-    """A server that may accept writes; without a waiver, it forbids writes on any other member of its cluster."""
+    """A server that may accept writes. No other member may be made writable, unless `waiver` names an exception."""
 
     instance: InstanceKey
     evidence: str
@@ -61,7 +64,7 @@ def possible_writers(situation: Situation, besides: InstanceKey | None) -> list[
 
 
 def why_second_writer(writers: Iterable[Writer], *, automatic: bool = False) -> str:
-    """Return why these servers forbid writes on another one; empty if they do not.
+    """Return the error message if one of these possibly writable servers forbids a promotion; empty if none does.
 
     Args:
         automatic: The remedy is left out, because a blocker has its own advice.
@@ -166,7 +169,8 @@ def _is_busy_replica(server: Instance, situation: Situation) -> bool:
 def _is_unrelated(server: Instance, situation: Situation) -> bool:
     """Return whether a server, as last read, is a new installation at the address of a replica, outside the topology.
 
-    It cannot stand in for the primary, as a restored backup could. Only MySQL's GTIDs prove that.
+    Such a server shares no GTID with the primary, so unlike a restored backup it cannot be a second primary of this
+    cluster. This can be proven only on MySQL with GTIDs.
     """
     member = situation.cluster.member_at(server.key)
     if member is None or member.role not in (Role.REPLICA, Role.LEFT) or member.instance is not None:
