@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from benchmarks.report import progress
+from benchmarks.report import EXIT_TARGET_MISSED, progress
 from lab.cache import cache_directory
 from lab.nodes.forked import REPOSITORY
 
@@ -70,7 +70,7 @@ def measured(name: str, environment: Mapping[str, str], before: str = "") -> Ite
         progress(f"{name}: {code}")
         command = (checkout / ".venv/bin/python", "-m", f"benchmarks.{name}")
         run = subprocess.run(command, cwd=checkout, env=variables, stdout=subprocess.PIPE, text=True, check=False)
-        if run.returncode:
+        if run.returncode not in (0, EXIT_TARGET_MISSED):
             failure = f"benchmarks.{name} failed in {checkout}"
             if checkout == REPOSITORY:
                 raise SystemExit(failure)

@@ -6,6 +6,10 @@ import json
 import math
 import sys
 from collections.abc import Sequence
+from typing import Final
+
+EXIT_TARGET_MISSED: Final = 3
+"""The exit code of a benchmark whose figures are complete, and show a failure of primacy. They are still published."""
 
 
 def percentile(values: Sequence[float], share: float) -> float:

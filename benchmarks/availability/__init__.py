@@ -10,5 +10,5 @@ each on a host of its own, and an application writes through HAProxy. `expectati
 | `JOBS` | the number of clusters that run side by side |
 | `NODES` | 1 instead of 3 saves processor time on a busy machine |
 
-Each cell is printed as it ends. A failed one is a result like any other, and names a directory with its logs.
+Each cell is printed as it ends. A failed one names a directory with its logs, and fails the command at its end.
 """

@@ -7,6 +7,7 @@ import sys
 
 from benchmarks.availability.cells import selected_cells
 from benchmarks.availability.runner import run
+from benchmarks.report import EXIT_TARGET_MISSED
 
 if __name__ == "__main__":
     seed = int(os.environ.get("SEED") or 1)
@@ -14,4 +15,5 @@ if __name__ == "__main__":
         cells = selected_cells(seed, (os.environ.get("CELLS") or "*").split(","))
     except ValueError as error:
         sys.exit(str(error))
-    run(cells, seed, int(os.environ.get("JOBS") or 2))
+    if run(cells, seed, int(os.environ.get("JOBS") or 2)):
+        sys.exit(EXIT_TARGET_MISSED)

@@ -21,8 +21,8 @@ BENCH: Final = "availability"
 _ROW: Final = "{:<62} {:>9} {:>6} {:>4} {:>6} {:>6}  {}"
 
 
-def run(cells: Sequence[Cell], seed: int, job_count: int) -> None:
-    """Run cells on so many clusters at a time."""
+def run(cells: Sequence[Cell], seed: int, job_count: int) -> int:
+    """Run cells on `job_count` clusters at a time; return how many have failed."""
     require_privileges()
     by_setup = defaultdict[Setup, list[Cell]](list)
     for cell in cells:
@@ -32,6 +32,7 @@ def run(cells: Sequence[Cell], seed: int, job_count: int) -> None:
         longest_first = sorted(by_setup.values(), key=len, reverse=True)
         failed_count = sum(pool.map(partial(_work, seed=seed), longest_first, chunksize=1))
     progress(f"{failed_count} of {len(cells)} cells have failed")
+    return failed_count
 
 
 def _work(cells: Sequence[Cell], seed: int) -> int:
