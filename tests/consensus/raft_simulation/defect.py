@@ -43,3 +43,6 @@ class Defect(Enum):
     QUARANTINED_ACKNOWLEDGES = "quarantined_acknowledges"
     QUARANTINED_VOTES = "quarantined_votes"
     COMPACTION_ABOVE_TRANSFER = "compaction_above_transfer"
+    NO_BACKOFF = "no_backoff"
+    BACKOFF_NOT_DURABLE = "backoff_not_durable"
+    BACKOFF_ENDS_PROMISE = "backoff_ends_promise"

@@ -9,6 +9,7 @@ from services.consensus.core.raft.core import RaftCore
 from services.consensus.core.raft.election import Elections
 from services.consensus.core.raft.follower import Follower
 from services.consensus.core.raft.leader import Leader
+from services.consensus.core.raft.member import Member
 from services.consensus.core.raft.messages import AppendAck, Message, VoteResponse
 from services.consensus.core.raft.model import NO_MEMBER, BootState, CoreSettings
 from services.consensus.core.state.machine import Machine, Mark
@@ -20,6 +21,7 @@ from tests.consensus.raft_simulation.defective_parts import (
     FOLLOWING,
     LEADING,
     LEASES,
+    MEMBERS,
     AbaAccepted,
 )
 
@@ -79,6 +81,9 @@ class DefectiveCore(RaftCore):
             member.promise_until,
             member.election_deadline,
         )
+
+    def _new_member(self, settings: CoreSettings, boot: BootState, seed: int, now: int) -> Member:
+        return MEMBERS.get(self._defect, Member)(settings, boot, seed, now)
 
     def _new_elections(self) -> Elections:
         return ELECTIONS.get(self._defect, Elections)(self._member)

@@ -26,6 +26,24 @@ from services.consensus.core.state.lease_table import LeaseTable
 from services.consensus.core.state.rows import Change
 from tests.consensus.raft_simulation.defect import Defect
 
+# Timers.
+
+
+class _NeverBacksOff(Member):
+    def note_timeout(self) -> None:
+        pass
+
+
+class _BacksOffInMemory(Member):
+    def note_timeout(self) -> None:
+        self.settings = self.backoff.timed_out(self.now)
+
+
+class _RelaxesWithoutPromise(Member):
+    def relax_timers(self) -> None:
+        self.settings = self.backoff.decay(self.now)
+
+
 # Elections.
 
 
@@ -244,6 +262,11 @@ class _AnyToken(LeaseTable):
         return True
 
 
+MEMBERS: dict[Defect, type[Member]] = {
+    Defect.NO_BACKOFF: _NeverBacksOff,
+    Defect.BACKOFF_NOT_DURABLE: _BacksOffInMemory,
+    Defect.BACKOFF_ENDS_PROMISE: _RelaxesWithoutPromise,
+}
 ELECTIONS: dict[Defect, Callable[[Member], Elections]] = {
     Defect.PROMISE_IGNORED: _Promiscuous,
     Defect.VOTE_WITHOUT_LOG_CHECK: _Blind,

@@ -18,6 +18,7 @@ from pathlib import Path
 
 from services.consensus.core.raft.core import RaftCore
 from services.consensus.core.raft.model import BootState, CoreSettings
+from tests.consensus.raft_simulation import backoff_checks
 from tests.consensus.raft_simulation.core_checks import refuses_notice_from_before_a_truncation
 from tests.consensus.raft_simulation.defect import Defect
 from tests.consensus.raft_simulation.defective_core import DefectiveCore, waits_for_disk
@@ -83,6 +84,9 @@ MUTANTS: tuple[Mutant, ...] = (
     Mutant(Defect.QUARANTINED_ACKNOWLEDGES, "A4", "quarantine_counts_for_nothing"),
     Mutant(Defect.QUARANTINED_VOTES, "A4"),
     Mutant(Defect.COMPACTION_ABOVE_TRANSFER, "N1"),
+    Mutant(Defect.NO_BACKOFF, "E14", check=backoff_checks.keeps_lease_despite_slow_messages),
+    Mutant(Defect.BACKOFF_NOT_DURABLE, "E14", check=backoff_checks.longer_lease_waits_for_the_disk),
+    Mutant(Defect.BACKOFF_ENDS_PROMISE, "E14", check=backoff_checks.longer_promise_outlasts_the_backoff),
 )
 
 

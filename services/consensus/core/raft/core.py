@@ -89,7 +89,7 @@ class RaftCore:
         Raises:
             InvariantViolated: The log has a gap, or was applied beyond its end (S3, S7).
         """
-        self._member = Member(settings, boot, seed, now)
+        self._member = self._new_member(settings, boot, seed, now)
         self._elections = self._new_elections()
         self._follower = self._new_follower()
         self._leader: Leader | None = None
@@ -236,6 +236,9 @@ class RaftCore:
         """Return the log after its mark, for tests and checks."""
         log = self._member.log
         return log.between(log.mark.index + 1, log.last_index)
+
+    def _new_member(self, settings: CoreSettings, boot: BootState, seed: int, now: int) -> Member:
+        return Member(settings, boot, seed, now)
 
     def _new_elections(self) -> Elections:
         return Elections(self._member)
