@@ -20,7 +20,7 @@ from primacy.discovery.v1 import discovery_pb2_grpc
 from primacy.topology.v1 import topology_pb2
 
 from services.gateway.directory import DirectoryFollower, PublishedPrimary, plain
-from services.gateway.evidence import commits_strictly, evidence_about, possible_successors
+from services.gateway.evidence import evidence_about, is_safe_to_keep, possible_successors
 from services.shared.replication.data_age import DownPrimary, down_primary
 from services.shared.replication.readiness import Readiness, readiness_of
 from services.shared.runtime.clock import monotonic_s
@@ -46,8 +46,8 @@ _CATCH_UP_S: Final = 2.0
 _TOLERATED_SHARE: Final = 0.7
 """Share of the failure timeout for which a primary is kept without evidence. Load balancers get the rest."""
 _GRACE: Final = timedelta(seconds=30)
-"""How long a replica may miss its probes if this node is late, or if the primary could not commit after an automatic
-failover. It is limited because an operator beyond a partition may force one."""
+"""How long a replica may miss its probes if this node is late, or if an automatic failover could lose no write.
+It is limited because an operator beyond a partition may force one."""
 
 
 class Standing(enum.StrEnum):
@@ -90,7 +90,7 @@ class ClusterFollower:
         self._late_since: float | None = None
         """When the first of consecutive slow reads ended; None = the last read was on time."""
         self._election_due_at = float("-inf")
-        self._commits_strictly = False
+        self._is_safe_to_keep = False
         self._probes: dict[str, asyncio.Task[None]] = {}
         self._current_at: dict[str, float] = {}
         """For each member, the monotonic time up to which it is known to have all transactions."""
@@ -178,7 +178,7 @@ class ClusterFollower:
         primary = servers.get(self._primary.endpoint)
         self.down = None if primary is None else down_primary(primary, servers.values())
         policy = self._directory.policy_of(self._primary)
-        self._commits_strictly = primary is not None and commits_strictly(primary, servers.values(), policy)
+        self._is_safe_to_keep = primary is not None and is_safe_to_keep(primary, servers.values(), policy)
         if self.down is not None:
             self._down_at = now
         for endpoint, member in self.members.items():
@@ -199,7 +199,7 @@ class ClusterFollower:
         lost_before = datetime.min.replace(tzinfo=UTC)
         if contact_at is not None:
             lost_before = snapshot_time - timedelta(seconds=monotonic_s() - contact_at) - tolerated
-        grace = _GRACE if self._commits_strictly or self._is_late() or self._awaits_election() else timedelta()
+        grace = _GRACE if self._is_safe_to_keep or self._is_late() or self._awaits_election() else timedelta()
         evidence = evidence_about(self._primary, snapshot, max_age=tolerated, grace=grace, lost_before=lost_before)
         if evidence.followed_time is not None:
             self._followed_at = requested_at - (snapshot_time - evidence.followed_time).total_seconds()

@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from primacy.topology.v1 import topology_pb2
 
 from services.gateway.directory import PublishedPrimary, plain
-from services.shared.registry.durability import why_not_in_force
+from services.shared.registry.durability import never_falls_back, why_not_in_force
 from services.shared.registry.policy import Policy
 from services.shared.topology.convert import role_from_proto
 from services.shared.topology.instance import Instance
@@ -95,12 +95,20 @@ def evidence_about(
     return Evidence(followed_time=min([max(connected_times), *map(_seen_time, watched)]))
 
 
-def commits_strictly(primary: Instance, members: Collection[Instance], policy: Policy) -> bool:
-    """Return whether replicas acknowledge each commit of a primary, so that it could not commit after a failover."""
+def is_safe_to_keep(primary: Instance, members: Collection[Instance], policy: Policy) -> bool:
+    """Return whether the route of a primary is useful, and loses no write to an automatic failover beyond a partition.
+
+    A primary that waits for acknowledgements cannot commit once it is replaced, and a degraded one is not replaced
+    without a fence. Blocked commits are worth their connections only if the next leader may release them.
+    """
     if policy.durability is None or not policy.is_strict:
         return False
-    is_blocked = primary.commit_wait is not None and primary.commit_wait.cause is WaitCause.SEMI_SYNC
-    return not is_blocked and not why_not_in_force(policy.durability, primary, members)
+    semi_sync, wait = primary.semi_sync, primary.commit_wait
+    if semi_sync.source_enabled is False:
+        return policy.may_degrade
+    if semi_sync.lacks_replicas or (wait is not None and wait.cause is WaitCause.SEMI_SYNC):
+        return policy.may_degrade and never_falls_back(semi_sync)
+    return not why_not_in_force(policy.durability, primary, members)
 
 
 def _seen_time(member: topology_pb2.Instance) -> datetime:

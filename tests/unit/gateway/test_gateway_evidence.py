@@ -11,7 +11,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from primacy.topology.v1 import topology_pb2 as pb
 
 from services.gateway.directory import PublishedPrimary
-from services.gateway.evidence import Evidence, commits_strictly, evidence_about
+from services.gateway.evidence import Evidence, evidence_about, is_safe_to_keep
 from services.shared.registry.durability import AFTER_SYNC, NO_FALLBACK
 from services.shared.registry.policy import Durability, Policy
 from services.shared.topology.server import CommitWait, SemiSync, WaitCause
@@ -20,6 +20,14 @@ from tests.support.recovery.topologies import primary, replica
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 SECOND = timedelta(seconds=1)
 PRIMARY = PublishedPrimary("c1", "shop", "p:3306", 2)
+WAITS = SemiSync(
+    clients=1,
+    source_enabled=True,
+    source_status=True,
+    waits_without_replicas=True,
+    timeout=NO_FALLBACK,
+    wait_point=AFTER_SYNC,
+)
 
 
 def server(host: str, source: str = "p", silent_s: int = 0, io: str = "ON", **facts: Any) -> pb.Instance:
@@ -112,17 +120,24 @@ def test_grace_period_covers_only_missed_probes(others: list[pb.Instance], is_do
     assert (bool(evidence.doubt), evidence.followed_time) == (is_doubted, None)
 
 
-def test_only_a_primary_whose_commits_are_strictly_acknowledged_gets_the_grace_period() -> None:
-    waits = SemiSync(
-        clients=1, source_enabled=True, waits_without_replicas=True, timeout=NO_FALLBACK, wait_point=AFTER_SYNC
-    )
+@pytest.mark.parametrize(
+    ("semi_sync", "is_blocked", "if_strict", "if_degradable"),
+    [
+        pytest.param(WAITS, False, True, True, id="acknowledged"),
+        pytest.param(replace(WAITS, source_enabled=False), False, False, True, id="switched-off"),
+        pytest.param(replace(WAITS, clients=0), False, False, True, id="replica-disconnected"),
+        pytest.param(WAITS, True, False, True, id="replica-silent"),
+        pytest.param(replace(WAITS, timeout=10 * SECOND), True, False, False, id="will-time-out"),
+        pytest.param(SemiSync(), False, False, False, id="unknown"),
+    ],
+)
+def test_which_primary_gets_the_grace_period(
+    semi_sync: SemiSync, is_blocked: bool, if_strict: bool, if_degradable: bool
+) -> None:
+    wait = CommitWait(cause=WaitCause.SEMI_SYNC, begin_time=NOW) if is_blocked else None
+    source = primary(semi_sync=semi_sync, commit_wait=wait)
     replicas = [replica("a", semi_sync=SemiSync(replica_enabled=True, replica_status=True))]
-    strict = Policy(durability=Durability.STRICT)
-    assert commits_strictly(primary(semi_sync=waits), replicas, strict)
-    assert not commits_strictly(primary(semi_sync=waits), replicas, Policy(durability=Durability.SEMI_SYNC))
-    for unprotected in (
-        primary(semi_sync=replace(waits, source_enabled=False)),
-        primary(semi_sync=replace(waits, clients=0)),
-        primary(semi_sync=waits, commit_wait=CommitWait(cause=WaitCause.SEMI_SYNC, begin_time=NOW)),
-    ):
-        assert not commits_strictly(unprotected, replicas, strict)
+    degradable = Policy(durability=Durability.STRICT, degrade_after=5 * SECOND)
+    assert is_safe_to_keep(source, replicas, degradable) == if_degradable
+    assert is_safe_to_keep(source, replicas, replace(degradable, degrade_after=None)) == if_strict
+    assert not is_safe_to_keep(source, replicas, replace(degradable, durability=Durability.SEMI_SYNC))
