@@ -1,1 +1,1 @@
-"""Starts and runs what the core decides, while this node holds the lease."""
+"""Runs the recoveries that the rules in `core` choose or that operators request, while this node is the Raft leader."""

@@ -1,8 +1,9 @@
-"""Carries out the copy step of a MariaDB server through the agents of its host and of the donor's host.
+"""Rebuilds a MariaDB server from a backup of another server (the donor), through primacy's agents on both hosts.
 
     check both hosts -> stream and prepare a backup -> give it its position -> swap -> wait for the restart
 
-The server keeps its data until the swap. Agents abandon a copy that is no longer polled, so a new leader starts anew.
+The server keeps its data until the swap. Agents abandon a copy that is no longer polled, so a new leader starts the
+copy again.
 """
 
 from __future__ import annotations
@@ -36,7 +37,10 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.process import has_restarted
 
 _PRIMARY_STALL, _REPLICA_STALL = timedelta(seconds=5), timedelta(seconds=30)
-"""How long a donor waits for its recipient. In the last stage of a backup, its commits wait too."""
+"""How long a backup waits for a stalled recipient, if it is taken from a primary or from a replica.
+
+The limits are short because the last stage of a backup blocks commits on the donor.
+"""
 _MAX_SILENCE_S: Final = 15.0
 """Longest wait for a disconnected agent. An agent whose stream was interrupted reconnects within this time."""
 _PAUSE_S: Final = 0.1
@@ -75,7 +79,10 @@ class AgentCopy:
         self._may_have_swapped = False
 
     async def run(self) -> StepResult:
-        """Copy the server, or raise `LeaseLost`. However it ends, both agents are told to stop."""
+        """Replace the server's data with the donor's backup, and return the step's result.
+
+        Raise `LeaseLost` if this node loses its leader lease. In every case, end the copy on the agents of both hosts.
+        """
         try:
             outcome = await self._stage()
             return self._command.done(outcome, await self._swap())
@@ -106,7 +113,7 @@ class AgentCopy:
         return f"it is a copy of {donor.key}: {size_text(copy.received_bytes)} in {monotonic_s() - began_s:.1f} s"
 
     async def _transfer(self) -> CopyStatus:
-        """Return the status of the recipient once it has received and prepared a backup."""
+        """Stream the donor's backup to the server being rebuilt; return the copy's status once it is prepared there."""
         server, donor = self._server, self._donor
         receiving, sending = await _both(*(self._order(side, check=CopyOrder.Check()) for side in (server, donor)))
         if reason := why_agents_cannot_copy(server, donor, self._node.agents.copy_host):

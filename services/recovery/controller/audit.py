@@ -1,7 +1,7 @@
-"""The audit of steps that an executor had to interrupt.
+"""Keeps an audit trail of recovery steps that were interrupted, for example by the loss of the leader lease.
 
-Such a step ends without a quorum. So it is logged at once, and added to the replicated record as soon as consensus is
-reachable again.
+The node may have no Raft quorum at that moment. So it logs the step locally at once, and adds it to the replicated
+record of the recovery as soon as the consensus service is reachable again.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 
 
 Audit = Callable[[InterruptedStep], None]
-"""Records an interrupted step; never raises."""
+"""A callback that writes an interrupted recovery step to the audit log; it never raises."""
 
 
 def log_stop(stop: InterruptedStep) -> None:
@@ -30,7 +30,7 @@ def log_stop(stop: InterruptedStep) -> None:
 
 
 MAX_KEPT: Final = 256
-"""Maximum number of interrupted steps that wait for consensus; older ones remain only in the local audit log."""
+"""The most interrupted recovery steps queued for the Raft log; older ones remain only in the local audit log."""
 _RETRY_S: Final = 0.5
 
 

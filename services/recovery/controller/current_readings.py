@@ -1,7 +1,7 @@
-"""Reads the sources of replicas again before a recovery uses them.
+"""Checks again which source each replica has, just before a recovery relies on the topology.
 
-Discovery reads a replica every 5 s. A server that was re-pointed since then could be left behind, or frozen although
-the failure does not affect it.
+Discovery probes a replica only every 5 s. Without this check, a failover could miss a replica that was just re-pointed
+to the failed server, or stop one that was just moved away from it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 
 _BUDGET_S: Final = 0.1
-"""Longest wait for the members of a cluster; those that respond later are read when the replicas are frozen."""
+"""How long a starting recovery waits for fresh reads of the servers; slower replicas are read in its first step."""
 
 
 def members_around(snapshot: TopologySnapshot, failed: InstanceKey, cluster_id: str) -> tuple[Instance, ...]:
@@ -33,7 +33,7 @@ def members_around(snapshot: TopologySnapshot, failed: InstanceKey, cluster_id: 
 
 
 async def with_configuration(situation: Situation, executor: Executor) -> Situation:
-    """Return the situation with new readings and settings of the primary, then of its other live servers."""
+    """Read the status and settings of the primary, then of the other live servers; return `situation` with them."""
     primary = await executor.read(situation.primary, settings=True)
     others = (member for member in situation.servers if member.key != primary.key and not member.reading.has_failed)
     readings = await asyncio.gather(*(executor.read(member, settings=True) for member in others))
@@ -41,7 +41,7 @@ async def with_configuration(situation: Situation, executor: Executor) -> Situat
 
 
 class CurrentReadings:
-    """The topology as discovery sees it, updated with newer readings of the recovery."""
+    """The topology as discovery reports it, overlaid with the newer server states that one recovery has read itself."""
 
     def __init__(self, snapshot: Callable[[], TopologySnapshot], executor: Executor) -> None:
         self._snapshot = snapshot

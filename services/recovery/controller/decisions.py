@@ -1,4 +1,4 @@
-"""Decides what each cluster needs from the state of this node, and tracks since when each blocker has applied."""
+"""Runs the recovery rules on each cluster with this node's data, and tracks since when each action is blocked."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from services.shared.topology.snapshot import TopologySnapshot
 log = logging.getLogger(__name__)
 
 _PLAN_LIFETIME: Final = timedelta(seconds=5)
-"""Longest time that the dry run for a finding is cached: positions and ages change without an event."""
+"""How long the dry run of a recovery is cached. It must expire, because replication positions change silently."""
 _REPAIR_PLAN_LIFETIME: Final = timedelta(seconds=1)
 """Longest time that the dry run of a repair, such as a rejoin, is cached: the server may still be catching up."""
 
@@ -96,9 +96,10 @@ class Decisions:
         return list(dict.fromkeys((*sorted(findings, key=lambda key: urgency(findings[key][0])), *changed, *stalled)))
 
     def basis_of(self, cluster_id: str) -> object:
-        """Return a cache key for the decision on what a cluster needs; None if analysis has a finding for it.
+        """Return a value that changes whenever the input of the recovery rules for a cluster does, apart from time.
 
-        While the key stays equal, only elapsed time can change the decision.
+        The control loop uses it to skip unchanged clusters. None means that the cluster has a reported problem, and
+        must always be evaluated.
         """
         if cluster_id in self._findings_by_cluster():
             return None

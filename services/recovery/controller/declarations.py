@@ -1,4 +1,7 @@
-"""Carries out what operators declare about clusters; the rules are in `core/decision/declarations.py`."""
+"""Handles operators' commands that change a cluster's stored record, such as pause, adopt, split and forget.
+
+The checks are in `core/decision/declarations.py`.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +50,7 @@ T = TypeVar("T")
 
 _RELEASE_PAUSE: Final = timedelta(minutes=1)
 _PATIENCE: Final = timedelta(seconds=5)
-"""How long a request is repeated while the controller changes the same cluster; fences and rejoins are quicker."""
+"""How long an operator's request is retried while automatic work, such as a rejoin, changes the same cluster."""
 _ATTACHMENT: Final = timedelta(seconds=15)
 
 
@@ -78,7 +81,7 @@ class ReleaseTerms(NamedTuple):
 
 
 class Released(NamedTuple):
-    """A report on primacy's settings on servers that it stops managing, and whether any of them stay in force."""
+    """Messages on the settings that primacy made on servers that it stops managing, and whether any stay in force."""
 
     effects: Sequence[str]
     settings_remain: bool
@@ -89,10 +92,11 @@ class Released(NamedTuple):
 
 
 class Declarations:
-    """Handles the requests of `ClusterService`. With `dry_run`, a method changes nothing.
+    """Handles operators' requests that change a cluster's record, such as pause, adopt, split and forget.
 
-    Each raises `NotLeader` or `NoLeader` without the lease, `DependencyUnavailable` without the journal,
-    `ClusterUnknown`, `InstanceUnknown` or `DeclarationRefused`; those that change roles also `RecoveryOpen`.
+    With `dry_run`, a method changes nothing. Each raises `NotLeader` or `NoLeader` without the leader lease,
+    `DependencyUnavailable` if the Raft log cannot be written, `ClusterUnknown`, `InstanceUnknown` or
+    `DeclarationRefused`. Those that change roles raise `RecoveryOpen` while a recovery runs in the cluster.
     """
 
     def __init__(self, app: RecoveryApp, store: ClusterStore, monitoring: Monitoring) -> None:
@@ -499,7 +503,7 @@ class Declarations:
         return primary is not None and any(channel_of(primary, upstream) for upstream in removed)
 
     async def forget(self, endpoint: InstanceKey, terms: ReleaseTerms, *, dry_run: bool) -> Outcome:
-        """End the membership of a server, if it has one, and stop monitoring it."""
+        """Remove a server from its cluster's stored member list, if it is listed, and stop monitoring it."""
         self.require_release(terms)
         key, monitored = self._state.snapshot.known_as(endpoint), self._state.snapshot.at(endpoint)
         cluster_id = self._cluster_of_member(key) or (monitored.cluster_id if monitored is not None else "")
@@ -653,7 +657,7 @@ class Declarations:
         return token
 
     def _cluster_id(self, cluster: str) -> str:
-        """Return the ID of a cluster; one whose servers are all gone is known only by its record."""
+        """Return the ID of a cluster given by ID, alias or a member's address, even if no server of it is monitored."""
         with suppress(ClusterUnknown):
             return self._state.cluster_of(cluster)
         named = (key for key, record in self._state.primaries.items() if cluster in (key, record.alias))

@@ -35,17 +35,20 @@ from services.shared.topology.server import Flavor
 log = logging.getLogger(__name__)
 
 MAX_WATCHED: Final = 8
-"""Maximum number of watched servers, the most recently replaced first; discovery finds the others."""
+"""The most unreachable former primaries watched for their return, newest first; regular probes find the others."""
 MAX_IDLE_AT_REPLICAS: Final = 256
-"""Maximum number of sessions opened in advance on replicas; replicas of unreachable primaries come first."""
+"""The most replicas on which an SQL session is kept open to speed up a failover; those of failed primaries first."""
 _AGAIN_S: Final = 0.2
-"""Pause between two attempts at a server that refuses connections: it may return within seconds."""
+"""Seconds between connection attempts to an unreachable former primary, which may return writable at any moment."""
 _REST_S: Final = 1.0
-"""Pause after an answer: discovery needs a moment to see that the server is back."""
+"""Seconds before a former primary that has responded is watched again, so that discovery can notice its return."""
 _CLUSTERS_PER_ROUND: Final = 100
-"""Number of clusters per `_ROUND` of pause between checks of the idle sessions: each check takes a system call."""
+"""The check of the SQL sessions kept open for failovers waits one `_ROUND` for every this many clusters.
+
+Checking a session takes a system call, so a large fleet is checked less often.
+"""
 _ROUND: Final = timedelta(seconds=1)
-"""Interval at which the set of idle sessions is updated."""
+"""The basic interval at which the SQL sessions that are kept open for a fast failover are checked and updated."""
 
 
 class DeposedWatcher:
@@ -55,7 +58,7 @@ class DeposedWatcher:
     """
 
     def __init__(self, node: RecoveryNode, on_writable: Callable[[Instance], None]) -> None:
-        """Create the component; `on_writable` gets the reading of a server that has answered as a writable one."""
+        """Create the watcher; it calls `on_writable` with the state of a former primary that has returned writable."""
         self._node = node
         self._state = node.state
         self._may_change = node.policies.allows_changes

@@ -1,6 +1,6 @@
-"""Calls the detection hooks, once per detection, while this node is the leader.
+"""Calls the operator's failure detection hooks, once for each detected failure, while this node is the Raft leader.
 
-Recoveries do not wait for them unless they may veto: then the recovery of a finding starts only after its hooks
+A recovery does not wait for these hooks, unless they are configured to veto it: then it starts only after they have
 succeeded.
 """
 
@@ -22,7 +22,7 @@ from services.shared.runtime.clock import utc_now
 log = logging.getLogger(__name__)
 
 PERIOD: Final = timedelta(hours=1)
-"""Time during which the hooks of one detection are not called again."""
+"""How long the operator's detection hooks are not called again for the same failure."""
 
 
 class DetectionHooks:

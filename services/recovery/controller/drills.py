@@ -1,4 +1,4 @@
-"""Requests the switchovers that operators have scheduled; the rules are in `core/procedures/planned_work/drills.py`."""
+"""Runs the test switchovers (drills) that operators have scheduled; see `core/procedures/planned_work/drills.py`."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Enforces the durability policy of each cluster: finds mismatched settings, and stores the state in force.
+"""Enforces each cluster's semi-sync policy: finds settings that differ from it, and stores the confirmed state.
 
-Discovery's readings only trigger a check. The check reads the servers itself, and starts a reconciliation, which blocks
-other work on the cluster, only if a setting must change.
+A change in discovery's probe results only triggers a check, which reads the servers itself. A correction
+(reconciliation) blocks other recoveries in the cluster, so one starts only if a setting must change.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ log = logging.getLogger(__name__)
 _TICK_S: Final = 0.25
 _AT_ONCE: Final = 4
 _COMPARED_PER_TICK: Final = 50
-"""A new leader must not compare thousands of clusters in one iteration of the loop that also renews its lease."""
+"""The most clusters examined for semi-sync changes at once; more would delay the renewal of the leader lease."""
 _ROUTINE_S: Final = 60.0
-"""Interval between checks of an enforced durability: discovery does not read persisted variables."""
+"""Seconds between routine checks of semi-sync settings, needed because probes do not read persisted variables."""
 _CATCH_UP_S: Final = 2.0
-"""Longest interval between checks while a replica of a degraded cluster catches up, which raises no event."""
+"""The most seconds between checks of whether a replica has caught up, so that suspended semi-sync can resume."""
 _MAX_PAUSE_S: Final = 600.0
 
 
@@ -74,7 +74,7 @@ class DurabilityKeeper:
         report_difference: Callable[[str], bool],
         remember: Callable[[DurabilityState], Awaitable[None]],
     ) -> None:
-        """Create the component.
+        """Create the component that checks the semi-sync settings of all clusters.
 
         Args:
             report_difference: Reports the ID of a cluster with mismatched settings to the control loop; returns whether

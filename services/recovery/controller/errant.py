@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 _INTERVAL_S: Final = 0.5
 _FIRST_RETRY_S, _LAST_RETRY_S = 5.0, 3600.0
 _REST_FACTOR: Final = 4
-"""The pause after a round, in multiples of its duration: a read may have to parse a whole file of a binary log."""
+"""The pause after reading errant transactions, as a multiple of the time it took: it may parse a whole binary log."""
 _CONTENTS: Final = {False: ErrantContent.NO_DATA, True: ErrantContent.DATA, None: ErrantContent.UNREADABLE}
 
 
@@ -38,7 +38,7 @@ class ErrantTransactions:
         self._node = app.node
         self._state = app.node.state
         self._retries: dict[tuple[str, str], tuple[float, float]] = {}
-        """For each key of `errant_contents`, the monotonic time of the next attempt, and the pause after that one."""
+        """By server UUID and errant GTID set: when to retry reading or injecting it, and the next backoff delay."""
 
     async def run(self) -> NoReturn:
         while True:

@@ -1,4 +1,4 @@
-"""Since when a cluster has been healthy, by the conditions of analysis. Pure."""
+"""Computes since when a cluster has been healthy, from the health checks that the analysis service reports. Pure."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""The control loop: carries out the decision about each cluster, and takes over the recoveries of former leaders.
+"""The control loop: evaluates each cluster, starts the recoveries it needs, and resumes those of former leaders.
 
-All automatic work starts in `_carry_out`. `consider` is called whenever something has changed. Clusters with a new
-finding are decided at once, the most urgent first; all others at intervals that depend on the size of the fleet (see
-`SurveyPace`). New clusters are published in batches, which do not wait for these intervals. Each recovery runs in its
-own task, at most one per cluster. A *survey* is one pass over all clusters that may need an action.
+`consider` wakes the loop after any change, and all automatic work starts in `_carry_out`. A cluster with a newly
+detected problem is evaluated at once, the most urgent first. The others are evaluated in a *survey*: a periodic pass
+over all clusters that may need an action, paced by `SurveyPace`. The primaries of new clusters are recorded (published)
+in batches, without waiting for a survey. Each recovery runs in its own task, at most one per cluster.
 """
 
 from __future__ import annotations
@@ -56,27 +56,29 @@ log = logging.getLogger(__name__)
 _TICK_S: Final = 1.0
 _SHORT_TICK_S: Final = 0.1
 _RETRYING: Final = timedelta(seconds=3)
-"""How long after the failure of a primary its cluster is re-evaluated between surveys.
+"""For how long after a primary's failure the control loop retries the failover decision at short intervals.
 
-If no failover has started by then, a closed gate is the likely reason.
+If no failover has started by then, something such as a downtime probably blocks it, and the periodic check suffices.
 """
 _RETRY_PAUSE_S: Final = 0.005
-"""Pause between re-evaluations of clusters with a newly failed primary, multiplied by their number."""
+"""Seconds between two attempts to start the failovers of newly failed primaries, per such primary."""
 _READ_AGAIN_S: Final = 2.0
 """Pause between full readings of the other members while the failover of a primary is refused."""
 _SKIPPING_S: Final = 0.5
 """How long a Raft follower skips its decisions after a failover has begun, to leave the CPU to the failover."""
 _MAX_PUBLISHING: Final = 16
-"""Number of primaries that are published at the same time: consensus refuses calls beyond 32 on a connection, and each
-would be repeated only after a pause."""
+"""The most concurrent writes of cluster records, such as of a new primary, to the consensus service.
+
+That service refuses more than 32 calls on a connection, and a refused call is retried only after a pause.
+"""
 _BATCH_SIZE: Final = 12
-"""How many new clusters are published at the same time. After a start, thousands are due at once."""
+"""How many newly discovered clusters get their primary recorded concurrently; after a start there may be thousands."""
 _BATCH_PAUSE_S: Final = 1.0
-"""Least interval between batches of new clusters during a failover: publishing one causes work in each service."""
+"""While a failover runs, the seconds between two batches of new clusters being recorded, which costs CPU time."""
 MAX_REPEATED: Final = 8
-"""How many unchanged clusters without a finding each survey re-evaluates, because decisions also depend on time."""
+"""How many unchanged clusters each periodic check evaluates anyway, because time alone can change a decision."""
 _SURVEY_PAUSE_S: Final = 0.02
-"""During a failover, the pause between two slices of a survey that has only clusters without findings left."""
+"""Seconds for which the periodic check of all clusters pauses between time slices, to leave the CPU to a failover."""
 
 
 class RecoveryApp:
@@ -110,18 +112,18 @@ class RecoveryApp:
         self._unpublished = UnpublishedNotes()
         self._publishing = asyncio.Semaphore(_MAX_PUBLISHING)
         self._new_clusters: dict[str, None] = {}
-        """Clusters that wait for their first publication, longest first. A recovery may start in them."""
+        """The IDs of newly discovered clusters whose primary is not recorded yet, oldest first."""
         self._batch: set[str] = set()
-        """Clusters whose first publication is running."""
+        """The IDs of newly discovered clusters whose primary is being recorded right now."""
         self._batch_s = -math.inf
         self._recording: set[str] = set()
         """Clusters whose running task only updates the cluster record, and is not a recovery."""
         self._handled_findings: dict[InstanceKey, Finding] = {}
         self._retry_s = 0.0
         self._urgent: dict[str, None] = {}
-        """Clusters that are decided before the next survey."""
+        """The IDs of clusters to evaluate at once, without waiting for the periodic check of all clusters."""
         self._surveyed: dict[str, tuple[object, list[Wait]]] = {}
-        """The cache key (`basis_of`) and the blockers of the last decision per unsettled cluster, oldest first."""
+        """By cluster that may need an action: the input version and the blocked actions of its last evaluation."""
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._noted: dict[str, object] = {}
         self._refused: set[InstanceKey] = set()
@@ -146,7 +148,7 @@ class RecoveryApp:
         raise AssertionError("the loop ends by being cancelled only")
 
     def consider(self) -> None:
-        """Schedule a check of everything, because something that this node knows has changed."""
+        """Wake the control loop and the clients that watch recoveries, because this node's state has changed."""
         self.archive.note_change()
         self._consider_soon()
 
@@ -176,7 +178,7 @@ class RecoveryApp:
         return everything
 
     async def _do_urgent_work(self, *, with_retries: bool) -> None:
-        """Resume unfinished recoveries, act on new findings, and record the primaries of new clusters.
+        """Resume unfinished recoveries, act on newly detected problems, and record the primaries of new clusters.
 
         With `with_retries`, also re-evaluate clusters whose primary has just failed and that have no recovery yet.
         """
@@ -250,8 +252,8 @@ class RecoveryApp:
     def _step(self, cluster_id: str) -> list[Wait]:
         """Decide what a cluster needs, start that work if this node may act, and return the blockers.
 
-        A cluster with a finding is postponed while the limit on concurrent recoveries is reached, or while its failover
-        is being written to the journal: planning for it would delay the failovers in progress.
+        A cluster with a detected problem is postponed while the limit on concurrent recoveries is reached, or while its
+        failover is being written to the journal: planning for it would delay the failovers in progress.
         """
         if not self._state.is_ready_for(cluster_id):
             return []
@@ -290,7 +292,7 @@ class RecoveryApp:
             self._timers[cluster_id] = asyncio.get_running_loop().call_later(delay_s, self.decide_soon, cluster_id)
 
     def _carry_out(self, cluster_id: str, decision: Decision) -> bool:
-        """Start what a decision calls for; return whether work was started."""
+        """Start the work that the rules have chosen for a cluster, such as a recovery; return whether any started."""
         for server in decision.fences:
             self._recoveries.note_return(self.decisions.reading_of(server))
         for server in decision.cancels_repairs:
@@ -339,7 +341,7 @@ class RecoveryApp:
         return self._policies.policy(cluster_id).block_period
 
     def _may_begin(self, cluster_id: str) -> bool:
-        """Return whether the limit on concurrent recoveries admits a cluster: it is busy already, or a slot is free."""
+        """Return whether the limit on concurrent recoveries allows work on a cluster; True if it already has some."""
         running = self._recoveries.clusters
         if cluster_id in running:
             return True
@@ -388,7 +390,7 @@ class RecoveryApp:
     async def _yield_to_failovers(self, next_cluster_id: str) -> None:
         """Interrupt the check of all clusters to let other tasks run, then do urgent work such as new failovers.
 
-        The pause is longer during a failover, unless the cluster to check next has a finding itself.
+        The pause is longer during a failover, unless the cluster to check next has a detected problem itself.
         """
         may_pause = not self.decisions.has_findings(next_cluster_id) and self._state.is_failing_over(utc_now())
         await self._pace.yield_to_loop(_SURVEY_PAUSE_S if may_pause else 0.0)

@@ -1,4 +1,4 @@
-"""Creates the records of new recoveries: for a decision or a request. Nothing is started."""
+"""Builds the `Recovery` value for a new automatic or requested recovery. Nothing is stored or started here."""
 
 from __future__ import annotations
 
@@ -54,7 +54,10 @@ def recovery_of_finding(
 def requested_recovery(
     node: RecoveryNode, cluster: Cluster, primary: Instance, kind: RecoveryKind, options: RecoveryOptions, **origin: str
 ) -> Recovery:
-    """Return a new switchover or forced failover; `origin` is its `recovery_id` and `started_by`."""
+    """Return a recovery, not yet started, for an operator's switchover or forced failover.
+
+    `origin` has the fields `recovery_id` and `started_by`.
+    """
     finding = node.state.findings.get(primary.key)
     return _new(
         node,
@@ -143,7 +146,10 @@ def recovery_of_action(node: RecoveryNode, action: Action, gates: tuple[GateStat
 def requested_attachment(
     node: RecoveryNode, kind: RecoveryKind, primary: ClusterRecord, server: Instance, **origin: str
 ) -> Recovery:
-    """Return a new rejoin or rebuild; `origin` is its `recovery_id` and `started_by`."""
+    """Return a recovery, not yet started, that rejoins or rebuilds `server` as a replica at an operator's request.
+
+    `primary` is the record of the cluster. `origin` has the fields `recovery_id` and `started_by`.
+    """
     loss, errant = _as_recorded(primary, server.server_uuid)
     return _new(
         node,
@@ -187,9 +193,10 @@ def _new(
 
 
 def _as_recorded(record: ClusterRecord | None, server_uuid: str) -> tuple[Loss, ExtraTransactions | None]:
-    """Return the loss and the errant transactions of a former primary, from the cluster record.
+    """Return what is stored about a former primary: the commits it may have acknowledged, and its errant ones.
 
-    The loss has the state `UNKNOWN`, and carries the transactions that the server may have acknowledged to clients.
+    The first result is a `Loss` of state `UNKNOWN` that only carries the acknowledged transactions; a later comparison
+    with the new primary determines the real loss. The second is None if no errant transactions are stored.
     """
     member = record.member(server_uuid) if record is not None else None
     if member is None:
@@ -198,10 +205,10 @@ def _as_recorded(record: ClusterRecord | None, server_uuid: str) -> tuple[Loss, 
 
 
 def phases_until_start(finding: Finding, failed: Instance | None, now: datetime) -> tuple[PhaseTiming, ...]:
-    """Return the durations of the phases before a recovery starts, as far as the finding's evidence shows them.
+    """Return how long it took to confirm a failure and to decide on its recovery, for the recovery's timing report.
 
-    `confirm` lasts from the last probe of the failed instance to the newest evidence, `decide` from there to now. The
-    time before the last probe (`suspect`) is not in the evidence.
+    `confirm` lasts from the last probe of the failed server to the newest evidence in `finding`, and `decide` from then
+    until `now`. The result is empty if the time of the evidence is not known.
     """
     evidence = finding.evidence_time
     if evidence is None:

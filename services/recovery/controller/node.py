@@ -47,7 +47,7 @@ class PlanningTurns:
         self._planning: object = None
 
     async def next(self, recovery: object) -> None:
-        """Wait for an iteration in which no other recovery has planned."""
+        """Wait for an iteration of the event loop in which no other recovery has computed its next steps."""
         while not self._free.is_set() and self._planning is not recovery:
             await self._free.wait()
         self._free.clear()
@@ -87,12 +87,12 @@ class RecoveryNode:
 
     @property
     def token(self) -> int | None:
-        """The fencing token while this node may act."""
+        """The fencing token (the increasing number of the leader lease); None while this node may not change servers."""
         guard = self.lease.guard() if self.may_act else None
         return None if guard is None else guard.token
 
     def situation(self, failed: InstanceKey, *, automatic: bool = False) -> Situation:
-        """Return the input of a plan for a server, from what this node knows."""
+        """Return the input for planning a recovery of the server `failed`: its cluster's record, policy and probes."""
         snapshot, now = self.policies.topology(), utc_now()
         cluster = self.policies.cluster(Situation(Cluster(snapshot=snapshot), failed, now).cluster_id, snapshot)
         has_agent, copy_hosts = self.agents.watches(failed), self.agents.copy_host

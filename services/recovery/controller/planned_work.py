@@ -58,7 +58,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 _AGENT_CHECK_S: Final = 10
-"""An agent needs up to this long to find and check a server that was just restarted for `add`."""
+"""Seconds to wait for a host's agent to check a just restarted server that an operator is adding to a cluster."""
 _AGAIN_S: Final = 0.5
 _WAIT_FOR_WRITES: Final = timedelta(minutes=5)
 _SWITCHOVERS_AT_ONCE: Final = 4
@@ -69,7 +69,10 @@ NextMove = Callable[[JobContext], Move | None]
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """One server, or those of a host or a site; `cluster` limits them to one cluster."""
+    """The servers that a maintenance request names: one server, or all on a host or in a site.
+
+    If `cluster` is set, only the servers of that cluster are meant.
+    """
 
     instance: InstanceKey | None = None
     host: str = ""
@@ -86,7 +89,7 @@ class Scope:
 
 @dataclass(slots=True)
 class Progress:
-    """What a request has done so far, and what it waits for. The request is complete if `waits_for` is empty."""
+    """What a maintenance request, such as a drain, has done and still waits for; complete if `waits_for` is empty."""
 
     effects: list[str] = field(default_factory=list)
     waits_for: str = ""
@@ -95,7 +98,11 @@ class Progress:
 
 @dataclass(slots=True)
 class _Job:
-    """The work of one request in one cluster; `probed` are the servers that discovery was already asked to read."""
+    """The state of one maintenance request, such as a drain, in one cluster.
+
+    `next_move` returns the next action. `marks` has the first successful read of each server, and `probed` the servers
+    that discovery was already asked to probe.
+    """
 
     cluster_id: str
     next_move: NextMove
@@ -105,10 +112,11 @@ class _Job:
 
 
 class PlannedWorkRequests:
-    """Handles the requests of `PlannedWorkService`. With `dry_run`, a method changes nothing.
+    """Handles maintenance requests, such as draining, adding or retiring a server, and rolling restarts.
 
-    Each raises `NotLeader` or `NoLeader` without the lease, `DependencyUnavailable` without the journal,
-    `ClusterUnknown`, `InstanceUnknown`, `ObserveOnly` or `WorkRefused`.
+    With `dry_run`, a method changes nothing. Each raises `NotLeader` or `NoLeader` without the leader lease,
+    `DependencyUnavailable` if the Raft log cannot be written, `ClusterUnknown`, `InstanceUnknown`, `ObserveOnly` or
+    `WorkRefused`.
     """
 
     def __init__(
@@ -170,9 +178,12 @@ class PlannedWorkRequests:
     async def roll(
         self, cluster: str, terms: roll.RollTerms, wait: timedelta, *, dry_run: bool = False
     ) -> tuple[Progress, Roll | None]:
-        """Advance a rolling restart; return its progress and its recorded state.
+        """Run the next steps of a rolling restart, which takes a cluster's servers out of service one at a time.
 
-        If `waits_for` is empty, the server whose turn it is is ready for maintenance.
+        The client repeats this call, which blocks for about `wait` at most. The first result lists what was done. Once
+        its field `waits_for` is empty, the next server, if any is left, is out of service, and the client can restart
+        it. The second result is the stored state, with the remaining servers; None if this client has no rolling
+        restart.
         """
         job = _Job(self._record(cluster).cluster_id, partial(roll.roll, terms=terms))
         self._node.policies.require(job.cluster_id)
@@ -239,7 +250,10 @@ class PlannedWorkRequests:
         return await self._advance([job], wait, progress)
 
     async def _require_copy(self, place: JobContext, endpoint: InstanceKey, site: str, version: str) -> None:
-        """Raise `WorkRefused` if a blank server could not be rebuilt, before it gets accounts and settings."""
+        """Raise `WorkRefused` if the cluster's data could not be copied to an empty server that is being added.
+
+        This check runs before primacy creates accounts or changes settings on that server.
+        """
         for _ in range(_AGENT_CHECK_S):
             if (host := self._node.agents.copy_host(endpoint)) is None or not host.obstacle:
                 break
@@ -353,7 +367,7 @@ class PlannedWorkRequests:
         return ""
 
     async def update(self, cluster: str, change: Callable[[PlannedWork], PlannedWork]) -> PlannedWork:
-        """Update the planned work in a cluster record without reading servers; return the previous value."""
+        """Apply `change` to a cluster's stored maintenance state, such as its drained servers; return the old state."""
         while True:
             record = self._record(cluster)
             try:
@@ -366,7 +380,10 @@ class PlannedWorkRequests:
     # The moves.
 
     async def _advance(self, jobs: Sequence[_Job], wait: timedelta, progress: Progress | None = None) -> Progress:
-        """Run all jobs until they finish or `wait` expires. Return early after any effect, so clients can show it."""
+        """Run a maintenance request in each cluster until all are done or `wait` expires; return the progress.
+
+        Return earlier as soon as anything was changed, so that the client can show it.
+        """
         progress, deadline = progress or Progress(), utc_now() + wait
         with _keeping_effects(progress):
             while True:
@@ -382,7 +399,7 @@ class PlannedWorkRequests:
         return progress
 
     async def _run(self, job: _Job, progress: Progress) -> str:
-        """Run the actions of a job that are possible now; return what the job waits for, or empty if it is done."""
+        """Run the maintenance actions that are possible in a cluster now; return what they wait for; empty = done."""
         effect_count = len(progress.effects)
         while not (running := self._running(job.cluster_id)):
             place = await self._workplace(job)
@@ -490,7 +507,10 @@ class PlannedWorkRequests:
     # The input.
 
     async def _workplace(self, job: _Job) -> JobContext:
-        """Read the servers of a job's cluster. The primary is read first, so that replicas do not seem to lag."""
+        """Read the servers of a cluster, and return the input for choosing the next action of a maintenance request.
+
+        The primary is read first, so that replicas do not seem to lag.
+        """
         node, record = self._node, self._record(job.cluster_id)
         known = node.situation(self._state.snapshot.known_as(record.endpoint))
         known = replace(known, cluster=node.policies.cluster(record.cluster_id, known.snapshot))
@@ -532,7 +552,7 @@ class PlannedWorkRequests:
         return record
 
     def _servers(self, scope: Scope) -> Mapping[str, list[InstanceKey]]:
-        """Return the servers of a scope, by the ID of their cluster; there is at least one."""
+        """Return the servers that a request names by address, host or site, by cluster ID; raise if there are none."""
         self._node.require_lease()
         snapshot, only = self._state.snapshot, self._state.cluster_of(scope.cluster)
         if scope.instance is not None:
@@ -553,10 +573,10 @@ class PlannedWorkRequests:
 
 @contextmanager
 def _keeping_effects(progress: Progress) -> Iterator[None]:
-    """Report the completed effects of a request even if it fails, because no later request reports them.
+    """Make sure that a maintenance request reports the changes that it has made, even if it then fails.
 
-    If there are effects, a transient error such as `NotLeader` becomes `progress.waits_for`, and a refusal lists them
-    in its message.
+    No later request would report them. So if `progress` has changes, a transient error such as `NotLeader` is not
+    raised, but stored as what the request waits for. A refusal is raised with the changes added to its message.
     """
     try:
         yield
@@ -571,9 +591,9 @@ def _keeping_effects(progress: Progress) -> Iterator[None]:
 
 
 def _with_replicas_of(work: PlannedWork, drained: Sequence[DrainedServer]) -> PlannedWork:
-    """Return `work` with each drained server's list of former replicas replaced by the list in `drained`.
+    """Return the maintenance state `work`, updated with the replicas that were moved off each drained server.
 
-    All other fields are kept, because other requests may have changed them meanwhile.
+    Only those lists of replicas are taken from `drained`, because other requests may have changed the other fields.
     """
     left = {entry.endpoint: entry.replicas for entry in drained}
     return work.with_drained(

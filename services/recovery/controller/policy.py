@@ -1,7 +1,7 @@
-"""Decides what recovery may change: the policies in the registry, limited by the mode of this node.
+"""Decides which servers primacy may change, from the operators' stored policies and the mode of this node.
 
-Policy is checked three times: by the gates before a recovery, when a new primary is chosen, and before each step
-that changes a server. The modes `observe` and `advise` allow no such step, even if the recovery was requested.
+Policy is checked three times: before a recovery starts, when a new primary is chosen, and before each step that changes
+a server. The modes `observe` and `advise` allow no such step, even if the recovery was requested.
 
 Operators set policies and acknowledge recoveries through `OperatorActions`, for all nodes at once.
 """
@@ -44,7 +44,7 @@ _FINISHING: Final = frozenset({StepKind.REPOINT, StepKind.RESTORE})
 
 @dataclass(frozen=True, slots=True)
 class _CachedTopology:
-    """A topology with its registry data, and how long it is valid."""
+    """A cached topology with operators' settings, such as downtimes, applied to it; with its inputs and expiry."""
 
     snapshot: TopologySnapshot
     registry: Registry
@@ -53,7 +53,7 @@ class _CachedTopology:
 
 
 class Policies:
-    """Returns the effective policies from what this node knows."""
+    """Computes the effective policy of a server, a cluster or the fleet, and checks which changes it allows."""
 
     def __init__(self, node_state: NodeState, defaults: Policy = DEFAULT_POLICY) -> None:
         """Use `defaults` for fields that no policy sets. No policy can allow more than the mode of `defaults`."""
@@ -78,7 +78,7 @@ class Policies:
         return circuit_breaker_of(self._node_state.registry.settings, len(self._node_state.primaries))
 
     def topology(self) -> TopologySnapshot:
-        """Return the topology as discovery sees it, with the registry data of its instances."""
+        """Return the discovered topology, with operators' settings such as downtimes applied to its servers."""
         now, snapshot, registry, cached = (
             utc_now(),
             self._node_state.snapshot,
@@ -112,7 +112,7 @@ class Policies:
         )
 
     def require(self, cluster_id: str = "", instance: InstanceKey | None = None) -> None:
-        """Raise an error unless servers in this scope may be changed."""
+        """Raise `ObserveOnly` unless the policy lets primacy change this server or cluster; by default, the fleet."""
         policy = self.policy(cluster_id, instance)
         if policy.mode is not Mode.ACT:
             advice = allowing_changes(policy.scope_of("mode"), self._node_state.registry)
@@ -135,7 +135,7 @@ class Policies:
         return ""
 
     def forbids(self, step: Step, instance: Instance | None, cluster_id: str, *, automatic: bool) -> str:
-        """Return why a step may not run now; empty if it may.
+        """Return why the policy forbids a recovery step now; empty if the step may run.
 
         Args:
             instance: The server that the step changes; None = none.
@@ -177,7 +177,7 @@ class Policies:
 
 @dataclass(frozen=True, slots=True)
 class EffectiveState:
-    """The effective settings of a scope.
+    """The policy, global recovery switch and circuit breaker that apply to a server, a cluster or the fleet.
 
     Attributes:
         switch: The setting that disables all automatic recoveries; None = they are enabled.
@@ -199,10 +199,10 @@ class OperatorActions:
         self._consensus = consensus
 
     async def acknowledge(self, owner: str, reason: str, which: RecoverySelection) -> int:
-        """Acknowledge recoveries; return how many were not acknowledged before.
+        """Mark recoveries as reviewed by an operator, which ends their cooldown; return how many were newly marked.
 
         Args:
-            which: A cluster may be named by its exact alias.
+            which: The recoveries to mark. A cluster may be named by its exact alias.
         """
         resolved = replace(which, cluster_id=self._node_state.cluster_of(which.cluster_id))
         return await self._consensus.acknowledge(owner, reason, resolved)

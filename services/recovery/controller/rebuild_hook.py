@@ -1,4 +1,7 @@
-"""Runs the check that a `rebuild` hook declares: before each rebuild, and long before one is needed."""
+"""Tests the operator's `rebuild` hook, a script that restores a server's data, by running its check command.
+
+The check runs before each rebuild, and periodically, so that a broken hook is noticed before it is needed.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,7 @@ def _checks(node: RecoveryNode) -> list[Hook]:
 
 
 class RebuildHookChecks:
-    """Periodically runs the check of the `rebuild` hook for each live server that would not be cloned.
+    """Periodically tests the operator's `rebuild` hook for each live server that would not be rebuilt by `CLONE`.
 
     Attributes:
         failures: The result for each cluster, by its ID; empty = the check has passed.

@@ -61,11 +61,11 @@ NO_BLOCK: Final = timedelta()
 
 
 HOUSEKEEPING_S: Final = 3.0
-"""Longest wait of a request for short automatic work, such as a fence, or for the close of an ended recovery."""
+"""Seconds for which an operator's request waits for short work in its cluster, such as fencing a server, to end."""
 _SHORT_REST_S: Final = 0.2
-"""Pause on a cluster after its recovery was refused or lost its lease."""
+"""Seconds without new automatic work in a cluster after its recovery met a transient error or lost the leader lease."""
 _LONG_REST_S: Final = 5.0
-"""Pause after a permanent refusal, such as a downtime, or after an internal error."""
+"""Seconds without new automatic work in a cluster after an internal error, or a refusal such as for a downtime."""
 
 _PREEMPTION_S: Final = 5.0
 
@@ -94,7 +94,7 @@ class Recoveries:
         """Clusters with housekeeping in progress: short automatic work that keeps the primary, such as a fence."""
         self._registering: dict[str, RecoveryKind] = {}
         self._requested: dict[str, asyncio.Event] = {}
-        """An event for each requested recovery, by ID; set when its registration has succeeded or failed."""
+        """By ID of a requested recovery, an event that is set once storing its start has succeeded or failed."""
         self._running: dict[str, RecoveryRunner] = {}
         self._breaks: Counter[str] = Counter()
         self._forbidden: dict[tuple[str, InstanceKey], tuple[Registry, datetime, RecoveryForbidden]] = {}
@@ -124,7 +124,7 @@ class Recoveries:
     def start(
         self, cluster_id: str, work: Work, reply: asyncio.Future[Any] | None = None, *, even_if_resting: bool = False
     ) -> bool:
-        """Start work on a cluster unless some is running there; return whether it was started.
+        """Start a task, such as a recovery, for a cluster unless one is running there; return whether it started.
 
         Args:
             reply: Receives the error if the work fails before its first result.
@@ -266,7 +266,7 @@ class Recoveries:
 
         If policy demands strict durability, enable semi-synchronous replication on the server first. Then wait up to 3
         s for the post-failover hooks. After an interruption, the leader resumes the recovery like any failover after
-        its promotion. `primary` is the new cluster record, and `notes` are member entries to store with it.
+        its promotion. `primary` is the new cluster record, and `notes` are the server records to store with it.
 
         Raises:
             RecoveryOpen, RecordChanged: Nothing was done.
@@ -328,12 +328,12 @@ class Recoveries:
         registered: asyncio.Future[Recovery] | None = None,
         notes: Sequence[MemberRecord] = (),
     ) -> None:
-        """Record the start of a new recovery in the journal (register it), and run the recovery to its end.
+        """Store a new recovery in the Raft-replicated journal (register it), and run the recovery to its end.
 
         Args:
-            block_period: The failover cooldown: the minimum age of the last promotion in the cluster.
+            block_period: The failover cooldown: refuse the recovery if the cluster's last failover is more recent.
             registered: Receives the recovery as soon as it is registered.
-            notes: Member entries to update in the cluster record, together with the registration.
+            notes: Changed server records, such as new roles, to store in the same Raft log entry.
 
         Raises:
             LeaseLost: The recovery was interrupted.
@@ -371,7 +371,7 @@ class Recoveries:
         await self._finish(runner, actions)
 
     async def resume(self, record: JournalRecord) -> None:
-        """Resume an open recovery; after repeated internal errors it is closed in its current state."""
+        """Continue an unfinished recovery, as after a change of leader; give it up after repeated internal errors."""
         _join(record.recovery)
         self._housekeeping.discard(record.recovery.cluster_id)
         guard = self._node.lease.guard()
@@ -505,17 +505,20 @@ def _takes_writes_since(instance: Instance, begin: datetime | None) -> bool:
 
 
 _SLICE_S: Final = 0.005
-"""Time after which other tasks may run. The lease is valid for 0.3 s at a time, and each renewal is a message."""
+"""Seconds after which the check of all clusters yields the event loop, which must renew a 0.3 s leader lease."""
 _FREE_S: Final = 0.005
-"""A survey of all clusters that takes at most this long needs no pause; this covers up to a thousand instances."""
+"""A check of all clusters that takes at most this many seconds, as with up to 1,000 servers, may repeat at once."""
 _REST: Final = 9
-"""A survey longer than `_FREE_S` is followed by a pause of this many times its duration: a 10% duty cycle."""
+"""After a slow check of all clusters, the control loop rests this many times as long: a 10% duty cycle."""
 _MAX_REST_S: Final = 3.0
-"""Longest pause between surveys. The first survey after a start takes seconds, and a fence may be due next."""
+"""The most seconds between two checks of all clusters, so that one slow check cannot delay fencing for long."""
 
 _AT_ONCE: Final = 4
-"""Maximum number of recoveries that make progress at the same time. With eight on two cores, none had ended when four
-at a time were all done."""
+"""The most recoveries that make progress at the same time.
+
+More only slow each other down. On two cores, eight recoveries run four at a time were all done before any of eight
+concurrent ones.
+"""
 _IDLE_S: Final = 3.0
 
 

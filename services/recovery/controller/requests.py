@@ -1,13 +1,14 @@
-"""Requests of operators: plans, requested recoveries, and topology changes.
+"""Handles operators' requests for dry runs, recoveries such as a switchover, and topology changes.
 
-A request bypasses the gates that protect from automatic mistakes (downtime, cooldown, a failed attempt), never
-those that prevent two writable servers (lease, policy, an open recovery).
+A request bypasses the checks that guard against mistakes of automation (downtime, cooldown, retry backoff), but never
+those that prevent two writable servers (leader lease, policy, one recovery at a time).
 
-A request is for one epoch of its cluster: the one that the caller names, else the one at its arrival. Consensus checks
-the epoch again in the log entry that registers the recovery, so no other recovery can replace the primary in between.
+A request is valid for one epoch, the count of a cluster's primary changes: the one that the caller names, else the one
+at its arrival. The consensus service checks the epoch again when it stores the new recovery, so no other recovery can
+replace the primary in between.
 
-A topology change runs exactly the steps of its plan. Its record is that of a recovery: one at a time per cluster,
-resumed by the next leader if this one is lost, and subject to the same policies.
+A topology change, such as re-pointing a replica, runs exactly the steps of its plan. It is treated like a recovery: one
+at a time per cluster, resumed by the next leader, and subject to the same policies.
 """
 
 from __future__ import annotations
@@ -76,22 +77,25 @@ from services.shared.topology.snapshot import Cluster, TopologySnapshot
 from services.shared.wording import and_more
 
 _RECONCILIATION_S: Final = 3.0
-"""Longest wait of a plan for the replicas that a reconciliation has disconnected."""
+"""Seconds for which a dry run waits for replicas to reconnect after a semi-sync change restarted their IO threads."""
 _CONNECTING: Final = timedelta(seconds=1)
 """An IO thread may still be connecting for this long after its start."""
 _READ_AGAIN_S: Final = 0.1
 _CHECK: Final = timedelta(seconds=4)
-"""How long routers get to answer before a switchover. Two checks must fit into the timeout of a command."""
-_FORCED_CHECK: Final = timedelta(seconds=1.5)
-"""How long routers get to answer before a forced switchover, which they cannot block.
+"""How long routers, such as ProxySQL, get to confirm before a switchover that they can reach the new primary.
 
-The shutdown of a server waits only 5 s for the start of its switchover.
+Two such checks must fit into the timeout of the operator's command.
+"""
+_FORCED_CHECK: Final = timedelta(seconds=1.5)
+"""The timeout for checking routers, such as ProxySQL, before a forced switchover, where they only cause a warning.
+
+It is short because a primary that is being shut down waits only 5 s for its switchover to start.
 """
 _LONG_CHANGES: Final = (ChangeKind.ENABLE_CLUSTER_GTID, ChangeKind.DRAIN_CLIENTS)
 
 
 class Requests:
-    """Handles requests, and starts the requested recoveries.
+    """Plans and starts the failovers, switchovers, rejoins, rebuilds and topology changes that operators request.
 
     Each raises `NotLeader`, `NoLeader` or `ObserveOnly` if this node may not act, `DependencyUnavailable` if the lease
     or the journal is not available at the moment, and `RecoveryOpen` if another recovery of the cluster is running.
@@ -134,11 +138,11 @@ class Requests:
         owner: str,
         expected: Precondition = UNCONDITIONAL,
     ) -> tuple[Recovery, Plan | None]:
-        """Start a switchover or a forced failover of a cluster; return it as registered, with its plan.
+        """Start a switchover or a forced failover; return the recovery once its start is stored, and its plan.
 
         Args:
-            cluster: Id or exact alias.
-            request_id: UUID; a repeated one returns the recovery it started first. Empty: one is made.
+            cluster: The ID or exact alias.
+            request_id: A UUID; empty = generate one. A repeated ID returns the earlier recovery, without a plan.
         """
         if (known := await self._recoveries.requested(request_id)) is not None:
             return known, None
@@ -217,7 +221,10 @@ class Requests:
         return refused(situation, planned.candidates, PlanRefusal.VETO, _without_writer(problems))
 
     async def why_no_writer(self, situation: Situation, successor: InstanceKey | None) -> str:
-        """Return why the routers would refuse a later switchover to a replica, or to any (None); empty if not."""
+        """Return why routers, such as ProxySQL, could not send writes to `successor` after a switchover; else empty.
+
+        With `successor` None, report only problems that would affect any new primary.
+        """
         problems = await self._refusals(situation, RecoveryOptions(), successor or situation.failed, _CHECK)
         # The primary only stands in for its successor, and may be the server that a router cannot reach.
         problems = [problem for problem in problems if successor or problem.reason != ROUTER_FAILING]
@@ -424,7 +431,7 @@ class Requests:
         return finding
 
     def _why_not(self, failed: InstanceKey, finding: Finding | None) -> str:
-        """Return why an instance has nothing to recover from, and how to solve its problem."""
+        """Return the message that explains to an operator why the requested recovery of a server cannot start."""
         known = self._policies.topology().instances.get(failed)
         if finding is not None:
             way_out = finding.advice.text or "a person"
@@ -451,7 +458,10 @@ class Requests:
     async def plan_durability(
         self, primary: InstanceKey, durability: Durability | None, degrade_after: timedelta | None = None
     ) -> Plan:
-        """Plan the changes that enforce a durability, from new readings. Arguments of None default to the policy."""
+        """Return a dry run of the semi-sync changes that the mode `durability` needs in the cluster of `primary`.
+
+        The servers are read again first. An argument of None takes its value from the cluster's policy.
+        """
         deadline_s = monotonic_s() + _RECONCILIATION_S
         while True:
             known = self._node.situation(self._instance(primary).key, automatic=True)
@@ -504,7 +514,7 @@ class Requests:
         return situation, self._dry_run(situation, options)
 
     async def _refresh(self, known: Instance, snapshot: TopologySnapshot | None = None) -> Situation:
-        """Return the input of a plan for an instance, with all relevant servers read again."""
+        """Read the server `known` and the servers around it again, and return the input for planning its recovery."""
         snapshot = snapshot or self._policies.topology()
         # The primary is read first: replicas may lack what it executes later, but must not seem to have more.
         primary = await self._node.executor.read(known)
@@ -554,7 +564,7 @@ class Requests:
         return await self._recoveries.request(recovery, until_end=request.kind not in _LONG_CHANGES, wait_s=0)
 
     async def _plan_after_housekeeping(self, request: ChangeRequest) -> ChangePlan:
-        """Plan a change once short automatic work has ended: a fence or a rejoin changes what the plan assumes."""
+        """Plan a topology change after short automatic work, such as a rejoin, has ended: it would outdate the plan."""
         cluster_id, deadline_s = self._instance(request.instance).cluster_id, monotonic_s() + HOUSEKEEPING_S
         while True:
             await self._recoveries.wait_for_housekeeping(cluster_id, deadline_s - monotonic_s())

@@ -1,8 +1,8 @@
-"""Runs one recovery: writes to the journal, runs the commands, and asks the state machine for the next actions.
+"""Runs one recovery: gets each step from its state machine, writes it to the Raft-replicated journal, and runs it.
 
-An unanswered write is repeated while the lease is valid; the journal recognizes repetitions. If the lease is lost, or
-the journal refuses the fencing token, everything stops immediately: the record stays open for the next leader, or for
-this node if it becomes leader again. During a leadership transfer, running steps may end, and no others start.
+An unanswered journal write is retried while the leader lease is valid; the journal ignores duplicates. If the lease is
+lost, or the journal refuses the fencing token, everything stops at once, and the next leader resumes the recovery.
+During a leadership transfer, running steps may finish, but no others start.
 """
 
 from __future__ import annotations
@@ -58,21 +58,19 @@ _RETRY_S: Final = 0.02
 _WATCH_S: Final = 0.01
 """Interval of the lease checks: a running statement is aborted this soon after the lease is lost."""
 _INTERRUPT_S: Final = 1.0
-"""Interval between attempts to interrupt a cancelled copy: the server may not have begun it, or may respond late."""
+"""Seconds between attempts to stop the data copy of a cancelled rebuild; the first may come before the copy begins."""
 _REVIEW_S: Final = 0.1
 """Interval at which a failover checks whether it still needs the replicas that it waits for."""
 _PROGRESS_S: Final = 2.0
-"""Interval at which the record shows the progress of an applier."""
+"""Seconds between updates of a recovery's record with the progress of a long step, such as applying a relay log."""
 _HANDED_OVER: Final = "leadership is being handed over"
 
 
 class PendingCommands:
-    """The proposed steps and running commands of one recovery, with their time limits.
+    """Tracks the unfinished steps of one recovery, and the deadlines of their SQL statements.
 
-    An *intent* is the journal entry that announces a step. The step's *hold* is the time after that proposal within
-    which its statements must end.
-
-    Times are nanoseconds of `CLOCK_BOOTTIME`.
+    A step is proposed to the Raft log before it runs. Its statements must end within a fixed time (its *hold*) after
+    that, so that a new leader knows how long to wait for them. Times are nanoseconds of `CLOCK_BOOTTIME`.
     """
 
     def __init__(self) -> None:
@@ -81,7 +79,7 @@ class PendingCommands:
         self._commands: dict[int, Command] = {}
 
     def propose(self, steps: Iterable[Step], now_ns: int) -> None:
-        """Record when steps are proposed to the journal: their time limits (holds) start then."""
+        """Record when steps are sent to the Raft log: the time limit for each step's SQL statements starts then."""
         for step in steps:
             if step.state is StepState.RUNNING:
                 self._proposed_ns[step.number] = now_ns
@@ -154,7 +152,7 @@ async def fence_by_hooks(
 
 
 class RecoveryRunner:
-    """Runs one recovery under one lease."""
+    """Runs the steps of one recovery, such as a failover, for as long as this node keeps its leader lease."""
 
     def __init__(self, node: RecoveryNode, machine: RecoveryMachine, guard: LeaseGuard) -> None:
         self._node = node
@@ -165,15 +163,15 @@ class RecoveryRunner:
         self._pending = PendingCommands()
         self._prepared: set[InstanceKey] = set()
         self._results: asyncio.Queue[StepResult | Instance | list[Instance]] = asyncio.Queue()
-        """Results of commands, former primaries that admit writes again, and the readings for a resumption."""
+        """Events for the recovery: a step's result, a former primary seen writable, or server states for resuming."""
         self._rollback: asyncio.Future[Recovery] | None = None
         """Gives the callers of `cancel` the recovery once its rollback has begun."""
         self._cancelled = ""
         self._hooks: list[asyncio.Future[StepResult]] = []
-        """Running hooks and steps that a cancellation ends."""
+        """The running hooks and steps to abort if the recovery is cancelled."""
         self._agent_copy: AgentCopy | None = None
         self._dispensable_waits: dict[int, asyncio.Timeout] = {}
-        """The timeouts that can end the wait for a dispensable step, such as freezing a replica; by step number."""
+        """By step number, a timeout that can be triggered to stop waiting for an optional step on a failed server."""
 
     @property
     def recovery(self) -> Recovery:
@@ -182,16 +180,20 @@ class RecoveryRunner:
     async def register(
         self, block_period: timedelta, policy_revision: int = 0, notes: Sequence[MemberRecord] = ()
     ) -> Actions:
-        """Record a new recovery and its first steps in the journal; return the actions to run next.
+        """Commit the start of this recovery to the Raft log, and return its first steps for the caller to run.
+
+        No server is changed before this commit, so that another node can resume the recovery if this one fails.
 
         Args:
-            block_period: The failover cooldown: the minimum age of the last promotion in the cluster.
-            policy_revision: Log index of the policies used for the decision; 0 = none.
-            notes: Member entries to update in the cluster record, because the decision to recover rests on them.
+            block_period: The failover cooldown: refuse the recovery if the cluster's last failover is more recent.
+            policy_revision: The version of the policies on which the recovery was decided, so that it can be refused if
+                they have changed since; 0 = none.
+            notes: Changed server records, such as new roles, to store in the same log entry.
 
         Raises:
-            RecoveryOpen, AntiFlapping, RecoveryForbidden: The log refused it.
-            LeaseLost: It may not start.
+            RecoveryOpen, AntiFlapping, RecoveryForbidden: Another recovery is running, the cooldown has not ended, or a
+                downtime, pause or policy forbids this recovery.
+            LeaseLost: This node has lost the leader lease, or is transferring its leadership.
         """
         try:
             return await self._register(block_period, policy_revision, notes)
@@ -221,7 +223,10 @@ class RecoveryRunner:
         return Actions(commands=actions.commands, close=actions.close)
 
     def take_over(self) -> Actions:
-        """Return the first actions of a recovery that a former leader has left open."""
+        """Prepare to resume a recovery that a former Raft leader left unfinished.
+
+        The result has no actions: `perform` first reads the servers again.
+        """
         self._pending.expect_older_executors(self._machine.recovery, boottime_ns())
         self._machine.take_over(self._newest.snapshot(), self._now())
         return Actions()
@@ -236,9 +241,9 @@ class RecoveryRunner:
         await self._results.put(read)
 
     def conclude(self, published: Step) -> Actions:
-        """Add the finished step that recorded a manually promoted primary; return the recovery's remaining actions.
+        """Return the remaining actions, such as hooks, after a manually promoted server was recorded as the primary.
 
-        Those actions call hooks and update external stores.
+        `published` is the finished step that recorded it, and is added to the recovery's steps.
         """
         self._machine.run.record(published)
         return self.start()
@@ -266,7 +271,7 @@ class RecoveryRunner:
         return await self.close()
 
     async def perform(self, actions: Actions) -> None:
-        """Run these actions and all that follow from them. The record stays open.
+        """Run `actions` and all further steps of the recovery, but do not mark it as ended in the journal.
 
         Raises:
             LeaseLost: The recovery was interrupted by the loss of the lease.
@@ -330,13 +335,13 @@ class RecoveryRunner:
         return await asyncio.shield(self._rollback)
 
     def preempt(self, by: str) -> None:
-        """Roll back the recovery for a more urgent one, unless this has begun or is no longer possible."""
+        """Cancel and roll back this recovery in favour of the more urgent one `by`; do nothing if it is too late."""
         if not (self._cancelled or self._machine.awaits_readings):
             with suppress(TooLateToCancel):
                 self._cancel(by)
 
     def note_return(self, former: Instance) -> None:
-        """Record that a former primary admits writes again; it is fenced if necessary and possible."""
+        """Notify the running recovery that a former primary accepts writes again, so that it can fence that server."""
         self._results.put_nowait(former)
 
     def _cancel(self, by: str) -> None:
@@ -422,10 +427,11 @@ class RecoveryRunner:
             tasks.create_task(self._execute(command))
 
     async def _execute(self, command: Command) -> None:
-        """Run one command, and queue its result.
+        """Run one step of the recovery, and queue its result.
 
-        An internal error in one step does not end the recovery. The step may have changed its server in any way. A
-        hook or a store counts as failed: otherwise it would be called again and again.
+        An unexpected exception does not end the recovery. The step's result is then `UNKNOWN`, because the server may
+        have been changed. A call of a hook or an external store gets `FAILED` instead, so that it is not retried
+        forever.
         """
         step, facts = command.step, _facts(self._machine.recovery)
         try:

@@ -41,11 +41,11 @@ T = TypeVar("T")
 
 _EVER: Final = datetime.max.replace(tzinfo=UTC)
 _FAILOVER: Final = timedelta(seconds=2)
-"""Most failovers end within this time."""
+"""For how long after a failure or the start of a recovery background work yields; most failovers end sooner."""
 _UNCONFIRMED: Final = (FindingKind.UNREACHABLE_PRIMARY, FindingKind.UNREACHABLE_CO_PRIMARY)
-"""The findings about a dead primary until its replicas have confirmed the failure."""
+"""The problems that are reported for an unreachable primary until its replicas confirm that it is dead."""
 _WHOLE: Final = ""
-"""Key for the versions of all clusters."""
+"""The pseudo cluster ID under which changes that affect all clusters are counted."""
 
 
 def is_primary_failure(finding: Finding) -> bool:
@@ -77,15 +77,15 @@ class NodeState:
     records: dict[str, JournalRecord] = field(default_factory=dict)
     primaries: dict[str, ClusterRecord] = field(default_factory=dict)
     restored: dict[str, tuple[MemberRecord, ...]] = field(default_factory=dict)
-    """The members from a restored backup of the consensus state, by cluster ID; see `Cluster.restored`."""
+    """By cluster ID, the server records from a restored backup of primacy's state, until it has a new record."""
     registry: Registry = field(default_factory=Registry)
     conditions: dict[str, Sequence[Condition]] = field(default_factory=dict)
     errant_contents: dict[tuple[str, str], ErrantContent] = field(default_factory=dict)
     """Whether errant transactions change data, by server UUID and errant GTID set."""
     writable_starts: dict[InstanceKey, int] = field(default_factory=dict)
-    """The last mysqld process of each server that is known to have started writable.
+    """By server, the start time of its last mysqld process that is known to have started with `read_only = OFF`.
 
-    It is remembered because on MariaDB any later `SET` hides the startup value.
+    This must be remembered, because on MariaDB any later `SET` hides the startup value.
     """
     problem_times: dict[str, datetime] = field(default_factory=dict)
     publications: int = 0
@@ -121,9 +121,9 @@ class NodeState:
 
     @property
     def ready_in_part(self) -> bool:
-        """Whether decisions are possible at least for the clusters in `snapshot`.
+        """Whether this node has enough data to run recoveries in the clusters that it has received so far.
 
-        After a start, discovery sends each cluster as soon as it has been read.
+        After a start, discovery sends each cluster as soon as it has been probed, before the whole fleet is known.
         """
         return self.ready or {"some clusters", "findings", "records", "primaries", "registry"} <= self.synced
 
@@ -133,9 +133,10 @@ class NodeState:
 
     @property
     def staleness(self) -> timedelta | None:
-        """The age of analysis' newest reading; None: not known.
+        """The age of the newest probe result that the analysis service has; None = not known.
 
-        The age grows between messages: after a hang, a request may be served before any stream has timed out.
+        The age keeps growing between that service's messages, so that stale data is recognized right after a hang of
+        this process, before any stream has timed out.
         """
         if self._newest_reading_ns is None:
             return None
@@ -154,9 +155,10 @@ class NodeState:
         return min(self.snapshot.with_uuid(uuid), default=None) if uuid else None
 
     def version_of(self, cluster_id: str) -> tuple[int, int]:
-        """Return a version that increases when a plan for a cluster may change, other than by times and positions.
+        """Return a counter pair that changes whenever cached plans for a cluster become invalid.
 
-        It covers the instances, the recorded primary, the begin and end of recoveries, and the registry.
+        It covers changes of the servers, the cluster's record and operators' settings, and the start and end of
+        recoveries. A probe that only advances times and replication positions does not change it.
         """
         return self._versions[_WHOLE], self._versions[cluster_id]
 
@@ -168,7 +170,7 @@ class NodeState:
         return self._versions[_WHOLE], self._versions[cluster_id] - self._repeated_failures[cluster_id]
 
     def note_time(self, now: datetime) -> None:
-        """Increase the versions of clusters in which a downtime or a pause has begun or ended."""
+        """Invalidate the cached decisions of clusters in which a downtime or a pause has begun or ended by `now`."""
         before, self._time = self._time, now
         downtimes = self.registry.downtimes.items()
         self._note_gates(scope for scope, span in downtimes if holds_at(span, before) != holds_at(span, now))
@@ -176,7 +178,7 @@ class NodeState:
         self._note_gates(Scope(entry.cluster_id) for entry in paused if entry.is_paused(before) != entry.is_paused(now))
 
     def pause_of(self, cluster_id: str, now: datetime) -> Pause | None:
-        """Return the pause of a cluster, unless it has expired."""
+        """Return the operator's active pause of automatic recovery in a cluster; None if there is none."""
         entry = self.primaries.get(cluster_id)
         return entry.pause if entry is not None and entry.is_paused(now) else None
 
@@ -203,7 +205,7 @@ class NodeState:
         return any(time is not None and abs(now - time) < _FAILOVER for time in (*detected, *begun))
 
     def change_conditions(self, clusters: Iterable[ClusterConditions], *, first: bool) -> None:
-        """Apply new conditions, those of all clusters if `first`."""
+        """Store the health conditions that analysis reports for these clusters; with `first`, drop all earlier ones."""
         if first:
             self.conditions.clear()
             self.problem_times.clear()
@@ -255,7 +257,10 @@ class NodeState:
         self._topology.change_clusters(clusters, removed_clusters)
 
     def _note_stalls(self, newer: Iterable[Instance]) -> None:
-        """Update since when semi-synchronous commits have stalled; call it before `newer` enters the topology."""
+        """Update since when each of the just probed servers has lacked semi-sync acknowledgements.
+
+        Call this before `newer` is stored in the topology, because it is compared with the previous probe results.
+        """
         for server in newer:
             if server.semi_sync.source_enabled or self.stall_times:
                 kept = self.stall_times.pop(server.key, None)
@@ -275,7 +280,10 @@ class NodeState:
         self._gate_times[cluster_id] = max(time, self._gate_times.get(cluster_id, time))
 
     def renew_topology(self, renewals: Iterable[ReadingUpdate]) -> Sequence[Instance]:
-        """Apply readings with only new times and positions; return the updated instances. Unknown ones are ignored."""
+        """Store probe results that changed only timestamps and replication positions; return the updated servers.
+
+        Results for unknown servers are ignored.
+        """
         known = ((self._topology.instance(update.key), update) for update in renewals)
         changed = [renewed(instance, newer) for instance, newer in known if instance is not None]
         self._keep_previous_readings(changed)
@@ -287,7 +295,8 @@ class NodeState:
     def _keep_previous_readings(self, newer: Iterable[Instance]) -> None:
         """Keep an earlier reading of each semi-synchronous MariaDB source whose GTID position has changed.
 
-        No reading is kept across a period in which commits may not have waited for an acknowledgement.
+        A failover needs it to compute its loss, because MariaDB's position includes commits that still wait. No reading
+        is kept across a period in which commits may not have waited for an acknowledgement.
         """
         for server in newer:
             if server.semi_sync.source_enabled and server.flavor is Flavor.MARIADB:
@@ -301,7 +310,10 @@ class NodeState:
     def change_findings(
         self, changed: Iterable[Finding], ended: Iterable[InstanceKey], *, first: bool
     ) -> tuple[Finding, ...]:
-        """Apply new findings, all of them if `first`; return those that are new or changed."""
+        """Store the problems that analysis reports as `changed`, drop those of the servers `ended`; return `changed`.
+
+        `first` marks the complete list at the start of a stream, which replaces all earlier findings.
+        """
         self.judgements += 1
         if first:
             self.findings.clear()
@@ -317,7 +329,7 @@ class NodeState:
         return taken
 
     def change_records(self, records: Iterable[JournalRecord], *, first: bool) -> None:
-        """Apply new records, all of them if `first`; an older state of a record never replaces a newer one."""
+        """Store updated records of recoveries, ignoring outdated ones; with `first`, they replace all known records."""
         if first:
             self.records.clear()
             self._about.clear()
@@ -327,9 +339,10 @@ class NodeState:
             self.note_record(record, stored=first)
 
     def note_record(self, record: JournalRecord, *, stored: bool = False) -> None:
-        """Apply a journal record, unless a newer state of it is known.
+        """Store the journal record of a recovery in this node's state, unless a newer version of it is known.
 
-        `stored` marks the initial load: the recovery may have ended long ago, so `on_end` is not called.
+        Call the callback `on_begin` or `on_end` if the recovery has begun or ended. `stored` marks the initial load, in
+        which `on_end` is not called, because the recovery may have ended long ago.
         """
         known = self.records.get(record.recovery.recovery_id)
         ends = not record.open and not stored and (known is None or known.open)
@@ -390,7 +403,7 @@ class NodeState:
         return self.cluster_of(name) if holder is None else holder.cluster_id
 
     def change_primaries(self, primaries: Iterable[ClusterRecord], *, first: bool) -> None:
-        """Apply new directory entries, all of them if `first`; an older one never replaces a newer one."""
+        """Store updated cluster records, ignoring outdated ones; with `first`, also drop the clusters not listed."""
         primaries = tuple(primaries)
         if first:
             self.synced.add("primaries")
@@ -444,7 +457,7 @@ class NodeState:
         return None if record is None else record.member_at(self.snapshot, endpoint)
 
     def change_registry(self, registry: Registry, *, complete: bool) -> None:
-        """Replace the registry data; it must not be used until it is `complete`."""
+        """Replace this node's copy of the downtimes, policies and settings; no decision uses it until `complete`."""
         before, self.registry = self.registry, registry
         self._note_changed(registry.scopes_changed_since(before))
         scopes = before.policies.keys() | registry.policies.keys()
@@ -477,7 +490,7 @@ class NodeState:
         return next((record for record in about if record.open and record.recovery.cluster_id == cluster_id), None)
 
     def records_about(self, cluster_id: str, instance: InstanceKey) -> tuple[JournalRecord, ...]:
-        """Return the records of a cluster, and those that name an instance; there can be thousands."""
+        """Return the journal records of the recoveries in a cluster, plus those elsewhere that involve `instance`."""
         recovery_ids = {**self._about.get(cluster_id, {}), **self._about.get(instance, {})}
         return tuple(map(self.records.__getitem__, recovery_ids))
 
@@ -487,14 +500,14 @@ class NodeState:
         return [record.recovery for record in records]
 
     def errant_content(self, replica: Instance) -> ErrantContent | None:
-        """Return what the present errant transactions of a replica contain; None: they are not read."""
+        """Return whether a replica's errant transactions change data, as its binary log shows; None = not read."""
         return self.errant_contents.get((replica.server_uuid, replica.errant_gtid_set))
 
     def stable_alias(self, cluster_id: str, alias: str) -> str:
-        """Return the alias of a cluster for records and the directory.
+        """Return the name to store for a cluster whose discovered name is `alias`.
 
-        An alias that is the endpoint of a server changes with each new primary. The first one is kept here, so that
-        lookups by this alias keep working.
+        An unnamed cluster is called after its primary's `host:port`, which changes with each failover. In that case the
+        name that is already stored is returned, so that clients' lookups by that name keep working.
         """
         published = self.primaries.get(cluster_id)
         return published.alias if published is not None and is_endpoint(alias) else alias
@@ -556,13 +569,13 @@ def _names_in(recovery: Recovery) -> set[str | InstanceKey]:
 
 
 _PROGRESS_S: Final = 1.0
-"""Interval of the messages that keep a watch without changes alive."""
+"""Seconds between keep-alive messages to a client that watches a recovery in which nothing changes."""
 _ARRIVAL_S: Final = 1.0
-"""The journal's stream delivers a newly started recovery to every node within this time."""
+"""Seconds to wait for a just started recovery to be replicated to this node, before reporting it as unknown."""
 
 
 class RecoveryQueries:
-    """Answers queries from the state of this node."""
+    """Lists, gets and watches recoveries for clients, from this node's copy of the journal."""
 
     def __init__(self, node_state: NodeState) -> None:
         self._node_state = node_state

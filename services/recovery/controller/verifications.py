@@ -44,16 +44,19 @@ _SCHEDULE_S: Final = 2.0
 _CLUSTERS_PER_TURN: Final = 50
 _AGAIN_S: Final = 0.25
 _CHECKPOINT_S: Final = 30.0
-"""Interval between checkpoints, and so the most work that a new leader repeats. Each is an entry in the Raft log."""
+"""Seconds between saves of a row comparison's progress to the Raft log: the most work that a new leader repeats."""
 _PATIENCE_S: Final = 600.0
-"""How long a verification waits for a replica that is down, lags or does not replicate."""
+"""Seconds for which a comparison of rows waits for a replica that is down, lags or does not replicate."""
 _SHARED_WAIT_S: Final = 10.0
-"""How long one slow replica may delay the others. Then they go ahead, at the cost of reading the primary twice."""
+"""Seconds for which one slow replica may delay the row comparison of the others, which share reads of the primary."""
 _POLL_S: Final = 120.0
-"""A request that is repeated within this time, before its caller has seen the result, begins no new verification."""
+"""Seconds within which a repeated request to compare rows polls the earlier comparison, instead of starting one.
+
+This applies only until the client has seen the result.
+"""
 _RETRY_S: Final = 1.0
 _MAX_AUTOMATIC: Final = 2
-"""No automatic verification starts while this many clusters are being compared."""
+"""No automatic comparison of replica and primary rows starts while this many clusters are being compared."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +93,7 @@ class Verifier:
         self._runs: dict[str, _Run] = {}
         self._requested = asyncio.Event()
         self._polls: dict[tuple[str, tuple[str, ...], str], _Poll] = {}
-        """The verifications that callers are still polling, by the target, tables and owner of the request."""
+        """The row comparisons that clients are still polling, by the target, tables and owner of the request."""
 
     async def begin(self, target: str, tables: tuple[str, ...], owner: str) -> VerifyProgress:
         """Start comparing `tables` on a replica, or on all replicas of a cluster (`target`), with the primary.
@@ -218,7 +221,7 @@ class _Run:
         self._comparer = comparer
         self._cluster_id = cluster_id
         self._progress: dict[Verification, Verification] = {}
-        """Maps the last checkpoint of each verification to its current state in memory."""
+        """Maps the last stored state of each replica's row comparison to its newer state in memory."""
         self._tables: dict[tuple[InstanceKey, datetime], list[Table]] = {}
         """The tables to compare, by the replica and the `begin_time` of a verification."""
         self._absent_since_s: dict[InstanceKey, float] = {}
@@ -320,10 +323,11 @@ class _Run:
         return chunks
 
     async def _keep(self, before: Verifications, advanced: Verifications) -> None:
-        """Save the `advanced` state of each replica's data comparison, unless its state is no longer as in `before`.
+        """Save the progress of comparing each replica's rows with the primary's.
 
-        Progress stays in memory until an outcome changes or a checkpoint is due, and then goes to the cluster record.
-        Raise `ComparisonWaits` if that write must be retried.
+        `before` and `advanced` are the states before and after the last chunk of rows. Progress is dropped if the
+        comparison was cancelled or restarted meanwhile. It is kept in memory, and written to the cluster record only
+        when a result changes or a checkpoint is due. Raise `ComparisonWaits` if that write must be retried.
         """
         cluster = _cluster(self._node, self._cluster_id)
         self._primary(cluster)

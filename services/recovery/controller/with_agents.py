@@ -1,4 +1,8 @@
-"""The steps in which the agent of a failed primary takes part: its fence, the rescue of its log, and its rewind."""
+"""The recovery steps that use primacy's agent on a failed primary's host.
+
+The agent fences the server, serves its binary log to a replica (rescue), or cuts unacknowledged transactions from that
+log (rewind).
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
 _RECONNECT_S: Final = 4.0
-"""How long a step waits for the agent of a host that has just returned; the agent tries again after 3.5 s."""
+"""Seconds that a recovery step waits for a host's agent to reconnect; an agent retries after 3.5 s."""
 _POLL_S: Final = 0.05
 
 
@@ -116,7 +120,7 @@ async def rewind(command: RewindCommand, guard: LeaseGuard, agents: Agents, _: E
 
 
 async def check_rows(command: CheckRowsCommand, guard: LeaseGuard, agents: Agents, executor: Executor) -> StepResult:
-    """Compare a server's rows with the unacknowledged transactions that its agent has cut from the binary log."""
+    """Check that a server's tables lack the row changes of the transactions that were cut from its binary log."""
     assert command.instance is not None
     await _await_agent(command.instance.key, agents)
     try:
