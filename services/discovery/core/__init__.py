@@ -1,1 +1,1 @@
-"""The rules and state of this service, without I/O and clocks."""
+"""The logic of the discovery service, which probes MySQL servers and tracks their topology; no I/O and no clocks."""

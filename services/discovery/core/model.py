@@ -1,4 +1,4 @@
-"""The values of discovery other than the topology: probes, their results, changes, errors."""
+"""The value types and errors of the discovery service, such as probe results and changes of the topology."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ class ProbeDepth(enum.Enum):
     """The amount of data that a probe reads."""
 
     BURST = 0
-    """The data that failure detection needs: replication status, read-only variables, executed GTIDs."""
+    """The smallest probe, used to confirm a failure: replication status, read-only variables and executed GTIDs."""
     ROUTINE = 1
-    """The data of `BURST`, plus replicas, binary log position and semi-synchronous state."""
+    """The regular probe: also reads the list of replicas, the binary log position and the semi-sync state."""
     FULL = 2
-    """The data of `ROUTINE`, plus values that rarely change, such as the version and settings."""
+    """The largest probe: also reads values that rarely change, such as the server's version and settings."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,11 +82,13 @@ class ProbeResult(Value, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """The time limits after which a reading is outdated, or a probe is slow.
+    """The timing thresholds for probes, the periodic status queries that discovery sends to each MySQL server.
+
+    With the defaults, a server is probed every 5 s, and its last result is no longer trusted after 6 s.
 
     Attributes:
-        grace: How long after `poll` the last reading stays valid while a probe hangs.
-        slow: A longer probe counts as slow.
+        grace: How much longer than `poll`, the probe interval, a result stays valid if the next one is late.
+        slow: A probe that takes longer than this marks the server as slow.
     """
 
     poll: timedelta = timedelta(seconds=5)
@@ -96,7 +98,7 @@ class Limits:
 
 @dataclass(frozen=True, slots=True)
 class Answers:
-    """The results of the queries that operators configured.
+    """The results of the SQL queries that operators have configured to read a server's labels and replication lag.
 
     Attributes:
         rows: Rows of the successful queries, by query name.
@@ -108,7 +110,7 @@ class Answers:
 
 @dataclass(frozen=True, slots=True)
 class ForgottenMember:
-    """A server whose membership an operator has ended."""
+    """A server that an operator has removed from its cluster, with the time of the removal."""
 
     server_uuid: str
     key: InstanceKey
@@ -127,15 +129,15 @@ class RecordedMember:
 
 @dataclass(frozen=True, slots=True)
 class DirectoryEntry:
-    """What discovery needs of the record of a cluster, and of its entry in the primary directory.
+    """Discovery's copy of a cluster's Raft-replicated record: its name, its primary, and its members with roles.
 
     Attributes:
         alias: Its alias; empty = none.
         epoch: Grows with each change of the primary.
         members: The members of its record. One that has lost its source stays in the cluster, on every node.
         endpoint: The endpoint of the primary; None = no primary is recorded, or the whole cluster was forgotten.
-        replica_uuids: The replicas that never were its primary, so that no power cut can restore an upstream there;
-            only listed if the cluster has upstreams.
+        replica_uuids: The replicas that never were the primary, and so never had its channels from external sources
+            (upstreams); only listed if the cluster has upstreams.
         forgotten_primary_uuids: Its former primaries that were forgotten; only listed if it has upstreams.
         drained: The drained servers other than the primary, with their downtimes.
     """
@@ -156,7 +158,7 @@ class DirectoryEntry:
 
 @dataclass(frozen=True, slots=True)
 class Delta:
-    """Changes of the topology; an empty delta is false.
+    """The servers and clusters that were added, changed or removed by one update of the topology; false if empty.
 
     Attributes:
         renewed: Instances with a newer reading that has not changed except for times; none of them is in `changed`.
@@ -173,7 +175,7 @@ class Delta:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether no server has changed, except for its positions."""
+        """Whether this topology change removes no server, and changes only replication positions and probe times."""
         return not self.removed and self.changed.keys() == self.moved
 
     def __bool__(self) -> bool:
@@ -205,7 +207,7 @@ class NameNotResolved(DomainError):
 
 @dataclass
 class TopologyTooLarge(DomainError):
-    """A snapshot does not fit into one message."""
+    """The requested topology has too many servers to fit into one gRPC message."""
 
     instance_count: int
 
@@ -240,7 +242,7 @@ class EndpointIgnored(DomainError):
 
 @dataclass(frozen=True, slots=True)
 class PoolState:
-    """The state of one pool of the prober.
+    """The load of one probe pool, which limits how many server probes of one class run concurrently.
 
     Attributes:
         places: Maximum number of concurrent probes.
@@ -256,7 +258,7 @@ class PoolState:
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """The status of the prober of a node, with the same fields as in `GetDiscoveryStatusResponse`."""
+    """The progress and load of this node's probing of MySQL servers; fields as in `GetDiscoveryStatusResponse`."""
 
     ready: bool
     pending_count: int
@@ -274,7 +276,7 @@ class Status:
 
 @dataclass
 class InstanceUnreachable(DomainError):
-    """An unknown server does not respond."""
+    """A server that is not monitored yet does not respond to the attempt to discover it."""
 
     instance: str
     problem: str
@@ -298,7 +300,7 @@ class AccountRefused(DomainError):
 
 @dataclass
 class InstanceNotRead(DomainError):
-    """An unknown server responds, but its state cannot be read.
+    """A server that is not monitored yet responds, but the queries for its state fail.
 
     Attributes:
         error_number: Error number of MySQL; 0 = none.

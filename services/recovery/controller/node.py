@@ -87,7 +87,7 @@ class RecoveryNode:
 
     @property
     def token(self) -> int | None:
-        """The fencing token (the increasing number of the leader lease); None while this node may not change servers."""
+        """The fencing token (the number of the leader lease); None while this node may not change servers."""
         guard = self.lease.guard() if self.may_act else None
         return None if guard is None else guard.token
 

@@ -1,7 +1,7 @@
-"""Data about instances and clusters that probes do not return: classifications and registry entries. Pure.
+"""Labels servers and clusters with what operators supply, such as data center, alias and promotion rule. Pure.
 
-Operators define queries and patterns for location, names and promotion rules. The queries use separate connections, so
-that a hanging query does not delay a probe.
+A label comes from a configured SQL query, from a pattern for host names, or from the registry: the settings that
+operators store in primacy. The queries use separate connections, so that a hanging one does not delay a probe.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ Rows = Sequence[Mapping[str, Any]]
 _RULES: Final = {rule.name.lower(): rule for rule in PromotionRule}
 LABELS: Final = "labels"
 LAG: Final = "lag"
-"""Names of the queries; further queries for labels are numbered."""
+"""The name of the operator's query for replication lag; the queries for labels are `labels`, `labels 2` and so on."""
 PATTERN_LABELS: Final = ("data_center", "region", "environment", "cluster_alias")
 """The labels that the host name pattern can provide, as an alternative to a query."""
 
 
 @dataclass(frozen=True, slots=True)
 class Classification:
-    """The classification of an instance from queries; None = no query is configured, or none has succeeded.
+    """A server's labels, such as its data center, from the operator's queries or host name pattern; None = unknown.
 
     Attributes:
         environment: `prod`, `test`, …
@@ -60,14 +60,14 @@ _LABEL_COLUMNS: Final = frozenset(field.name for field in fields(Classification)
 
 
 def label_queries(text: str) -> dict[str, str]:
-    """Return the statements of the setting `labels_query` by name."""
+    """Split the setting `labels_query` at semicolons; return its statements by name: `labels`, `labels 2` and so on."""
     statements = enumerate(filter(None, map(str.strip, text.split(";"))), start=1)
     return {LABELS if number == 1 else f"{LABELS} {number}": statement for number, statement in statements}
 
 
 @dataclass(frozen=True, slots=True)
 class Classifiers:
-    """The queries and the pattern that classify instances.
+    """The operator's SQL queries and host name pattern that give each server its labels, such as the data center.
 
     Attributes:
         queries: `LAG` returns one column. All others return columns that are named like fields of `Classification`.
@@ -78,21 +78,21 @@ class Classifiers:
     host_pattern: re.Pattern[str] = re.compile("")
 
     def by_patterns(self, key: InstanceKey) -> Classification:
-        """Return the classification of an instance by its host name."""
+        """Return the labels, such as the data center, that the configured pattern extracts from a host name."""
         match = self.host_pattern.search(key.host)
         groups: dict[str, Any] = {} if match is None else match.groupdict()
         return Classification(**groups)
 
     def static_queries(self) -> dict[str, str]:
-        """Return the queries for values that rarely change."""
+        """Return the operator's queries for labels that rarely change, such as the data center, by query name."""
         return {name: sql for name, sql in self.queries.items() if name != LAG}
 
     def dynamic_queries(self) -> dict[str, str]:
-        """Return the queries for values that change continuously."""
+        """Return the operator's query for replication lag, whose result keeps changing, by name; empty if unset."""
         return {name: sql for name, sql in self.queries.items() if name == LAG}
 
     def classified(self, key: InstanceKey, known: Classification, answers: Mapping[str, Rows]) -> Classification:
-        """Return the classification updated with query results; values of failed queries stay unchanged.
+        """Return a server's labels (`known`), updated from the operator's queries; a failed query changes nothing.
 
         Args:
             answers: Rows by query name. For a label that is missing or NULL, the host name pattern applies.
@@ -134,7 +134,7 @@ def _seconds(text: str) -> timedelta | None:
 
 
 class Annotations:
-    """The classification of each instance, and the registry entries."""
+    """Holds what operators supply about servers and clusters, such as data centers, aliases, downtimes and tags."""
 
     def __init__(self, classifiers: Classifiers) -> None:
         self._classifiers = classifiers
@@ -159,7 +159,7 @@ class Annotations:
         return concerned
 
     def remember(self, instance: Instance) -> None:
-        """Restore the classification of an instance from the store; it applies until a query succeeds."""
+        """Restore a server's saved labels, such as its data center; they apply until a query succeeds."""
         pattern = self._classifiers.by_patterns(instance.key)
         self._classified[instance.key] = replace(
             pattern,
@@ -172,17 +172,18 @@ class Annotations:
         )
 
     def drop_stored_site(self, key: InstanceKey) -> None:
-        """Discard the site that was loaded from the local store for an instance, once the registry is available.
+        """Discard the data center that discovery saved for a server before its own restart.
 
-        The site may have come from a registry entry that was deleted since. If `labels_query` is configured, the stored
-        site stays until that query succeeds.
+        Call this once the operators' current settings (the registry) are loaded: the saved value may come from a
+        setting that was deleted since. If `labels_query` is configured, the saved value stays until that query
+        succeeds.
         """
         if LABELS not in self._classifiers.queries:
             site = self._classifiers.by_patterns(key).data_center
             self._classified[key] = replace(self.classification(key), data_center=site)
 
     def forget(self, key: InstanceKey) -> None:
-        """Remove an instance."""
+        """Discard the labels and query errors of a server that is no longer monitored."""
         self._classified.pop(key, None)
         self._gaps.pop(key, None)
 
@@ -199,7 +200,7 @@ class Annotations:
         self._gaps[key] = gaps
 
     def gaps(self, key: InstanceKey) -> tuple[ReadingGap, ...]:
-        """Return the queries that failed on an instance."""
+        """Return the errors of the operator's label and lag queries that failed on a server."""
         return self._gaps.get(key, ())
 
     def of_instance(

@@ -16,7 +16,7 @@ from services.shared.topology.snapshot import Cluster
 
 
 class Clusters:
-    """Derives the clusters from their members.
+    """Maintains a summary of each cluster (name, primary, number of servers), computed from its servers.
 
     Attributes:
         all: The state of each cluster as clients see it, by id.
@@ -87,9 +87,9 @@ def cluster_of(
     """Build the summary of a cluster from its members: primary, alias, epoch and counts.
 
     Args:
-        alias: Its alias, unless the directory has another. An alias that is the endpoint of a server changes with the
-            primary.
-        published: Its entry in the primary directory.
+        alias: The name to use if the cluster's record has none. A name of the form `host:port` is replaced by the
+            address of the current primary.
+        published: The stored record of the cluster; None = it has none.
     """
     primary = primary_of(members, published)
     first = published.alias if published is not None and published.alias else alias

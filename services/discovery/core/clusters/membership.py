@@ -1,11 +1,11 @@
-"""Gives each instance its cluster and its role, and names new clusters. No I/O, no clock.
+"""Assigns each server to a cluster, looks up its role, and gives new clusters their IDs. No I/O, no clock.
 
-The record of a cluster has its members and their roles. Any other server that replicates from a member is *proposed*:
-it has the id of that cluster and no role, until recovery adds it to the record. This is also how a member that an
-operator has re-pointed to another cluster gets from one record into the other.
+The record of a cluster, which Raft replicates, lists its members and their roles. Any other server that replicates from
+a member is *proposed*: it gets the ID of that cluster but no role, until the recovery service adds it to the record.
+This is also how a re-pointed replica moves from one cluster to another.
 
-Servers without a record keep the id that they had, so that it survives a change of the primary. The id is provisional
-until the chain of sources has been followed to its top. MariaDB servers have no UUID and get one here.
+Servers that are in no record keep their last cluster ID, so that the ID survives a change of the primary. The ID is
+provisional until the topmost source is known. MariaDB servers have no server UUID, and get one here.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from services.shared.topology.role import Role
 from services.shared.topology.value import altered
 
 NAMESPACE: Final = UUID("6f1c24b7-0d5e-5f0a-9a3e-0c1f6d9b7e21")
-"""Namespace of the ids created here. Never change it: all nodes and versions must create the same ids."""
+"""The UUIDv5 namespace of cluster IDs and MariaDB server UUIDs. Never change it: all nodes must derive the same IDs."""
 
 
 def mariadb_server_uuid(key: InstanceKey, server_id: int) -> str:
@@ -40,7 +40,7 @@ def new_cluster_id(server_uuid: str) -> str:
 
 
 class Records:
-    """The records of all clusters, indexed by server. A change costs in proportion to its cluster, not to the fleet."""
+    """The stored records (primary, members, roles) of all clusters, indexed by cluster ID and by server UUID."""
 
     def __init__(self) -> None:
         self._by_id: dict[str, DirectoryEntry] = {}
@@ -49,7 +49,7 @@ class Records:
         self._importers: dict[str, str] = {}  # Cluster ids by the server UUIDs of forgotten primaries.
 
     def take(self, entry: DirectoryEntry) -> None:
-        """Add or replace a record. If a server has moved between two records, they may arrive in either order."""
+        """Add or replace a cluster's record. If a server has changed clusters, both records may come in any order."""
         cluster_id = entry.cluster_id
         if (before := self._by_id.get(cluster_id)) is not None:
             for member in before.members:
@@ -64,7 +64,7 @@ class Records:
             self._published[entry.server_uuid] = cluster_id
 
     def cluster_of(self, server_uuid: str) -> str | None:
-        """Return the ID of the cluster that records a server, or of a forgotten cluster whose last primary it was."""
+        """Return the ID of the cluster that has a server as its recorded member or last primary; None = none does."""
         return self._members[server_uuid][0] if server_uuid in self._members else self._published.get(server_uuid)
 
     def member(self, cluster_id: str, server_uuid: str) -> RecordedMember | None:
@@ -96,7 +96,7 @@ class Records:
         return {entry.endpoint: entry.server_uuid for entry in self._by_id.values() if entry.endpoint is not None}
 
     def entry(self, cluster_id: str) -> DirectoryEntry | None:
-        """Return the entry of a cluster, or None."""
+        """Return the stored record of a cluster, with its primary and members; None if it has none."""
         return self._by_id.get(cluster_id)
 
 
@@ -131,7 +131,7 @@ def cluster_id_of(top: InstanceKey, top_uuid: str, remembered: Mapping[InstanceK
 
 
 class Membership:
-    """Clusters and their members."""
+    """Tracks to which cluster each server belongs, and its role and replication depth there."""
 
     def __init__(self, graph: Graph, aliases: Mapping[str, str]) -> None:
         self._graph = graph
@@ -144,7 +144,7 @@ class Membership:
 
     @property
     def aliases(self) -> Mapping[str, str]:
-        """The original alias of each cluster by id."""
+        """By cluster ID, the name that each cluster got when it was discovered: its topmost server's `host:port`."""
         return self._aliases
 
     @property
@@ -193,7 +193,7 @@ class Membership:
         return self._depths.get(key)
 
     def published(self, cluster_id: str) -> DirectoryEntry | None:
-        """Return the entry of a cluster in the primary directory."""
+        """Return the stored record of a cluster, with its primary and members; None if it has none."""
         return self._records.entry(cluster_id)
 
     @property
@@ -210,14 +210,15 @@ class Membership:
         return member.endpoint if member is not None else None
 
     def recorded_cluster(self, server_uuid: str) -> str:
-        """Return the cluster whose record has a server; empty = none."""
+        """Return the ID of the cluster whose stored record lists this server UUID; empty = none."""
         return self._records.cluster_of(server_uuid) or ""
 
     def with_upstreams(self, server: Instance) -> Instance:
         """Return the server with its channels from external sources moved to `upstreams`.
 
-        These are the channels that the cluster record lists, and any from which the writable primary receives. Their
-        positions are cleared: no rule compares them, and each advance would count as a change of the server.
+        A channel counts as external if its source is no member of the cluster, and either the cluster record lists the
+        channel, or the server is the writable primary and the channel is named or connected. Their positions are
+        cleared: no rule compares them, and each advance would count as a change of the server.
         """
         entry = self._records.upstreams_entry(server.server_uuid)
         if entry is None or not (entry.upstreams or server.upstreams or server.server_uuid == entry.server_uuid):
@@ -252,7 +253,7 @@ class Membership:
         return {key: uuid for key, uuid in self._records.primaries.items() if not self._graph.known_under(uuid)}
 
     def take_entries(self, entries: Iterable[DirectoryEntry]) -> set[InstanceKey]:
-        """Apply new or changed records; return the instances whose cluster and role must be derived again."""
+        """Store new or changed cluster records; return the servers whose cluster and role must be computed again."""
         concerned: set[InstanceKey] = set()
         for entry in entries:
             self._records.take(entry)
@@ -283,7 +284,10 @@ class Membership:
         return {cluster_id}
 
     def place(self, keys: set[InstanceKey]) -> set[str]:
-        """Assign the trees of these instances to clusters, and add all members to `keys`; return affected clusters."""
+        """Assign a cluster to every server in the replication trees of `keys`; return the IDs of changed clusters.
+
+        All servers of those trees are added to the set `keys`.
+        """
         touched: set[str] = set()
         for tree in self._graph.trees(keys):
             keys.update(tree.depths)
@@ -291,7 +295,7 @@ class Membership:
         return touched
 
     def _place(self, tree: Tree) -> set[str]:
-        """Assign the members of a tree to its cluster; return the clusters whose membership changed."""
+        """Assign all servers of a replication tree to one cluster; return the IDs of the clusters that have changed."""
         self._depths.update(tree.depths)
         top_uuid = self._uuid_of_top(tree)
         remembered = {key: known_id for key in tree.depths if (known_id := self._known_cluster(key, top_uuid))}

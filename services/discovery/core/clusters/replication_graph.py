@@ -28,10 +28,10 @@ _Name = TypeVar("_Name", str, InstanceKey)
 
 @dataclass(frozen=True, slots=True)
 class Tree:
-    """One tree of replication.
+    """A topmost source with all its direct and indirect replicas.
 
     Attributes:
-        top: Its topmost endpoint; not a member if only its name is known.
+        top: The address of the topmost source. It is missing from `depths` if only its replicas' channels name it.
         depths: The depth of every known member, topmost first; None = unknown, because the top was never read.
     """
 
@@ -59,7 +59,7 @@ class Graph:
         self._groups: dict[str, set[InstanceKey]] = {}
 
     def put(self, instance: Instance) -> None:
-        """Add or replace an instance."""
+        """Add a server to the replication graph, or replace it, with its edges to its sources and replicas."""
         self.remove(instance.key)
         self._instances[instance.key] = instance
         for source in instance.sources:
@@ -90,14 +90,14 @@ class Graph:
         return frozenset(self._named_by.get(key, ()))
 
     def renew(self, instance: Instance) -> None:
-        """Replace an instance with a newer reading with the same sources, identity and group."""
+        """Store a newer probe result of a server whose sources, server UUID and replication group are unchanged."""
         old = self._instances[instance.key]
         self._instances[instance.key] = instance
         if _names(old) != _names(instance):
             self._take_neighbours(instance)
 
     def remove(self, key: InstanceKey) -> None:
-        """Remove an instance; its replicas stay, and their top is then unknown."""
+        """Remove a server from the graph. Its replicas stay, as replicas of an unknown source."""
         old = self._instances.pop(key, None)
         if old is None:
             return
@@ -110,7 +110,7 @@ class Graph:
             _discard(self._groups, old.group.name, key)
 
     def get(self, key: InstanceKey) -> Instance | None:
-        """Return an instance, or None."""
+        """Return the last known state of the server at this host and port; None if it is not in the graph."""
         return self._instances.get(key)
 
     def replicas(self, key: InstanceKey) -> frozenset[InstanceKey]:
@@ -132,7 +132,7 @@ class Graph:
         return frozenset(self._groups.get(name, ()))
 
     def parent(self, key: InstanceKey) -> InstanceKey | None:
-        """Return the parent of an instance; None for a primary or an unknown instance."""
+        """Return a server's first replication source, else the head of its replication group; None = neither exists."""
         instance = self._instances.get(key)
         if instance is None:
             return None
@@ -153,7 +153,7 @@ class Graph:
         return min(self._by_uuid.get(head.server_uuid, (head.key,)))
 
     def ancestors(self, key: InstanceKey) -> Iterator[Instance]:
-        """Yield the known direct and indirect sources over all channels, nearest first, each once, without itself."""
+        """Yield each known direct and indirect source of a server once, over all channels, nearest first."""
         seen = {key}
         near = deque([key])
         while near:
@@ -177,7 +177,10 @@ class Graph:
         return any(source is not None and key in source.sources for source in known)
 
     def tree(self, key: InstanceKey) -> Tree:
-        """Return the tree of an endpoint."""
+        """Return the replication tree that contains a server: its topmost source, and all replicas below that source.
+
+        For example, in the chain A -> B -> C, each of the three gives the top A, with the depths A: 0, B: 1 and C: 2.
+        """
         top = self._top(key)
         known = self._instances.get(top)
         depths: dict[InstanceKey, int | None] = {}
@@ -194,7 +197,7 @@ class Graph:
         return Tree(top, depths)
 
     def trees(self, keys: Iterable[InstanceKey]) -> list[Tree]:
-        """Return the trees of some endpoints, each once."""
+        """Return the replication trees (a topmost source with all replicas) that contain these servers, each once."""
         trees: list[Tree] = []
         placed: set[InstanceKey] = set()
         for key in sorted(keys):
@@ -222,7 +225,7 @@ def edges(instance: Instance) -> tuple[object, ...]:
 
 
 def _names(instance: Instance) -> tuple[object, ...]:
-    """Return the values other than sources and group that determine the neighbours of an instance."""
+    """Return a server's reported replicas and configured source addresses, to detect a change of its neighbours."""
     configured = tuple(channel.configured_source for channel in instance.channels)
     return instance.reported_replicas, instance.replica_reports, configured
 
@@ -238,7 +241,9 @@ def _discard(index: dict[_Name, set[InstanceKey]], name: _Name, key: InstanceKey
 
 
 def may_lead(instance: Instance, published: str) -> bool:
-    """Return whether an instance with channels could still be a primary; this excludes most replicas.
+    """Return whether a server that has replication channels might nevertheless be a primary.
+
+    It must be writable, and either be the recorded primary or have no connected IO thread.
 
     Args:
         instance: The instance as last read.
@@ -306,7 +311,7 @@ class LeftOverChannels:
     """Finds primaries that still have a channel from their time as a replica, as after a manual promotion."""
 
     def __init__(self, graph: Graph, published: Callable[[InstanceKey], str]) -> None:
-        """Create the detector, initially without candidates.
+        """Create the detector of primaries that still have a replication channel from their time as a replica.
 
         Args:
             graph: The replication graph; `channels_left_over` of its instances is updated.
@@ -315,14 +320,18 @@ class LeftOverChannels:
         self._graph = graph
         self._published = published
         self._may_lead: set[InstanceKey] = set()
-        """Candidates for `channels_left_over`; their result depends on the state of other instances."""
+        """The writable servers that might be primaries despite their channels, depending on the other servers."""
 
     def depend_on(self, instance: Instance) -> bool:
-        """Return whether this instance's reading may affect whether another counts as a primary despite a channel."""
+        """Return whether a change of this server requires checking again which servers have left-over channels.
+
+        A writable server with a channel counts as a primary only if none of its sources is writable. So the result is
+        True if `instance` is writable, and any such server exists.
+        """
         return bool(self._may_lead) and instance.read_only is False
 
     def forget(self, key: InstanceKey) -> None:
-        """Remove an instance."""
+        """Stop checking a server that is no longer monitored for left-over replication channels."""
         self._may_lead.discard(key)
 
     def take(self, keys: Iterable[InstanceKey]) -> set[InstanceKey]:
@@ -331,7 +340,7 @@ class LeftOverChannels:
         Return the instances in the replication trees that have changed as a result.
 
         Args:
-            keys: Instances with a new reading or a changed directory entry.
+            keys: Instances with a new reading or a changed cluster record.
         """
         for key in keys:
             instance = self._graph.get(key)

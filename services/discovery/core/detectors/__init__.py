@@ -1,1 +1,1 @@
-"""Detects what one reading cannot show, by comparing readings over time or between servers."""
+"""Detects problems such as stalled commits or errant transactions, by comparing probes over time or between servers."""

@@ -15,14 +15,14 @@ from services.shared.topology.value import altered
 _IDLE_DISK: Final = timedelta(milliseconds=800)
 """A disk without writes for this long counts as idle; a little less than the probe interval of a primary."""
 _TIME_PER_ROW: Final = timedelta(microseconds=200)
-"""Added to `_IDLE_DISK` for each row of a large commit.
+"""Extra time per row before a large commit without visible disk activity counts as a storage failure.
 
-No counter advances during its fsync, nor on MariaDB while the transaction is written to the binary log.
+No I/O counter advances during the commit's fsync, nor on MariaDB while it is written to the binary log.
 """
 
 
 class CommitProgress:
-    """Tracks the position and the disk activity of a writable server.
+    """Detects that a writable server's commits are blocked, from its binary log position and disk activity.
 
     Attributes:
         stands_still: The last probe showed no completed commit, so the next one must read the sessions. On a server

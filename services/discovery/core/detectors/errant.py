@@ -119,7 +119,7 @@ class Comparison:
         self._reads[key] = _Read(started_ns, finished_ns)
 
     def forget(self, key: InstanceKey) -> None:
-        """Remove an instance."""
+        """Discard the probe times and errant transaction state of a server that is no longer monitored."""
         self._reads.pop(key, None)
         self._doubtful.discard(key)
 

@@ -16,14 +16,16 @@ from services.shared.topology.server import GreyState, WriteProbeState
 from services.shared.topology.value import Value
 
 _DISK_FULL: Final = frozenset({28, 1021, 1114})
-"""ENOSPC, ER_DISK_FULL, ER_RECORD_FILE_FULL."""
+"""The errors of a test write that mean a full disk: ENOSPC, ER_DISK_FULL, ER_RECORD_FILE_FULL."""
 _READ_ONLY_FILE_SYSTEM: Final = frozenset({30, 1036, 1874})
-"""EROFS, ER_OPEN_AS_READONLY, ER_INNODB_READ_ONLY."""
+"""The errors of a test write that mean read-only storage: EROFS, ER_OPEN_AS_READONLY, ER_INNODB_READ_ONLY."""
 _READ_ONLY: Final = frozenset({1290, 1792, 1836})
-"""ER_OPTION_PREVENTS_STATEMENT, ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION, ER_READ_ONLY_MODE."""
+"""The errors of a test write that mean a read-only server.
+
+They are ER_OPTION_PREVENTS_STATEMENT, ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION and ER_READ_ONLY_MODE.
+"""
 _WAITED: Final = frozenset({0, 1205, 1969, 2013, 3024})
-"""Timeout of the probe, lock wait timeout, statement timeout of MariaDB and of MySQL, connection lost because of
-one."""
+"""The errors of a blocked test write: a probe, lock wait or statement timeout, or a connection lost after one."""
 
 _FULL_SHARE: Final = 0.95
 _RECENT_WEIGHT: Final = 0.3
@@ -36,7 +38,7 @@ _SHOWN_EVERY: Final = timedelta(seconds=60)
 
 
 def write_state(number: int | None, latency: timedelta, slow: timedelta) -> WriteProbeState:
-    """Return the state after a write probe.
+    """Classify the result of a test write on a server, for example as OK, slow, blocked or disk full.
 
     Args:
         number: Error number of MySQL or the operating system; 0 = timeout; None = it succeeded.
@@ -58,7 +60,11 @@ def write_state(number: int | None, latency: timedelta, slow: timedelta) -> Writ
 def after_write(
     before: GreyState, number: int | None, latency: timedelta, slow: timedelta, now: datetime
 ) -> GreyState:  # fmt: skip
-    """Return the grey state after a write probe; times of successful writes are updated only once a minute."""
+    """Return `before`, a server's signs of impairment, updated with the result of a test write.
+
+    `number` is the error number; 0 = timeout; None = success. While writes keep succeeding, their time and latency are
+    updated only once a minute.
+    """
     state = write_state(number, latency, slow)
     written = before.last_write_time
     if number is None and before.write_state is state and written is not None and now - written < _SHOWN_EVERY:
@@ -81,7 +87,7 @@ class LatencyTrend(Value, frozen=True):
     count: int = 0
 
     def after(self, latency: timedelta) -> LatencyTrend:
-        """Return the trend after a successful probe."""
+        """Return the moving averages, updated with the latency of one more successful probe."""
         latency_s = latency.total_seconds()
         if self.count == 0:
             return LatencyTrend(latency_s, latency_s, 1)

@@ -15,12 +15,12 @@ _MAX_EVENTS: Final = 100
 
 
 class ReadOnlyWrites:
-    """Compares each reading of a read-only server with the last one that included the binary log position."""
+    """Detects local writes on a server with `read_only = ON`, by comparing the positions of successive probes."""
 
     def __init__(self) -> None:
         self._baseline: Instance | None = None
         self._unexplained = False
-        """Whether the server's own position had advanced at the baseline reading, without events that explain it."""
+        """Whether the previous probe found new GTIDs of the server itself, but could not list their log events."""
 
     def select_events(self, instance: Instance) -> str:
         """Return the `SHOW BINLOG EVENTS` that lists what a read-only server has newly written; empty if not needed."""

@@ -1,4 +1,4 @@
-"""Determines `SemiSync.wait_start_time` from successive probes of one server. No I/O, no clock."""
+"""Estimates since when a primary's commits have waited for semi-sync, from successive probes. No I/O, no clock."""
 
 from __future__ import annotations
 
@@ -14,12 +14,13 @@ from services.shared.topology.server import Flavor
 from services.shared.topology.value import altered
 
 MAX_PENDING: Final = 100
-"""Maximum number of tracked probes whose waiting commits are not yet acknowledged.
+"""The most probes that are remembered while the commits that they saw waiting for semi-sync remain unacknowledged.
 
-The server's count of waiting sessions can stay too high, as after a reset of MariaDB's binary log during a wait.
+A limit is needed because the server's count of waiting sessions can stay too high forever, as after a reset of
+MariaDB's binary log during a wait.
 """
 _COUNTS_ONLY_ACKNOWLEDGED: Final = (10, 11, 7)
-"""Earlier releases of MariaDB count a killed commit as acknowledged (MDEV-32551)."""
+"""The first MariaDB release whose semi-sync status does not count a killed commit as acknowledged (MDEV-32551)."""
 
 
 class SemiSyncWaits:

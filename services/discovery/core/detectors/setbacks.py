@@ -25,7 +25,7 @@ from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
 _MAX_SET: Final = 100_000
-"""The head of a binary log is not read for a longer GTID set, because the size of a reading is limited."""
+"""The longest GTID set, in characters, for which a probe reads the binary log's header; results are limited in size."""
 
 
 def needs_log_sizes(old: Instance, new: Instance) -> bool:
@@ -60,7 +60,7 @@ def select_log_head(restarted: Instance) -> str:
 
 
 def _log_start(restarted: Instance) -> BinlogPosition | None:
-    """Return the start of the earliest file that a server is known to have created since its restart."""
+    """Return the start of the earliest binary log file that a server is known to have created since its restart."""
     current, truncated = restarted.binlog_position, restarted.truncated_log_end
     if current is None:
         return None

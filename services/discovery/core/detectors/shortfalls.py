@@ -30,7 +30,7 @@ _Difference = tuple[Lack, str]
 
 @dataclass(frozen=True, slots=True)
 class SchemaResult:
-    """The last comparison of the schema of a server.
+    """The result of the last comparison of a server's schema with its primary's.
 
     Attributes:
         definers: For each `DEFINER` account, the name of one object that uses it.
@@ -53,11 +53,11 @@ class Confirmations:
 
     def __init__(self) -> None:
         self._first_found: dict[InstanceKey, dict[_Difference, str]] = {}
-        """The GTID set that the primary had when each difference was found."""
+        """By replica and mismatch, the primary's executed GTID set when that mismatch was first seen."""
         self.has_new = False
 
     def begin(self, members: Collection[InstanceKey]) -> None:
-        """Begin a comparison, and discard the tracked mismatches of servers that are not in `members`."""
+        """Begin a new comparison of replicas with their primary, and forget the servers that are not in `members`."""
         self._first_found = {key: gtids for key, gtids in self._first_found.items() if key in members}
         self.has_new = False
 
@@ -111,7 +111,9 @@ class ClusterComparison:
         results: Mapping[InstanceKey, Profile | str],
         now: datetime,
     ) -> dict[InstanceKey, tuple[Shortfall, ...]]:
-        """Return the mismatches and failed checks of each member in `results`; none if the primary has no result.
+        """Compare each server's accounts and settings with the primary's; return the mismatches by server.
+
+        Failed checks and known schema differences are included. The result is empty if the primary was not read.
 
         Args:
             results: The accounts and settings of each server that has responded, or the error with which it has refused
@@ -195,7 +197,7 @@ def _id(shortfall: Shortfall) -> _Difference:
 
 
 def _bounded(shortfalls: Iterable[Shortfall], count: int = _MOST) -> tuple[Shortfall, ...]:
-    """Return at most `count` mismatches, notes last, with truncated texts: a server's output has no size limit."""
+    """Return the first `count` mismatches, informational ones last, with texts cut to a maximum length."""
     first = sorted(shortfalls, key=lambda shortfall: shortfall.lack is Lack.NOTE)[:count]
     return tuple(Shortfall(one.lack, one.text[:_MAX_TEXT], one.subject[:_MAX_TEXT]) for one in first)
 

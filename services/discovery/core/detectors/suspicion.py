@@ -1,4 +1,4 @@
-"""A burst: frequent probes after a suspicion about an instance, until its state is clear. A state machine without I/O.
+"""Confirms or refutes the suspected failure of a server by a burst of rapid probes. A state machine without I/O.
 
 The suspect instance (the *subject*), its sources and its replicas are probed at once, then at short intervals. Each
 target is probed independently, so that a slow one does not delay the others. The results are the evidence, one item per
@@ -25,7 +25,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Evidence, EvidenceKind, FailureKind, Suspicion, SuspicionCause
 
 KEPT: Final = timedelta(minutes=10)
-"""How long a completed suspicion is shown."""
+"""How long discovery keeps reporting a suspected server failure, with its evidence, after the check has ended."""
 _PERIODS: Final = 2
 """Number of heartbeat periods without a heartbeat or event after which a channel counts as silent: one may be late."""
 
@@ -109,11 +109,14 @@ def is_over(suspicion: Suspicion, now: datetime) -> bool:
 
 
 WAITS_MS: Final = (10, 15, 15, 20, 25, 40, 60, 80, 100, 100, 100, 100, 100, 150, 200, 250)
-"""Pauses between the probes of one target; the last one repeats. Replicas report a killed mysqld 5 to 10 ms after its
-sockets were closed, so the first pauses determine how soon the failure is detected."""
+"""Milliseconds between the successive probes of one server while a failure is suspected; the last value repeats.
+
+Replicas report a killed mysqld 5 to 10 ms after its sockets were closed, so the first pauses determine how soon the
+failure is detected.
+"""
 _MS: Final = timedelta(milliseconds=1)
 SETTLED_WAIT_MS: Final = 100
-"""Pause between probes of a server whose state is already clear, such as a replica that has lost its source."""
+"""While a failure is checked, the pause between probes of a server whose result is clear, such as "source lost"."""
 
 
 class Burst:
@@ -139,7 +142,7 @@ class Burst:
         self._silence_ms: dict[InstanceKey, int] = {}
 
     def record(self, result: ProbeResult) -> None:
-        """Record the result of a probe of any target; a probe that started before the suspicion is ignored."""
+        """Record a probe of the suspect server, its source or its replica, unless it began before the suspicion."""
         if result.started_ns < self.started_ns:
             return
         outcome = result.outcome
@@ -180,7 +183,7 @@ class Burst:
         return now_ns >= (self._hung_ends_ns if self._failed and replicas else self._ends_ns)
 
     def wait_ms(self, target: InstanceKey, probed: int) -> int:
-        """Return the pause before the next probe of a target, in milliseconds.
+        """Return the milliseconds until `target` is probed again during this check of a suspected failure.
 
         Args:
             target: The instance, whose last result was just recorded.
@@ -198,7 +201,7 @@ def receives_from(replica: Instance, source: InstanceKey) -> bool:
 
 
 def suspects(old: Instance | None, new: Instance) -> dict[InstanceKey, SuspicionCause]:
-    """Return the instances that become suspect through a change of one instance, with the cause.
+    """Return the servers that may have failed, with the reason, given two successive probe results of one server.
 
     An instance that no longer responds is suspect itself. If a replica has lost its source or no longer receives from
     it, the source is suspect.

@@ -1,1 +1,1 @@
-"""The statements of a probe, and the parsing of their results."""
+"""The SQL statements with which discovery reads (probes) the state of a server, and the parsers of their results."""

@@ -1,4 +1,4 @@
-"""The transitions of `Reading` after each probe, and the conditions under which a reading is valid or outdated.
+"""Updates a server's probe status (`Reading`): when it was last tried and seen, and whether its data is still valid.
 
 A hanging probe is visible before it ends: `last_attempted_check` advances while `last_seen` does not. A success sets
 all three times to the same value, so `last_checked <= last_seen` shows the last outcome even if the clock is changed.
@@ -22,7 +22,7 @@ _TICK: Final = timedelta(microseconds=1)
 def after_success(
     reading: Reading, now: datetime, latency: timedelta, *, slow: bool = False, gaps: tuple[ReadingGap, ...] = ()
 ) -> Reading:
-    """Return the reading after a fully successful probe that ended now."""
+    """Return a server's probe status (times, latency, validity) after a successful probe that ended at `now`."""
     end = _not_before(now, reading.last_checked_time)
     return Reading(
         last_attempted_check_time=end,
@@ -39,7 +39,7 @@ def after_success(
 def after_failure(
     reading: Reading, now: datetime, failure: ProbeFailure, limits: Limits, elapsed: timedelta = timedelta()
 ) -> Reading:
-    """Return the reading after a probe that failed now, after it had run for `elapsed`."""
+    """Return a server's probe status (times, error, validity) after a probe that ran for `elapsed` and then failed."""
     failed = altered(
         reading,
         last_checked_time=_after(now, reading.last_seen_time),
@@ -57,7 +57,7 @@ def after_failure(
 
 
 def while_hanging(reading: Reading, now: datetime, limits: Limits) -> Reading:
-    """Return the reading while a probe has been hanging for a second."""
+    """Return a server's probe status, updated to show that its running probe has had no answer for a second."""
     attempted = _not_before(now, reading.last_attempted_check_time)
     hanging = altered(
         reading, last_attempted_check_time=attempted, first_missed_time=reading.first_missed_time or now, outdated=False
@@ -66,14 +66,20 @@ def while_hanging(reading: Reading, now: datetime, limits: Limits) -> Reading:
 
 
 def outdated(reading: Reading) -> Reading:
-    """Return an outdated reading, which is no longer valid; if a probe was hanging, the reading has failed."""
+    """Return a server's probe status marked as invalid, because its last successful probe is too old.
+
+    If a probe is hanging, the server counts as failed. Otherwise this node was late, and the data is merely outdated.
+    """
     attempted, seen = reading.last_attempted_check_time, reading.last_seen_time
     hangs = attempted is not None and seen is not None and attempted > seen
     return altered(reading, last_check_valid=False, outdated=not hangs)
 
 
 def is_valid(reading: Reading, limits: Limits) -> bool:
-    """Return whether the last finished probe succeeded, and none has been hanging for longer than poll plus grace."""
+    """Return whether a server's last finished probe succeeded, and no later one has been hanging for too long.
+
+    The limit is the probe interval plus a grace period, counted from the last success.
+    """
     return reading.valid_within(limits.poll + limits.grace)
 
 
@@ -86,7 +92,7 @@ def _after(now: datetime, earlier: datetime | None) -> datetime:
 
 
 def unseen_since(instances: Iterable[Instance], time: datetime) -> Iterator[InstanceKey]:
-    """Yield the failed instances that have not been read since a time."""
+    """Yield the addresses of the servers whose last probe failed, and that have not responded since `time`."""
     for instance in instances:
         if not instance.reading.succeeded:
             last = instance.reading.last_seen_time or instance.first_seen_time

@@ -1,4 +1,4 @@
-"""Converts the rows of a probe to an instance, for both flavors. Pure. The statements are in `statements`.
+"""Parses the result rows of a MySQL or MariaDB probe into an `Instance`. Pure. The SQL is in `statements.py`.
 
 Galera clusters (MariaDB, Percona XtraDB Cluster) are represented as replication groups. All members accept writes, so
 each is a primary of the group. The cluster is identified by its state UUID, because members report the addresses of
@@ -53,7 +53,10 @@ def number(text: str | None) -> int | None:
 
 
 def by_name(rows: Rows) -> dict[str, str]:
-    """Return variables by name; semi-synchronous ones without prefix, with `source` and `replica` in their names."""
+    """Return the rows of `SHOW VARIABLES` or `SHOW STATUS` as a dict with lower-case names.
+
+    Semi-sync names are unified across versions: `rpl_semi_sync_master_enabled` becomes `source_enabled`.
+    """
     variables: dict[str, str] = {}
     for row in rows:
         name = str(row["Variable_name"]).lower()
@@ -177,7 +180,7 @@ def _member(row: Row) -> GroupMember:
 
 
 def _role(row: Row) -> GroupMemberRole:
-    """Return the role of a member; MySQL 5.7 only shows the UUID of the primary, or none if all are primaries."""
+    """Return a Group Replication member's role; MySQL 5.7 shows only the primary's UUID, or none if multi-primary."""
     if "MEMBER_ROLE" in row or row.get("PRIMARY_ID") is None:
         return _ROLES.get(str(row.get("MEMBER_ROLE", "")).lower(), GroupMemberRole.UNKNOWN)
     leads = row["PRIMARY_ID"] in ("", row["MEMBER_ID"])
@@ -196,7 +199,7 @@ _NAMES: Final = (
 SELECT_WSREP: Final = f"SHOW GLOBAL STATUS WHERE Variable_name IN ({', '.join(map(repr, _NAMES))})"
 _NO_UUID: Final = "00000000-0000-0000-0000-000000000000"
 _SERVING: Final = ("synced", "donor")
-"""Prefixes of the state of a member that applies the transactions of the cluster; a donor may lag temporarily."""
+"""The prefixes of `wsrep_local_state_comment` with which a Galera member counts as online; a donor may lag."""
 
 
 def wsrep_state(status: Mapping[str, str]) -> GroupState | None:
@@ -228,7 +231,7 @@ def _state(status: Mapping[str, str]) -> GroupMemberState:
 
 
 def _others(status: Mapping[str, str]) -> Iterator[GroupMember]:
-    """Yield the other members with a known address; their server UUIDs are not available."""
+    """Yield the other members of a Galera cluster from `wsrep_incoming_addresses`, which has no server UUIDs."""
     for index, address in enumerate(status.get("wsrep_incoming_addresses", "").split(",")):
         host, _, port = address.strip().rpartition(":")
         if str(index) == status.get("wsrep_local_index") or not host or not port.isdecimal():
@@ -297,13 +300,13 @@ class ProbeRows(Value, frozen=True):
 def observe(
     previous: Instance, flavor: Flavor, rows: ProbeRows, now: datetime, signs: ContactTimes | None = None
 ) -> Instance:
-    """Return the instance that a probe has read.
+    """Parse the result rows of one probe, and return the server's new state.
 
     Args:
         previous: The instance from earlier probes of the same server; values that were not read now are copied from it.
         now: Wall time of this node at the end of the probe.
-        signs: The contact times of this connection; None if the server itself reports when it last received from
-            its sources.
+        signs: Tracks when the replica last received anything from each source; None if the server itself reports when
+            it last received from its sources.
     """
     read_only, super_read_only = read_only_of(rows.dynamic)
     facts: dict[str, Any] = {
@@ -342,7 +345,7 @@ def observe(
 
 
 def _skip_trace(rows: Rows, flavor: Flavor, process: int) -> str:
-    """Return a marker that changes when a replica may have skipped a transaction; consensus stores it.
+    """Return a marker that changes whenever a replica may have skipped a transaction; empty = no sign of a skip.
 
     On MySQL, it is the time of the last applier conflict. On MariaDB, it is the count of replication starts, prefixed
     with the process because a restart resets the count.

@@ -15,7 +15,7 @@ from services.shared.mysql.dialect import Dialect, literal
 LIMITS: Final = ("max_connections", "max_allowed_packet")
 """Settings for which a higher value on a replica than on the primary is not a mismatch."""
 OF_SERIES: Final = ("sql_mode", "character_set_server", "collation_server")
-"""Settings whose defaults and spellings change with an upgrade."""
+"""Settings that are compared only between servers of one release series, because their defaults change with it."""
 _SETTINGS: Final = {
     **{name: f"@@GLOBAL.{name}" for name in (*LIMITS, *OF_SERIES, "lower_case_table_names")},
     # The offset, because `SYSTEM` can mean any zone, and one zone has many names.
@@ -78,7 +78,10 @@ def select_profile(dialect: Dialect) -> str:
 
 
 def _select(kind: str, name: str, value: str = "''", detail: str = "''", *, rows: str = "DUAL") -> str:
-    """Return one `SELECT` of the profile's `UNION`, in one collation: those of the system tables cannot be mixed."""
+    """Return one `SELECT` of the `UNION` that reads accounts and settings, with all columns in one collation.
+
+    A `UNION` cannot mix the collations of the system tables.
+    """
     columns = {"name": name, "value": value, "detail": detail}
     converted = (f"CONVERT({sql} USING utf8mb4) COLLATE utf8mb4_bin AS {column}" for column, sql in columns.items())
     return f"SELECT {literal(kind)} AS kind, {', '.join(converted)} FROM {rows}"  # noqa: S608

@@ -21,7 +21,7 @@ from services.shared.mysql.privileges import Task, missing_privileges
 
 _BUCKET_COUNT: Final = 64
 _MAX_BATCH_ROWS: Final = 10_000
-"""Target number of rows per statement: half of the limit for one result."""
+"""The number of schema rows to fetch per statement: half of discovery's limit for one result set."""
 _BY_VERSION: Final = re.compile(
     r"(?:(?<=int)|(?<=year))\(\d+\)(?!.*zerofill)|(?<=utf8)mb3|DEFAULT_GENERATED ?| /\* mariadb-5\.3 \*/"
 )
@@ -61,7 +61,7 @@ class Kind(enum.Enum):
 
 
 class ObjectName(NamedTuple):
-    """Identifies an object. For a column, a trigger and the like, `name` is that of its table and `part` its own."""
+    """The name of a schema object. For a column, index or trigger, `name` is its table and `part` is its own name."""
 
     kind: Kind
     database: str
@@ -110,7 +110,7 @@ class SchemaSummary:
 
 @dataclass(frozen=True, slots=True)
 class SchemaObjects:
-    """The schema objects that `select_objects` has read, by bucket, and the executed GTID set afterwards."""
+    """The definitions of schema objects read from a server, grouped by hash bucket, and its GTID set afterwards."""
 
     gtid_set: str
     buckets: Mapping[int, Mapping[ObjectName, Definition]]
@@ -121,7 +121,7 @@ class SchemaObjects:
 
 @dataclass(frozen=True, slots=True)
 class _Source:
-    """A system table that describes objects, in any number of rows each. All other fields are SQL expressions."""
+    """How to read one kind of schema object: a system table, and SQL expressions for its name and definition."""
 
     table: str
     kind: str
@@ -263,7 +263,10 @@ def select_summary(dialect: Dialect) -> tuple[str, ...]:
 
 
 def summary_of(dialect: Dialect, grants: Rows, position: Rows, groups: Rows) -> SchemaSummary:
-    """Parse the results of `select_summary`; malformed rows raise `LookupError`, `TypeError` or `ValueError`."""
+    """Parse a server's schema checksums, GTID position and missing privileges from the rows of `select_summary`.
+
+    Malformed rows raise `LookupError`, `TypeError` or `ValueError`.
+    """
     checksums, row_counts = Counter[int](), Counter[int]()
     for group in groups:
         checksums[int(group["bucket"])] += int(group["crc"])
@@ -275,7 +278,11 @@ def summary_of(dialect: Dialect, grants: Rows, position: Rows, groups: Rows) -> 
 
 
 def select_objects(dialect: Dialect, row_counts: Mapping[int, int]) -> list[str]:
-    """Return the statements that read the schema objects of some buckets, given each bucket's expected row count."""
+    """Return the SQL that reads the definitions of the schema objects in some hash buckets, then the GTID position.
+
+    Objects are assigned to buckets by a hash of their name. `row_counts` has the expected number of rows of each bucket
+    to read, so that large reads can be split.
+    """
 
     def select(source: _Source, buckets: Collection[int]) -> str:
         return (

@@ -1,4 +1,4 @@
-"""The statements of probes, by depth, and the privileges that they need. Pure.
+"""The SQL statements with which discovery reads (probes) a server, and the privileges that they need. Pure.
 
 A routine probe takes one round trip. A second one follows only if the first result requires it, such as for replicas
 without a host name or appliers with an error. Values that rarely change are read over a new connection, once a minute,
@@ -27,7 +27,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.reading import ReadingGap
 
 MANDATORY: Final = frozenset({"dynamic", "replication", "static"})
-"""Statements without which a server cannot be read."""
+"""The names of the probe statements that must succeed; if another one fails, the probe is only incomplete."""
 
 SELECT_SEMI_SYNC_VARIABLES: Final = "SHOW GLOBAL VARIABLES LIKE 'rpl_semi_sync_%'"
 SELECT_OLDEST_EVENTS: Final = "SHOW BINLOG EVENTS LIMIT 4"
@@ -39,14 +39,14 @@ SELECT_GROUP_MEMBERS: Final = (
     "SELECT m.*, (SELECT MAX(s.VIEW_ID) FROM performance_schema.replication_group_member_stats s"
     " WHERE s.MEMBER_ID = @@server_uuid) AS VIEW_ID FROM performance_schema.replication_group_members m"
 )
-"""Includes the view id of the queried server; without a group it is NULL or empty."""
+"""Lists the Group Replication members, with the view ID of the queried server (NULL or empty without a group)."""
 _SELECT_OLD_GROUP_MEMBERS: Final = SELECT_GROUP_MEMBERS.replace(
     " FROM performance_schema.replication_group_members",
     ", (SELECT VARIABLE_VALUE FROM performance_schema.global_status"
     " WHERE VARIABLE_NAME = 'group_replication_primary_member') AS PRIMARY_ID"
     " FROM performance_schema.replication_group_members",
 )
-"""MySQL 5.7 shows no roles, but the UUID of the primary; empty if each member is one."""
+"""Lists the Group Replication members on MySQL 5.7, which shows no roles but the UUID of any single primary."""
 _SETTINGS: Final = (
     "binlog_row_image",
     "sync_binlog",
@@ -77,7 +77,7 @@ _SETTINGS: Final = (
 SELECT_SETTINGS: Final = (
     "SHOW GLOBAL VARIABLES WHERE Variable_name IN (" + ", ".join(f"'{name}'" for name in _SETTINGS) + ")"
 )
-"""A server returns only the variables that it has, so this works for all versions."""
+"""Reads the settings that primacy needs. `SHOW VARIABLES` omits unknown names, so this works on all versions."""
 SELECT_DUMP_UUIDS: Final = (
     "SELECT MAX(LOWER(CONVERT(LEFT(v.VARIABLE_VALUE, 36) USING utf8mb4))) AS uuid FROM performance_schema.threads t"
     " LEFT JOIN performance_schema.user_variables_by_thread v"
@@ -85,8 +85,11 @@ SELECT_DUMP_UUIDS: Final = (
     " WHERE t.PROCESSLIST_COMMAND LIKE 'Binlog Dump%' GROUP BY t.THREAD_ID"
     " UNION ALL SELECT 'read' FROM performance_schema.threads WHERE PROCESSLIST_ID = CONNECTION_ID()"
 )
-"""The server UUID of each replica that reads the binary log; empty for one that names none, such as MariaDB. The last
-row shows that threads are visible. A client can set this variable to any value of up to a gigabyte."""
+"""Lists the server UUID of each replica that has a binlog dump thread; empty if it sends none, as MariaDB does.
+
+An extra last row proves that the account can see threads. The UUID is truncated, because it comes from a user variable
+that a client can set to any value of up to a gigabyte.
+"""
 SELECT_IDLE_EVENTS: Final = (
     "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS definer, STATUS AS status"
     " FROM information_schema.EVENTS WHERE STATUS <> 'ENABLED' ORDER BY EVENT_SCHEMA, EVENT_NAME LIMIT 1000"
@@ -111,7 +114,7 @@ _SELECT_STARTS_AFTER_SKIP: Final = (
 MariaDB does not count skipped transactions, so each later start may have skipped one.
 """
 _SELECT_THREAD_STARTS: Final = "SHOW GLOBAL STATUS LIKE 'Com_start%'"
-"""MariaDB: a cheap check for when to repeat `_SELECT_STARTS_AFTER_SKIP`, which needs a temporary table on disk."""
+"""MariaDB: cheaply detects a `START SLAVE`. Only then is the costly query for skipped transactions repeated."""
 
 _GRANTS: Final = {
     "dynamic": "SELECT",
@@ -170,7 +173,7 @@ def select_dynamic(dialect: Dialect) -> str:
 
 
 def select_static(dialect: Dialect) -> str:
-    """Return the statement for values that rarely change."""
+    """Return the SQL that reads server variables which rarely change, such as the version and `server_id`."""
     names = {
         "version": "version",
         "version_comment": "version_comment",
@@ -259,15 +262,18 @@ def further_statements(
     heartbeats_read: bool = True,
     status_read: bool = True,
 ) -> dict[str, str]:  # fmt: skip
-    """Return the statements for a second round trip, depending on the results of the first.
+    """Return the follow-up queries that a probe must send after its first results, by name; usually none.
+
+    For example, if the replication status shows an applier error, the errors of the worker threads are read too.
 
     Args:
-        seen: The instance from the first round trip.
+        seen: The state of the server according to the first results.
         unnamed_replicas: A replica reports no host, or the list of replicas cannot be read.
-        new_replicas: It reports other replicas than before.
-        new_starts: A replication thread was started since the last probe, and the skip trace was not read.
-        heartbeats_read: The first round trip included heartbeats; it does not if no channel was known.
-        status_read: The first round trip included the status; it does not if semi-synchronous replication was off.
+        new_replicas: The server's list of replicas has changed since the last probe.
+        new_starts: A replication thread was started since the last probe, and the query for signs of a skipped
+            transaction has not run yet.
+        heartbeats_read: The replication heartbeats were read already; they are not if no channel was known.
+        status_read: `SHOW GLOBAL STATUS` has run already; it is skipped if semi-sync was off.
     """
     further = {}
     if seen.channels and not heartbeats_read and not dialect.mariadb:

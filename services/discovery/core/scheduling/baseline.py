@@ -38,16 +38,19 @@ _MOVING: Final = _GTID_SETS | {
     "Master_last_event_time", "Slave_last_event_time", "Master_Slave_time_diff",
 }  # fmt: skip
 _BY_VALUE: Final = ("status", "commit_waits")
-"""Results with a row per counter or session. They are compared by value, because no column can be ignored."""
+"""The probe results with one row per counter or session, which are parsed to detect a change, not compared as bytes."""
 _NO_LAG: Final = (b"0", b"1")
-"""Servers report lag in whole seconds, so an up-to-date replica occasionally reports one."""
+"""The lag values that count as no lag: it is reported in whole seconds, so an up-to-date replica may show 1."""
 _OVERDUE_PERIODS: Final = 1.5
-"""After this many heartbeat periods without contact, a response counts as changed, before the source is suspect."""
+"""After this many heartbeat periods without data from its source, a replica's probe results are fully parsed again.
+
+That is shortly before the silence makes discovery suspect a failure of the source.
+"""
 _MISSHAPEN: Final = (ResultsBroken, LookupError, ValueError)
 
 
 class Response(Value, frozen=True):
-    """The results of a routine probe by the names of its statements, unparsed; the times are those of `ProbeResult`."""
+    """The unparsed result rows of one routine probe, by statement name, with the probe's start and end times."""
 
     rows: Mapping[str, LazyRows]
     started_ns: int
@@ -73,10 +76,12 @@ def split_newest(gtid_set: bytes, origin: bytes) -> tuple[object, int]:
 
 
 class Baseline:
-    """The reference for detecting unchanged probe responses of a primary, or of a replica with one channel.
+    """A server's last parsed probe response, with which later raw responses are compared to avoid parsing them.
+
+    It is used only for a primary, or for a replica with one channel.
 
     Attributes:
-        newest: The number of the last transaction of `origin` that the server has executed.
+        newest: The number of the last transaction of the cluster's primary that the server has executed.
     """
 
     def __init__(self, server: Instance, rows: Mapping[str, LazyRows], origin: bytes, *, stands_still: bool) -> None:
@@ -124,12 +129,15 @@ class Baseline:
         return True
 
     def take(self) -> list[Response]:
-        """Remove and return the unparsed responses, oldest first."""
+        """Remove and return the probe responses kept unparsed because they showed nothing new, oldest first."""
         earlier, last, self._earlier, self._last = self._earlier, self._last, None, None
         return list(filter(None, (None if earlier is last else earlier, last)))
 
     def _has_same_shape(self, results: Mapping[str, LazyRows]) -> bool:
-        """Record the values that may advance, such as positions; return whether all others match the baseline."""
+        """Return whether raw probe results equal the earlier ones, apart from values such as log positions.
+
+        Those values, which advance on a healthy server, are saved for further checks.
+        """
         before, self._rows = self._rows, results
         for name, rows in results.items():
             if rows is before.get(name) or name in _BY_VALUE:
@@ -165,9 +173,11 @@ class Baseline:
         return (cells.get("Seconds_Behind_Source") or cells.get("Seconds_Behind_Master")) in _NO_LAG
 
     def _commits(self, before: Mapping[str, bytes], counters: Mapping[str, str]) -> bool:
-        """Return whether a primary is still busy, or still idle, and the commits that were waiting are complete.
+        """Return whether a primary's commit activity is unremarkable, so that its probe response need not be parsed.
 
-        `before` and `counters` are the positions and the semi-synchronous status counters of the previous probe.
+        That is so if a busy primary has committed more or an idle one is still idle, and all commits that were waiting
+        for semi-sync have completed. `before` and `counters` are the positions and the semi-synchronous status counters
+        of the previous probe.
         """
         if self._server.semi_sync.source_status:
             acknowledged = int(self._counters["source_yes_tx"]) - int(counters["source_yes_tx"])

@@ -1,4 +1,4 @@
-"""The first probes after a start: their order, and when a cluster has been read. No I/O, no clock."""
+"""Orders the first probes after discovery starts, and detects when a cluster is fully probed. No I/O, no clock."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from services.shared.topology.key import InstanceKey
 
 
 class FirstRound:
-    """Orders the first probes by cluster, recorded clusters first, so that each is protected as early as possible.
+    """Orders the first probes after a start cluster by cluster, so that each cluster soon has automatic failover.
 
     Attributes:
         unread: The endpoints whose first probe has not ended.
@@ -23,7 +23,7 @@ class FirstRound:
         self._initial: deque[InstanceKey] = deque()
 
     def begin(self) -> None:
-        """Queue the stored instances and the seeds, those of recorded clusters first."""
+        """Queue the first probes of the previously known and the configured servers, recorded clusters first."""
         topology, published = self._topology, self._topology.published_endpoints
 
         def place(key: InstanceKey) -> tuple[bool, str, InstanceKey]:
@@ -34,7 +34,7 @@ class FirstRound:
         self._initial.extend(sorted(self.unread, key=place))
 
     def put_ahead(self, key: InstanceKey) -> None:
-        """Queue an endpoint ahead of the stored instances and seeds, because its cluster is being read."""
+        """Queue a newly reported server ahead of the other first probes, so that its cluster is completed first."""
         self._reported.append(key)
 
     @property
@@ -42,14 +42,15 @@ class FirstRound:
         return bool(self._reported or self._initial)
 
     def take(self) -> InstanceKey:
-        """Return the next endpoint; it may have been read or forgotten while it was queued."""
+        """Remove and return the next server to probe; it may have been probed or removed while it was queued."""
         return (self._reported or self._initial).popleft()
 
     def has_read(self, cluster_id: str) -> bool:
-        """Return whether a cluster is complete: no remaining first probe is expected to add a member.
+        """Return whether all servers of a cluster have had their first probe since discovery started.
 
-        Each member, and each endpoint that one reports, has been probed. Only a record or a healthy primary lists all
-        members: any unread seed may be a replica of a dead primary.
+        Each known member, and each source or replica that one reports, must have been probed. The list of members must
+        also be complete, which only the cluster's stored record or a healthy primary can show: if the primary is dead,
+        any server that is not probed yet may be its replica.
         """
         topology, members = self._topology, self._topology.members(cluster_id)
         if not (

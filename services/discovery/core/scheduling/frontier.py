@@ -1,7 +1,8 @@
-"""Tracks endpoints that are probed but not known yet, and endpoints that are refused. No I/O, no clock.
+"""Decides which new addresses discovery probes while it explores a topology, and which it ignores. No I/O, no clock.
 
-An endpoint becomes known if it responds, is a seed, or is the source of a replica. Until then it is probed while an
-instance refers to it or an operator has requested it, unless a filter of the operator excludes it.
+An endpoint (`host:port`) becomes part of the topology, or *known*, if a server responds there, it is a configured
+starting point (a seed), or it is the source of a replica. Until then it is probed as long as a known server refers to
+it or an operator has requested it, unless a configured filter excludes it.
 """
 
 from __future__ import annotations
@@ -89,7 +90,7 @@ def _is_only_registered(key: InstanceKey, named_by: Instance) -> bool:
 
 
 class Forgotten:
-    """Recently forgotten endpoints, which running probes must not add again."""
+    """The servers that were recently removed from monitoring, so that probes still in flight do not add them again."""
 
     def __init__(self) -> None:
         self._until_ns: dict[InstanceKey, int] = {}
@@ -99,11 +100,11 @@ class Forgotten:
         self._until_ns[key] = until_ns
 
     def remove(self, key: InstanceKey) -> None:
-        """Allow an endpoint again, because an operator has requested it."""
+        """Allow a removed server to be discovered again, because an operator has requested it."""
         self._until_ns.pop(key, None)
 
     def allowed(self, keys: Iterable[InstanceKey], now_ns: int) -> list[InstanceKey]:
-        """Return the endpoints that may be probed."""
+        """Return `keys` without the servers that were recently removed from monitoring."""
         self._until_ns = {key: until for key, until in self._until_ns.items() if until > now_ns}
         return [key for key in keys if key not in self._until_ns]
 
@@ -147,12 +148,15 @@ class IgnoreFilters:
         return _first(self.replicas, str(key), "ignored by ignore_replicas")
 
     def excludes(self, key: InstanceKey, named_by: Instance) -> bool:
-        """Return whether an ignore pattern matches a reported endpoint; absence from `allowed` does not count."""
+        """Return whether an ignore pattern matches the address `key`, which the server `named_by` has reported.
+
+        An address that is merely missing from the allow list does not count as excluded.
+        """
         patterns = (*self.instances, *(() if key in named_by.sources else self.replicas))
         return any(pattern.search(str(key)) for pattern in patterns)
 
     def refusal_of(self, probed: Instance) -> str:
-        """Return why a server is not added to the topology; empty = it is added."""
+        """Return why a probed replica is ignored: its replication user matches `ignore_accounts`; empty = it is not."""
         users = (channel.settings.user for channel in probed.channels if channel.settings is not None)
         reasons = (_first(self.accounts, user, _BY_ACCOUNT) for user in users)
         return next((reason for reason in reasons if reason), "")
@@ -164,7 +168,7 @@ def _first(patterns: Patterns, text: str, what: str) -> str:
 
 
 def parse_allowed(text: str) -> Network | str:
-    """Return the network, or the pattern for host names (`*.db.example.org`), in a text."""
+    """Parse an entry of discovery's allow list: an IP network, or a host name pattern such as `*.db.example.org`."""
     try:
         return ip_network(text)
     except ValueError:
@@ -189,7 +193,7 @@ MAX_OF_CLUSTER: Final = 200
 at any number of addresses, and report hundreds more at each."""
 AT_ONCE: Final = 50
 PER_SECOND: Final = 2
-"""How many reported endpoints of a cluster are added immediately, and how many more each second.
+"""How many newly reported servers of a cluster discovery starts to probe per second, after the first `AT_ONCE`.
 
 The first probe of a server takes ten times the CPU time of later ones, so many at once would delay the failovers of all
 clusters.
@@ -203,7 +207,7 @@ class Frontier:
     def __init__(
         self, topology: Topology, filters: IgnoreFilters, seeds: Iterable[InstanceKey], on_refused: OnRefused
     ) -> None:
-        """Create an empty frontier.
+        """Create the tracker of addresses that are to be probed, but are not part of the topology yet.
 
         Args:
             topology: The known topology; it is not changed here.
@@ -236,7 +240,7 @@ class Frontier:
         return {key: reason for key, reason in self._refused.items() if not self._is_known_replica(key)}
 
     def _is_known_replica(self, key: InstanceKey) -> bool:
-        """Return whether an endpoint is only reported for replicas that are known under other endpoints."""
+        """Return whether an address that a source lists as a replica is just another address of a monitored replica."""
         matches = [
             any(is_reported_as(replica, report) for replica in self._topology.replicas(source.key))
             for source in self._topology.named_by(key)
@@ -246,28 +250,32 @@ class Frontier:
         return bool(matches) and all(matches)
 
     def is_followed(self, key: InstanceKey) -> bool:
-        """Return whether an endpoint is probed, known or not."""
+        """Return whether discovery probes an address, either as part of the topology or as a possible new server."""
         return key in self._topology.instances or key in self._unseen
 
     def _is_further(self, key: InstanceKey) -> bool:
         return self._topology.endpoints.known_as(key) != key
 
     def is_wanted(self, key: InstanceKey) -> bool:
-        """Return whether an unknown endpoint should be probed again."""
+        """Return whether to keep probing an address that is not in the topology yet.
+
+        That is so if it is configured as a seed, an operator has requested it, or a server or a cluster record names
+        it.
+        """
         wanted = key in self._seeds or key in self._asked_for or is_referred_to(self._topology, key)
         return wanted or key in self._published()
 
     def is_given_up(self, key: InstanceKey) -> bool:
-        """Return whether an unknown endpoint is probed but no longer needed."""
+        """Return whether to stop probing an address that never joined the topology, as nothing refers to it now."""
         return key in self._unseen and not self.is_wanted(key)
 
     def add(self, key: InstanceKey) -> None:
-        """Start to probe an endpoint, unless it is known."""
+        """Track an address as a possible new server to probe, unless it is already part of the topology."""
         if key not in self._topology.instances:
             self._unseen.add(key)
 
     def request_endpoint(self, key: InstanceKey) -> None:
-        """Accept results of an endpoint even if it is unknown or was forgotten.
+        """Allow the server at an address that an operator has named to join the topology, even if it was removed.
 
         Raises:
             EndpointIgnored: A filter forbids it.
@@ -281,7 +289,7 @@ class Frontier:
             self._unseen.add(key)
 
     def ask_for(self, key: InstanceKey) -> None:
-        """Probe an endpoint repeatedly until it is dropped.
+        """Keep probing an address that an operator has named, even while no server responds there, until `drop`.
 
         Raises:
             EndpointIgnored: A filter forbids it.
@@ -290,7 +298,7 @@ class Frontier:
         self._asked_for.add(key)
 
     def settle(self, key: InstanceKey) -> None:
-        """Record that an endpoint has become known."""
+        """Stop tracking an address as a possible new server, because it has become part of the topology."""
         self._unseen.discard(key)
         self._tried_out.discard(key)
 
@@ -308,7 +316,7 @@ class Frontier:
         self.drop(key)
 
     def dismiss(self, key: InstanceKey) -> None:
-        """Stop treating a cluster record that names this server as primary as a reason to probe it."""
+        """Keep a removed primary from being discovered again merely because its cluster's record still names it."""
         known = self._topology.instances.get(key)
         uuid = known.server_uuid if known is not None else ""
         self._dismissed.add(uuid or self._topology.missing_primaries().get(key, ""))
@@ -342,7 +350,10 @@ class Frontier:
         return False
 
     def ahead(self, instance: Instance, now_ns: int) -> list[InstanceKey]:
-        """Return the endpoints that an instance refers to and that must be probed next."""
+        """Return the not yet probed sources, replicas and group members of a server that discovery should probe now.
+
+        Filtered addresses are left out, and the number of new ones is limited for each cluster.
+        """
         begun_ns = self._begun_ns.setdefault(instance.cluster_id, now_ns)
         unfollowed = [key for key in self._unknown_neighbours(instance) if key not in self._unseen]
         if not unfollowed or not self._is_anchored(instance):
@@ -377,7 +388,7 @@ class Frontier:
         return key in self._seeds
 
     def remove_seed(self, key: InstanceKey) -> bool:
-        """Stop retrying an endpoint as a seed; return whether it was one."""
+        """Remove an address from the seeds, the starting points that are always retried; return whether it was one."""
         was_seed = key in self._seeds
         self._seeds.discard(key)
         return was_seed
@@ -399,9 +410,10 @@ class Frontier:
         return f"a replica of {named_by.key} that no operator has accepted: `primacy discover {key}` adds it"
 
     def _is_anchored(self, instance: Instance) -> bool:
-        """Return whether discovery follows the endpoints that an instance reports.
+        """Return whether a server is trusted enough for discovery to probe the sources and replicas that it reports.
 
-        They are ignored if the instance is itself known only from a report, and replicates with no known instance.
+        It is not if it was found only through another server's report, and has no replication link with any known
+        server.
         """
         endpoints = {instance.key, *instance.other_endpoints}
         asked_for = not (endpoints.isdisjoint(self._seeds) and endpoints.isdisjoint(self._known_first))

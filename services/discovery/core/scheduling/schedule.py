@@ -34,33 +34,36 @@ DEAD_POLL_FIRST_NS: Final = _NS
 """First interval after a failed probe: short, to detect a restarted server or a returned former primary soon."""
 _GROWTH: Final = 1.5
 MAX_STRETCH: Final = 4.0
-"""Maximum factor by which the intervals of healthy replicas grow."""
+"""The largest factor by which an overloaded node lengthens the probe interval of healthy replicas."""
 _LATE_SHARE: Final = 0.1
 """A probe is late if it starts more than this share of a poll interval after its due time."""
 _FASTER, _SLOWER = 0.2, 0.5
-"""How much the intervals shrink or grow during one round of probes that are all on time or all late."""
+"""The rates at which the probe interval of replicas shrinks or grows per round of all on-time or all late probes."""
 _AT_EASE: Final = 2.0
-"""Replaces `_FASTER` once every probe has been on time for a tenth of a round.
+"""The faster rate at which lengthened probe intervals return to normal once an overload is clearly over.
 
-The overload, such as after the loss of a data centre, is then over. With `_FASTER` alone, readings stayed old for a
-minute.
+It applies when a tenth of the fleet has been probed on time in a row. At the usual rate, `_FASTER`, probe results
+stayed old for a minute after an event such as the loss of a data centre.
 """
 _MANY: Final = 1000
-"""In a fleet larger than this, the first round of probes takes longer than one poll interval."""
+"""With more servers than this, repeat probes are delayed at startup, so that every server gets its first one sooner."""
 MAX_PRIMARIES_PER_S: Final = 300
 """Maximum number of routine probes of healthy primaries per second; with more primaries, their interval grows. A killed
 primary is detected by its closed connections, so this delays only the detection of one that hangs."""
 MAX_AWAITED_PER_S: Final = 50
-"""Members that do not respond are probed without backoff, because one that starts writable is a second writer until it
-is read. They share this number of probes per second; with more of them, their interval grows up to the backoff."""
+"""The total probes per second for cluster members that do not respond.
+
+They get no backoff, because one that restarts writable is a second writer until a probe notices. If there are too many
+of them for this rate, their interval grows, at most to that of the usual backoff.
+"""
 _BATCH, _EARLY_NS, _BATCHED_FLEET = 32, 60_000_000, 200
-"""From `_BATCHED_FLEET` instances on, a batch is filled up to `_BATCH` with probes that are due within `_EARLY_NS`.
+"""In fleets of 200 servers or more, probes may start up to 60 ms early, to form batches of up to 32.
 
 Batched probes cost less than one wake-up each. Batching never delays a probe.
 """
 _DEFAULT_FAILURE_TIMEOUT: Final = Policy().failure_timeout
 _FEW: Final = 50
-"""Lower bound of the fleet size when `stretch` is adjusted: one late probe would weigh too much in a small fleet."""
+"""The smallest fleet size assumed when late probes lengthen the probe interval, so that one cannot weigh too much."""
 
 
 _Heap = list[tuple[int, InstanceKey]]
@@ -85,7 +88,7 @@ class Pace:
 
 
 class Schedule:
-    """The due time of each instance, in nanoseconds of boot time. Every known instance has exactly one."""
+    """Tracks when each server is next due for a probe, in nanoseconds of `CLOCK_BOOTTIME`."""
 
     def __init__(self, pace: Pace) -> None:
         self._pace = pace
@@ -97,7 +100,7 @@ class Schedule:
         self._heaps: tuple[_Heap, _Heap] = ([], [])  # Of other instances, and of primaries.
         self._on_time = 0  # Successive probes that started on time.
         self.stretch = 1.0
-        """Current factor for the intervals of healthy replicas."""
+        """The factor by which the probe interval of healthy replicas is lengthened under overload; 1 = none."""
         self._starting = True  # Some instances have never been probed: in a large fleet, these come first.
 
     def pause_ns(self, key: InstanceKey) -> int:
@@ -105,11 +108,11 @@ class Schedule:
         return self._pause_ns.get(key, 0)
 
     def is_primary(self, key: InstanceKey) -> bool:
-        """Return whether an instance has the interval of a primary."""
+        """Return whether a server is probed at the shorter interval that is used for primaries."""
         return key in self._primaries
 
     def note_started(self, now_ns: int) -> None:
-        """End the startup phase, in which probe intervals are longer, and bring distant due times forward."""
+        """End the startup phase, in which probe intervals are longer, and move far-off probes to an earlier time."""
         self._starting = False
         for key, due_ns in list(self._due_ns.items()):
             if due_ns - now_ns > self._pace.poll_ns:
@@ -132,7 +135,7 @@ class Schedule:
         self.stretch = min(max(self.stretch * (1 + (_SLOWER if late else -faster) / fleet), 1.0), MAX_STRETCH)
 
     def at(self, key: InstanceKey, due_ns: int) -> None:
-        """Set the due time of an instance."""
+        """Schedule the next probe of a server for `due_ns`, replacing any earlier schedule."""
         self._due_ns[key] = due_ns
         heapq.heappush(self._heaps[key in self._primaries], (due_ns, key))
 
@@ -187,7 +190,7 @@ class Schedule:
         return min(grown, max(self._pace.dead_poll_max_ns, self._pace.poll_ns))
 
     def remove(self, key: InstanceKey) -> None:
-        """Remove an instance; unknown ones are ignored."""
+        """Stop scheduling probes of a server; do nothing if it is not scheduled."""
         self._due_ns.pop(key, None)
         self._failures.pop(key, None)
         self._pause_ns.pop(key, None)
@@ -195,7 +198,7 @@ class Schedule:
         self._awaited.discard(key)
 
     def take_due(self, now_ns: int, room: int) -> list[InstanceKey]:
-        """Return the due instances, primaries first; call `after_probe`, `at` or `remove` for each of them later.
+        """Return the servers that are due for a probe, primaries first; the caller must reschedule or remove each.
 
         Args:
             room: Maximum number of primaries, and of other instances; the rest remains due.
@@ -218,7 +221,7 @@ class Schedule:
         return heapq.heappop(heap)[1] if next_ns is not None and next_ns <= now_ns else None
 
     def next_due_ns(self) -> int | None:
-        """Return when the next instance is due; None = there is none."""
+        """Return when the next probe of any server is due; None = no probe is scheduled."""
         other_ns, primary_ns = map(self._first_ns, self._heaps)
         if other_ns is None or primary_ns is None:
             return primary_ns if other_ns is None else other_ns
@@ -231,33 +234,36 @@ class Schedule:
 
 
 class Pool(enum.IntEnum):
-    """The pools of probes, the most important first."""
+    """The classes of server probes, in order of importance, each with its own limit on concurrent probes.
+
+    With separate limits, probes that hang on dead replicas cannot delay the probes of primaries.
+    """
 
     BURST = 0
     """The rapid probes that confirm or refute a suspected failure."""
     PRIMARY = 1
     """Routine probes of primaries, even if the last probe failed."""
     ROUTINE = 2
-    """Routine probes of other servers whose last probe succeeded."""
+    """Routine probes of servers other than primaries whose last probe succeeded."""
     SUSPECT = 3
-    """Routine probes of other servers whose last probe failed."""
+    """Routine probes of servers other than primaries whose last probe failed."""
 
 
 class Rank(enum.IntEnum):
-    """The importance of an instance, highest first."""
+    """The priority of a server's probe when probes must queue: primaries, then other sources, then the rest."""
 
     PRIMARY = 0
-    """A published primary, or an instance that appears to be a primary."""
+    """The primary of a cluster, or a server that appears to be one."""
     SOURCE = 1
-    """An instance with replicas."""
+    """A server that has replicas, but is not a primary."""
     LEAF = 2
     """An instance without replicas."""
 
 
 LONG_S: Final = 0.1
-"""A probe that has run for this long, 100 times the usual duration, continues outside its pool."""
+"""After this many seconds, 100 times the usual duration, a probe no longer counts against the concurrency limit."""
 PLACES_ASIDE: Final = 64
-"""Maximum number of probes outside the pools: enough for 40 servers per second that start to hang, with a reserve."""
+"""The most slow probes that may run beyond the concurrency limits: enough if 40 servers per second start to hang."""
 
 MAX_WAIT_S: Final[Mapping[Pool, float]] = {
     Pool.BURST: 0.5,
@@ -265,13 +271,16 @@ MAX_WAIT_S: Final[Mapping[Pool, float]] = {
     Pool.ROUTINE: 60.0,
     Pool.SUSPECT: 15.0,
 }
-"""Maximum wait for a slot. Routine probes wait longer than an interval: while 10,000 servers start, probes that give up
-and ask again cost more processor time than those that run."""
+"""By class of probe, the most seconds that a probe queues for its turn before it is given up.
+
+Routine probes may queue for longer than the probe interval: while 10,000 servers are discovered, giving up and queueing
+again would cost more CPU time than the probes themselves.
+"""
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Slot:
-    """The pool and priority of a probe that waits for its turn to run. The smaller of two values goes first.
+    """The class (pool) and priority of a probe that queues for its turn to run; of two, the smaller is more urgent.
 
     Attributes:
         read_s: When the instance was last read, in seconds of wall time; 0 = never.
@@ -283,20 +292,20 @@ class Slot:
 
 
 class NoSlot(Exception):
-    """A probe did not start, because its pool was full for too long. This says nothing about the server."""
+    """A probe never started, because too many others were running for too long. This says nothing about the server."""
 
     def __init__(self, key: InstanceKey) -> None:
         super().__init__(f"the pool for a probe of {key} was full for too long; it will be probed later")
 
 
 class ProbePools:
-    """The running and the waiting probes of each pool."""
+    """Limits the number of concurrent server probes in each class (pool), and queues the others by priority."""
 
     def __init__(self, sizes: Mapping[Pool, int]) -> None:
-        """Create empty pools.
+        """Create the concurrency limits for server probes, with no probe running or queued.
 
         Args:
-            sizes: Number of slots of each pool, at least 1.
+            sizes: The most concurrent probes in each class (pool), at least 1.
         """
         self._sizes = dict(sizes)
         self._taken = dict.fromkeys(Pool, 0)
@@ -309,7 +318,7 @@ class ProbePools:
         self._asked = 0
 
     def ask(self, key: InstanceKey, slot: Slot) -> bool:
-        """Take a slot if one is free, else join the queue; return whether a slot was taken.
+        """Return whether the probe of a server may start now; if the concurrency limit is reached, queue it instead.
 
         A probe that is already waiting keeps the higher of both priorities.
         """
@@ -327,7 +336,7 @@ class ProbePools:
         return False
 
     def state(self, pool: Pool, waited: Mapping[InstanceKey, timedelta]) -> PoolState:
-        """Return the state of a pool.
+        """Return the concurrency limit, the running and queued probes, and the longest wait of one class of probes.
 
         Args:
             waited: The waiting time of each waiting probe.
@@ -349,7 +358,7 @@ class ProbePools:
         return admitted
 
     def leave(self, key: InstanceKey) -> list[InstanceKey]:
-        """Release a slot, or leave the queue; return the probes that can start."""
+        """Remove a server's finished or cancelled probe; return the servers whose queued probes can start now."""
         self._waiting.pop(key, None)
         self._aside.discard(key)
         pool = self._placed.pop(key, None)
@@ -372,7 +381,7 @@ class ProbePools:
         return self._queues[pool][rank][0]
 
     def _is_awaited(self, pool: Pool, rank: Rank) -> bool:
-        """Return whether a probe of a rank is waiting and a slot is free for it; remove cancelled queue entries."""
+        """Return whether a probe of this class and priority is queued and could start; drop cancelled queue entries."""
         queue = self._queues[pool][rank]
         if not queue or not self._has_room(pool, rank):
             return False
@@ -385,7 +394,11 @@ class ProbePools:
         self._taken[pool] += 1
 
     def _has_room(self, pool: Pool, rank: Rank) -> bool:
-        """Return whether a rank may take one more slot: an eighth of the slots is reserved for each higher rank."""
+        """Return whether one more probe of priority `rank` may run within the concurrency limit of `pool`.
+
+        An eighth of the limit is reserved for each higher priority: of 16, primaries may use all, other sources 14, and
+        the remaining servers 12.
+        """
         size = self._sizes[pool]
         return self._taken[pool] < max(1, size - size * rank // 8)
 
@@ -412,7 +425,7 @@ def _looks_primary(instance: Instance, has_replicas: bool) -> bool:
 
 
 def place_of(rank: Rank, failure: ProbeFailure | None, read_time: datetime | None = None) -> Slot:
-    """Return the pool and priority of a routine probe.
+    """Return the concurrency class (pool) and the queue priority for the next routine probe of a server.
 
     Args:
         failure: The failure of its last probe; None = it succeeded.

@@ -1,1 +1,1 @@
-"""The current topology, and its changes."""
+"""Maintains the replication topology of all monitored servers, and the stream and history of its changes."""

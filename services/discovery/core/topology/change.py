@@ -1,4 +1,4 @@
-"""Classifies changes of an instance: urgent, deferrable, or only a newer time."""
+"""Classifies the difference between two probes of a server: a real change, new positions only, or new times only."""
 
 from __future__ import annotations
 
@@ -77,12 +77,12 @@ _OWN_DERIVED: Final = (
     "setback",
     "unread_endpoints",
 )
-"""Fields that no server reports: they are derived from all servers or come from consensus."""
+"""The `Instance` fields that no probe reads, because they are computed or come from primacy's stored state."""
 _READING_RENEWED: Final = ("last_attempted_check_time", "last_checked_time", "last_seen_time", "latency", "age")
 _SEMI_SYNC_RENEWED: Final = ("read_time", "wait_start_time")
 
 _NO_LAG: Final = timedelta(seconds=1)
-"""Servers report lag in whole seconds, so an up-to-date replica occasionally reports one."""
+"""The largest lag that counts as none: it is reported in whole seconds, so an up-to-date replica may show 1."""
 
 _instance_kept = _all_but(Instance, *_OWN_RENEWED)
 _instance_placed = _all_but(Instance, *_OWN_RENEWED, *_POSITIONS)
@@ -101,7 +101,7 @@ _semi_sync_kept = _all_but(SemiSync, *_SEMI_SYNC_RENEWED)
 
 
 def is_urgent(old: Instance | None, new: Instance) -> bool:
-    """Return whether anything except positions, lag, ages and probe times has changed."""
+    """Return whether two states of a server differ in more than replication positions, lag, ages and probe times."""
     return (
         old is None
         or (old.steady, old.fails_writes) != (new.steady, new.fails_writes)
@@ -128,7 +128,7 @@ def shows_same_shape(known: Instance, seen: Instance) -> bool:
 
 
 def shows_new_positions(known: Instance, seen: Instance) -> bool:
-    """Return whether a probe result has other positions than the known instance."""
+    """Return whether a probe shows other GTID sets or log positions than the last known state of the server."""
     if _instance_positions(known) != _instance_positions(seen):
         return True
     return list(map(_channel_positions, known.channels)) != list(map(_channel_positions, seen.channels))

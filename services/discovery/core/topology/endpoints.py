@@ -20,11 +20,11 @@ from services.shared.topology.server import Flavor
 from services.shared.topology.sources import with_sources
 
 LEAVE_AFTER: Final = timedelta(seconds=10)
-"""How long the main endpoint must have failed, while another one works, before the other one replaces it."""
+"""How long a server's main address must fail before another of its addresses, which works, replaces it."""
 
 
 def is_same_server(known: Instance, probed: Instance) -> bool | None:
-    """Return whether two readings with the same identity are from the same process; None = unknown.
+    """Return whether two addresses that report the same server identity lead to one mysqld process; None = unknown.
 
     None means that the first process may have ended before the second one started, so both may be the same server.
 
@@ -47,12 +47,12 @@ def _facts(instance: Instance) -> tuple[object, ...]:
 
 
 class Endpoints:
-    """The endpoints of each server. `instances` contains each server under its main endpoint."""
+    """Maps each address of a server, such as its name, IP address or VIP, to the main one under which it is listed."""
 
     def __init__(
         self, instances: Mapping[InstanceKey, Instance], named_by: Callable[[InstanceKey], Iterable[Instance]]
     ) -> None:
-        """Create the table; `named_by` returns the instances that refer to an endpoint."""
+        """Create the map of server addresses; `named_by` returns the servers that refer to a given address."""
         self._instances = instances
         self._named_by = named_by
         self._main: dict[InstanceKey, InstanceKey] = {}
@@ -72,21 +72,21 @@ class Endpoints:
         return self._main.get(endpoint, endpoint)
 
     def others(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
-        """Return the additional endpoints of an instance."""
+        """Return the other addresses, such as an IP address or a VIP, of the server whose main address is `key`."""
         return tuple(sorted(endpoint for endpoint, main in self._main.items() if main == key)) if self._main else ()
 
     def answering(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
-        """Return the additional endpoints of an instance whose last probe succeeded."""
+        """Return those addresses of a server, other than its main one, at which the last probe succeeded."""
         return tuple(endpoint for endpoint in self.others(key) if endpoint in self._answering)
 
     def is_left(self, key: InstanceKey) -> bool:
-        """Return whether an instance responds only at an additional endpoint."""
+        """Return whether a server has stopped responding at its main address, but responds at another one."""
         return key in self._failing_since
 
     # Readings.
 
     def note(self, instance: Instance) -> frozenset[InstanceKey]:
-        """Record the identity of an instance; return the replicas that may turn out to be connected to this server."""
+        """Index a probed server by its identity; return the replicas whose unidentified source may be this server."""
         name = identity_of(instance)
         if self._names.get(instance.key) == name:
             return frozenset()
@@ -107,7 +107,7 @@ class Endpoints:
             self._failing_since.setdefault(key, failed_time)
 
     def note_failure(self, endpoint: InstanceKey) -> None:
-        """Record that an additional endpoint does not respond."""
+        """Record that a server does not respond at `endpoint`, one of its addresses other than the main one."""
         self._answering.discard(endpoint)
 
     def _is_known_instance(self, key: InstanceKey, probed: Instance) -> bool:
@@ -179,21 +179,21 @@ class Endpoints:
         return since is not None and not mariadb and now - since > LEAVE_AFTER
 
     def add(self, endpoint: InstanceKey, key: InstanceKey) -> bool:
-        """Record that an endpoint responds and leads to an instance; return whether this is new."""
+        """Record that `endpoint` is another working address of the server `key`; return whether that is new."""
         self._answering.add(endpoint)
         new = self._main.get(endpoint) != key
         self._main[endpoint] = key
         return new
 
     def move(self, old: InstanceKey, new: InstanceKey) -> None:
-        """Change the main endpoint of a server; all its endpoints stay."""
+        """Make `new` the main address, under which a server is listed; `old` remains one of its other addresses."""
         self._main.update(dict.fromkeys((old, *self.others(old)), new))
         self._main.pop(new, None)
         self._failing_since.pop(old, None)
         self._forget_name(old)
 
     def forget(self, endpoint: InstanceKey) -> None:
-        """Remove an endpoint; a main endpoint is removed with all endpoints of the instance."""
+        """Remove one address of a server; if it is the main address, remove all of the server's addresses."""
         for address in (endpoint, *self.others(endpoint)):
             self._main.pop(address, None)
             self._answering.discard(address)
@@ -210,7 +210,7 @@ class Endpoints:
     # Sources of replicas.
 
     def with_sources(self, replica: Instance) -> Instance:
-        """Return a replica with the main endpoints of its sources in its channels."""
+        """Return a replica whose channels name each source by its main address, even if configured with an alias."""
         for channel in replica.channels:
             if channel.source_uuid and not self.with_uuid(channel.source_uuid):
                 self._awaited.setdefault(channel.source_uuid, set()).add(replica.key)
@@ -258,6 +258,6 @@ def identity_of(instance: Instance) -> tuple[object, ...] | None:
 
 
 def is_from(result: ProbeResult, known: Instance | None) -> bool:
-    """Return whether the server that responded is the known one: its virtual address may have moved."""
+    """Return whether a probe reached the server `known`, and not another one to which a virtual IP has moved."""
     outcome = result.outcome
     return isinstance(outcome, Instance) and known is not None and identity_of(outcome) == identity_of(known)

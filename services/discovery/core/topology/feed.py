@@ -1,4 +1,4 @@
-"""Changes by revision, so that watching clients can resume; for all clusters or for one. Pure.
+"""Numbers the changes of the topology with revisions, so that a watching client can resume its stream. Pure.
 
 The feed stores only the revision of the last change of each instance and cluster, not the changes themselves. A client
 that resumes receives the current state of everything that has changed since. The feed therefore needs one number per
@@ -23,14 +23,14 @@ _Name = TypeVar("_Name", bound=Hashable)
 
 @dataclass(frozen=True, slots=True)
 class Revised:
-    """A change with its revision."""
+    """A change of the topology with its revision: the sequence number after which a watching client can resume."""
 
     revision: int
     delta: Delta
 
 
 class _Latest(Generic[_Name]):
-    """The revision of the newest change of each name, the oldest first."""
+    """For each server or cluster, the revision (sequence number) of its last change, ordered from oldest to newest."""
 
     def __init__(self) -> None:
         self._revisions: OrderedDict[_Name, int] = OrderedDict()
@@ -51,7 +51,7 @@ class _Latest(Generic[_Name]):
             yield name
 
     def trim(self, capacity: int) -> int:
-        """Remove the oldest names beyond `capacity`; return the newest removed revision, or 0."""
+        """Keep only the `capacity` most recently changed entries; return the newest revision that was dropped, or 0."""
         newest = 0
         while len(self._revisions) > capacity:
             _, newest = self._revisions.popitem(last=False)
@@ -59,10 +59,10 @@ class _Latest(Generic[_Name]):
 
 
 class Feed:
-    """The last change of each instance and cluster; revisions always increase."""
+    """Tracks the revision (sequence number) at which each server and cluster last changed, for watching clients."""
 
     def __init__(self, first_revision: int, capacity: int) -> None:
-        """Create a feed without changes.
+        """Create an empty feed of topology changes, which are numbered by increasing revisions.
 
         Args:
             first_revision: The current revision. It must exceed all revisions of earlier runs, so that no client
@@ -80,11 +80,11 @@ class Feed:
 
     @property
     def revision(self) -> int:
-        """The current revision."""
+        """The sequence number of the latest change of the topology."""
         return self._revision
 
     def add(self, delta: Delta) -> Revised:
-        """Add a change; this may drop the oldest removed instances."""
+        """Record a topology change under the next revision, and return both; the oldest removals may be forgotten."""
         self._revision += 1
         self._changed.note((*delta.changed, *delta.renewed), self._revision)
         self._changed.drop(delta.removed)
@@ -103,7 +103,7 @@ class Feed:
     def after(
         self, revision: int, instances: Mapping[InstanceKey, Instance], clusters: Mapping[str, Cluster]
     ) -> list[Revised]:
-        """Return the current state of everything that changed after a revision.
+        """Return what a resuming client has missed: the servers and clusters changed or removed after `revision`.
 
         Args:
             revision: The last revision that the client has received.
@@ -125,7 +125,7 @@ class Feed:
 
 
 class Gathered:
-    """Merges consecutive changes into one."""
+    """Merges consecutive changes of the topology into one, which has the newest state of each server and cluster."""
 
     def __init__(self) -> None:
         self._changed: dict[InstanceKey, Instance] = {}
@@ -139,7 +139,7 @@ class Gathered:
         return key in self._changed
 
     def add(self, delta: Delta) -> None:
-        """Add a change; the cost depends only on its size, not on the changes merged so far."""
+        """Merge one more topology change, in time proportional to the size of that change alone."""
         for key in delta.removed:
             self._changed.pop(key, None)
             self._renewed.pop(key, None)
@@ -163,7 +163,7 @@ class Gathered:
         return len(self._changed) + len(self._renewed)
 
     def take(self, cluster_ids: Collection[str]) -> Delta:
-        """Remove and return the changes of these clusters, together with all removals."""
+        """Remove and return the pending changes of these clusters, plus all removals of servers and clusters."""
         changed = {key: server for key, server in self._changed.items() if server.cluster_id in cluster_ids}
         renewed = {key: server for key, server in self._renewed.items() if server.cluster_id in cluster_ids}
         clusters = {
@@ -176,7 +176,7 @@ class Gathered:
         return taken
 
     def delta(self) -> Delta:
-        """Return the merged change."""
+        """Return all topology changes added so far as a single change."""
         return Delta(
             self._changed,
             frozenset(self._removed),
@@ -203,7 +203,10 @@ class ShownPart:
         return Delta(new, changed_clusters=clusters)
 
     def of(self, delta: Delta) -> Delta:
-        """Return the visible part of a change. An instance that moves to a hidden cluster is reported as removed."""
+        """Return a topology change without the clusters that are hidden from clients until they are fully probed.
+
+        A server that moves to such a cluster is reported as removed.
+        """
         left = (key for key, instance in delta.changed.items() if instance.cluster_id not in self.cluster_ids)
         removed, ended = delta.removed.union(left) & self.keys, delta.removed_clusters & self.cluster_ids
         self.keys -= removed
@@ -219,10 +222,10 @@ class ShownPart:
 
 
 class ClusterSubscription:
-    """The instances that a client of one cluster has received, so that it is notified when one leaves the cluster."""
+    """Filters topology changes for a client that watches one cluster; a server that leaves it is sent as removed."""
 
     def __init__(self, cluster_id: str, members: Iterable[InstanceKey]) -> None:
-        """Create the view.
+        """Create the filter of topology changes for one watching client.
 
         Args:
             cluster_id: The cluster; empty = the client watches everything.
@@ -232,7 +235,7 @@ class ClusterSubscription:
         self._members = set(members)
 
     def revised(self, revised: Revised) -> Revised:
-        """Return the part of a change for this client; it may be empty."""
+        """Return the part of a topology change that concerns the cluster which this client watches; it may be empty."""
         if not self._cluster_id:
             return revised
         delta = revised.delta
@@ -255,7 +258,7 @@ class ClusterSubscription:
 
 
 def merged(changes: Sequence[Revised]) -> Revised:
-    """Return consecutive changes as one."""
+    """Merge consecutive topology changes into one, which has the revision of the last."""
     together = Gathered()
     for change in changes:
         together.add(change.delta)

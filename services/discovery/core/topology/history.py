@@ -1,4 +1,4 @@
-"""Derives events of the history from changes of instances. Pure."""
+"""Derives the history of each server, with events such as a restart or a new source, from topology changes. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from services.shared.topology.snapshot import Cluster, TopologySnapshot
 _MAX_TEXT: Final = 1024
 _PERIOD: Final = timedelta(minutes=10)
 _MAX_IN_PERIOD: Final = 100
-"""Maximum number of events of one instance in a period."""
+"""The limit on history events of one server per `_PERIOD`, so that a flapping server cannot fill the history."""
 
 
 class HistoryKind(enum.Enum):
@@ -65,7 +65,7 @@ class HistoryEvent:
 
 @dataclass(frozen=True, slots=True)
 class HistoryQuery:
-    """Selects the events that match all given conditions.
+    """A filter for the history of servers, with events such as restarts; an event must match all given conditions.
 
     Attributes:
         cluster_id: Events of instances that were in this cluster at that time; empty = all clusters.
@@ -84,7 +84,7 @@ class HistoryQuery:
 
 @dataclass
 class HistoryExpired(DomainError):
-    """The history no longer contains the requested time."""
+    """The requested time is older than the retained history of the topology."""
 
     oldest_time: datetime
 
@@ -93,14 +93,14 @@ class HistoryExpired(DomainError):
 
 
 class Chronicle:
-    """Turns changes of the topology into events."""
+    """Turns changes of the topology into history events, such as "restarted" or "became a replica"."""
 
     def __init__(self, remembered: Iterable[Instance]) -> None:
         self._known = {instance.key: instance for instance in remembered}
         self._counted: dict[InstanceKey, tuple[datetime, int]] = {}  # Events of an instance, and since when.
 
     def note(self, delta: Delta, now: datetime) -> list[HistoryEvent]:
-        """Return the events that a change causes."""
+        """Return the history events, such as a restart or a new source, that a change of the topology implies."""
         events: list[HistoryEvent] = []
         for key in sorted(delta.removed):
             old = self._known.pop(key, None)

@@ -17,15 +17,14 @@ from typing import Final
 from services.shared.topology.key import InstanceKey, is_address
 
 RETRY: Final = timedelta(seconds=30)
-"""Retry interval after a failed or rejected result: longer than a short DNS problem, but not too long for an
-operator."""
+"""The delay before a failed or rejected DNS lookup is repeated: it outlasts a short outage, yet a fix shows soon."""
 
 
 class NameMethod(enum.Enum):
     """The method that determines the canonical name of a host."""
 
     NONE = "none"
-    """The name as given."""
+    """Use the host name as it was given."""
     CNAME = "cname"
     """The canonical name from DNS."""
     IP = "ip"
@@ -34,7 +33,7 @@ class NameMethod(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Naming:
-    """The settings for host names.
+    """The settings for resolving host names: how to find the canonical name, and how long DNS results are cached.
 
     Attributes:
         method: The method that determines the canonical name.
@@ -88,13 +87,13 @@ class Names:
         self._known: dict[str, HostName] = {}
 
     def due(self, hosts: Iterable[str], now: datetime) -> list[str]:
-        """Return the hosts that need a lookup, by name; results of other hosts than `hosts` are removed."""
+        """Return those of `hosts` that need a new DNS lookup, sorted; drop the cache entries of hosts not listed."""
         wanted = {host for host in hosts if not is_address(host)}
         self._known = {host: name for host, name in self._known.items() if host in wanted}
         return sorted(host for host in wanted if host not in self._known or self._known[host].expire_time <= now)
 
     def note(self, host: str, answer: LookupResult, now: datetime) -> HostName:
-        """Record the result of a lookup; return the updated cache entry."""
+        """Cache the result of a DNS lookup, and return the entry; after a failure, the old addresses stay."""
         before = self._known.get(host) or HostName(host, (), host, "", "", None, now)
         refused = "" if answer.problem else refusal(host, answer)
         if answer.problem or refused:
@@ -115,11 +114,11 @@ class Names:
                 return host
 
     def known(self, host: str) -> HostName | None:
-        """Return the cache entry of a host, or None."""
+        """Return the cached DNS result of a host, or None."""
         return self._known.get(host)
 
     def all(self) -> list[HostName]:
-        """Return all cache entries by name."""
+        """Return all cached DNS results, sorted by host name."""
         return [self._known[host] for host in sorted(self._known)]
 
     def addresses(self, host: str) -> tuple[str, ...]:
@@ -138,7 +137,7 @@ class Names:
 
 
 def refusal(host: str, answer: LookupResult) -> str:
-    """Return why a result is rejected; empty = it is accepted.
+    """Return why the result of a DNS lookup is rejected; empty = it is accepted.
 
     If the name of another host resolved to a loopback address, each node would find a different server under this name.
     Debian, for example, maps its own host name to 127.0.1.1.

@@ -17,7 +17,7 @@ from services.shared.topology.value import altered
 
 
 class ResultMerger:
-    """Applies probe results to a topology."""
+    """Applies probe results to the topology, merging those that reached one server through different addresses."""
 
     def __init__(self, topology: Topology, seeds: Iterable[InstanceKey] = ()) -> None:
         self._topology = topology
@@ -25,7 +25,10 @@ class ResultMerger:
         self._endpoints = topology.endpoints
 
     def with_main_endpoints(self, result: ProbeResult) -> ProbeResult:
-        """Return a result with the main endpoints of the sources in its channels, and its upstreams separated."""
+        """Return a probe result in which each replication source has its main address, instead of an alias or a VIP.
+
+        Channels from sources outside the cluster are moved to the field `upstreams`.
+        """
         if isinstance(result.outcome, ProbeFailure) or not result.outcome.channels:
             return result
         outcome = self._topology.with_upstreams(self._endpoints.with_sources(result.outcome))
@@ -73,7 +76,7 @@ class ResultMerger:
         return error_number == errno.ECONNREFUSED and lost
 
     def apply_elsewhere(self, key: InstanceKey, result: ProbeResult) -> Delta:
-        """Apply the reading of an instance from an additional endpoint, because its main endpoint does not respond."""
+        """Update a server from a probe of another of its addresses, as its main one fails; return the changes."""
         assert isinstance(result.outcome, Instance)
         new = not self._endpoints.is_left(key)
         self._endpoints.note_own(key, result.finish_time)
@@ -86,13 +89,13 @@ class ResultMerger:
         return changes.delta()
 
     def forget(self, key: InstanceKey, now: datetime) -> Delta:
-        """Remove an endpoint; a main endpoint is removed with all additional ones."""
+        """Remove one address of a server, or the whole server if it is the main address; return the changes."""
         home = self._endpoints.known_as(key)
         self._endpoints.forget(key)
         return self._topology.forget(key, now) if home == key else self._topology.renew(home, now)
 
     def _take_own(self, result: ProbeResult, probed: Instance) -> Delta:
-        """Apply the reading of an instance from its main endpoint."""
+        """Update the topology from a probe that reached a server at its main address; return the changes."""
         key, now = result.key, result.finish_time
         left = self._endpoints.known_as(key)
         awaiting = self._endpoints.note(probed)
@@ -116,7 +119,10 @@ class ResultMerger:
         return changes.delta()
 
     def _take_further(self, home: InstanceKey, result: ProbeResult, probed: Instance) -> Delta:
-        """Register an additional endpoint of an instance; use its reading only if the main endpoint fails."""
+        """Record a probed address as another address of the known server `home`; return the topology changes.
+
+        The probe's data is used only if the main address of that server fails.
+        """
         changes, now = Gathered(), result.finish_time
         left = self._endpoints.known_as(result.key)
         readers = [replica.key for replica in self._topology.replicas(left)]
@@ -134,7 +140,7 @@ class ResultMerger:
         return changes.delta()
 
     def _move(self, old: InstanceKey, result: ProbeResult, probed: Instance) -> Delta:
-        """Change the main endpoint of a server."""
+        """List a server under the address just probed, instead of under `old`; return the topology changes."""
         changes, now = Gathered(), result.finish_time
         readers = [replica.key for key in (old, result.key) for replica in self._topology.replicas(key)]
         self._topology.enter_as(result.key, old)
@@ -146,7 +152,10 @@ class ResultMerger:
         return changes.delta()
 
     def _point(self, readers: Iterable[InstanceKey], now: datetime) -> Delta:
-        """Derive the sources of some replicas again; remove endpoints that were only known as one of these sources."""
+        """Resolve the source addresses of these replicas to known servers again; return the topology changes.
+
+        A former source that was never reached, and has no replicas left, is removed.
+        """
         changes = Gathered()
         for key in dict.fromkeys(readers):
             known = self._topology.instances.get(key)

@@ -1,4 +1,4 @@
-"""Selects instances by filters. Pure."""
+"""Filters the list of servers, for example by role, tag, version or data center. Pure."""
 
 from __future__ import annotations
 

@@ -56,8 +56,11 @@ from services.shared.topology.snapshot import Cluster
 from services.shared.topology.value import altered
 
 MAX_EXPIRED: Final = 1000
-"""Maximum number of readings that are invalidated at once. After a pause of the process, such as a suspended machine,
-all are outdated, but new probes finish before that many changes could be sent."""
+"""The most servers whose probe results are marked as outdated in one pass.
+
+After a pause of this process, as on a suspended machine, all results are outdated. New probes then finish sooner than
+that many changes could be sent to clients.
+"""
 _NEVER: Final = datetime.min.replace(tzinfo=UTC)
 _NO_CHANGE: Final = Delta()
 _NO_TREND: Final = LatencyTrend()
@@ -128,20 +131,20 @@ class Topology:
             self._by_name.setdefault(key.host, {})[key] = None
 
     def apply(self, result: ProbeResult) -> Delta:
-        """Apply the result of a probe; an unknown endpoint becomes known."""
+        """Update the topology from a probe result, adding the server if it is new; return what has changed."""
         if isinstance(result.outcome, Instance):
             self._note_response(result.key, result.finish_time)
         return self._apply(result)
 
     def _note_response(self, key: InstanceKey, now: datetime) -> None:
-        """Record that a server has responded, so that its reading does not expire."""
+        """Record that a server has responded at `now`, which postpones the expiry of its last probe result."""
         self._read.pop(key, None)
         self._read[key] = now
         self._valid_until.pop(key, None)
         self._expired.discard(key)
 
     def note_unchanged(self, key: InstanceKey, now: datetime) -> Delta:
-        """Record a response of a known instance that confirms its reading; an outdated one is valid again."""
+        """Record that a probe found a server unchanged, so that its data is current again; return any change."""
         self._note_response(key, now)
         if (recent := self._as_recent(self.instances[key])) is self.instances[key]:
             return _NO_CHANGE
@@ -213,16 +216,17 @@ class Topology:
         return cluster.instance_count > 1 and cluster.primary == instance.key
 
     def _as_recent(self, instance: Instance) -> Instance:
-        """Return an instance with its outdated reading marked as current, if that reading showed nothing unusual.
+        """Return a server's state without the mark "outdated", because the server has just responded again.
 
-        The reading stays outdated if it may affect whether another instance counts as a primary despite its channels.
+        The mark stays, until the response is fully processed, if the state showed anything unusual, or if it may decide
+        whether another server with a left-over replication channel counts as a primary.
         """
         if not (instance.reading.outdated and instance.steady):
             return instance
         return instance if self._left_over.depend_on(instance) else with_age(instance, outdated=False)
 
     def _aged(self, keys: Collection[InstanceKey]) -> Delta:
-        """Return the change for instances of which only the age of the reading has changed."""
+        """Return the topology change that reports these servers' probe results as outdated, or as current again."""
         return Delta({key: self.instances[key] for key in keys}, moved=frozenset(keys))
 
     def _stays_healthy(self, known: Instance, reading: Reading) -> bool:
@@ -232,7 +236,10 @@ class Topology:
         return not self._trends[known.key].rising
 
     def _renew(self, known: Instance, newer: Instance, *, moved: bool) -> Delta:
-        """Apply a reading in which only times and positions have changed; derive only values that depend on them."""
+        """Store a probe result in which only times and replication positions are new; return the topology change.
+
+        This is the fast path: derived fields are recomputed only if they may be affected, as errant transactions may.
+        """
         key, now = known.key, newer.reading.last_seen_time
         assert now is not None
         self._graph.renew(newer)
@@ -279,7 +286,7 @@ class Topology:
         return self._publish(changed, now)
 
     def _compared(self, published: Instance) -> tuple[Shortfall, ...]:
-        """Return the last mismatches found for an instance, which may be from before discovery restarted."""
+        """Return a server's last known mismatches with its primary in accounts, settings and schema."""
         stored = tuple(shortfall for shortfall in published.shortfalls if shortfall.lack is not Lack.STANDSTILL)
         return self._shortfalls.get(published.key, stored)
 
@@ -299,14 +306,14 @@ class Topology:
             self._elsewhere.discard(key)
 
     def suspect(self, key: InstanceKey, suspicion: Suspicion, now: datetime) -> Delta:
-        """Record the state of the check whether an instance has failed; ignored for an unknown instance."""
+        """Store the progress and evidence of checking a server's suspected failure; return the topology change."""
         if key not in self.instances:
             return Delta()
         self._suspicions[key] = suspicion
         return self._publish((key,), now)
 
     def note_time(self, now: datetime) -> Delta:
-        """Update the instances whose state depends on the time."""
+        """Drop expired suspicions of failure, and apply downtimes that have begun or ended; return the changes."""
         over = [key for key, suspicion in self._suspicions.items() if is_over(suspicion, now)]
         for key in over:
             del self._suspicions[key]
@@ -319,7 +326,9 @@ class Topology:
     def expire_readings(
         self, now: datetime, pause: Callable[[InstanceKey], timedelta], unread: Collection[InstanceKey] = ()
     ) -> Delta:
-        """Invalidate readings that are older than the probe interval plus grace, whatever delays the next probe.
+        """Mark the servers whose next probe result is overdue as having outdated data; return the topology change.
+
+        A result is overdue after the probe interval plus a grace period, whatever has delayed the probe.
 
         Args:
             pause: Returns the planned interval between the last and the next probe of an instance, which is longer than
@@ -349,7 +358,7 @@ class Topology:
         return self._aged((instance.key,))
 
     def forget(self, key: InstanceKey, now: datetime) -> Delta:
-        """Remove an instance."""
+        """Remove a server and all its state from the topology; return the resulting changes."""
         old = self.instances.pop(key, None)
         if old is None:
             return Delta()
@@ -379,7 +388,7 @@ class Topology:
         return replace(self._publish(affected, now, touched={*left, *placed}), removed=frozenset({key}))
 
     def set_directory(self, entries: Iterable[DirectoryEntry], now: datetime) -> Delta:
-        """Apply new or changed cluster records. An instance whose role has changed is included in the delta."""
+        """Apply new or changed cluster records (primary, members, roles); return the resulting topology changes."""
         entries = tuple(entries)
         affected = self._membership.take_entries(entries)
         affected |= self._annotations.take_drains(entries) & self.instances.keys()
@@ -399,7 +408,7 @@ class Topology:
         return self._publish((key,), now)
 
     def apply_registry(self, registry: Registry, now: datetime) -> Delta:
-        """Apply a new registry. Only affected instances are recomputed, because each failover changes the registry."""
+        """Apply operators' new settings, such as downtimes and tags, to the affected servers; return the changes."""
         before, self._annotations.registry = self._annotations.registry, registry
         self._next_registry_change = registry.next_change(now)
         # If no item has changed, a downtime began or ended.
@@ -415,7 +424,7 @@ class Topology:
         return self._publish(named.union(*map(self.members, clusters)), now, touched=touched)
 
     def around(self, key: InstanceKey) -> frozenset[InstanceKey]:
-        """Return the instance, its sources and all its replicas, except unknown ones."""
+        """Return the addresses of a server, its sources and its direct replicas, as far as they are monitored."""
         instance = self.instances.get(key)
         near = {key, *(instance.sources if instance is not None else ()), *self._graph.replicas(key)}
         return frozenset(near & self.instances.keys())
@@ -426,10 +435,11 @@ class Topology:
         return self._membership.published_endpoints
 
     def recorded_endpoint(self, key: InstanceKey, elsewhere: Instance) -> InstanceKey | None:
-        """Return the endpoint that the record of its cluster has for a known instance; None = it is in no record.
+        """Return the address under which a server is stored in its cluster's record; None = it is in no record.
 
         Args:
-            elsewhere: Its reading at another endpoint. A MariaDB server has another UUID there, which may be recorded.
+            elsewhere: A probe of the same server at another address. primacy derives a MariaDB server's UUID from its
+                address, so the record may have the UUID of that other address.
         """
         recorded = self._membership.recorded_endpoint
         return recorded(self.instances[key].server_uuid) or recorded(elsewhere.server_uuid)
@@ -439,12 +449,12 @@ class Topology:
         return self._publish((key,), now) if key in self.instances else Delta()
 
     def point(self, replica: Instance, now: datetime) -> Delta:
-        """Update the sources of a known instance if they have changed."""
+        """Store `replica` if its channels now name other source addresses; return the resulting topology change."""
         known = self.instances[replica.key]
         return Delta() if replica.channels == known.channels else self._update(replica, now, replica.reading)
 
     def enter_as(self, key: InstanceKey, old: InstanceKey) -> None:
-        """Copy the cluster and other permanent data of an instance to an endpoint that is about to become known."""
+        """Prepare to list the server at `old` under the new address `key`, by copying its cluster and labels there."""
         if key not in self.instances:
             known = self.instances[old]
             self._membership.enter(key, known.cluster_id)
@@ -460,7 +470,7 @@ class Topology:
         return [self.instances[replica] for replica in sorted(self._graph.replicas(key))]
 
     def neighbours(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
-        """Return the endpoints that a known instance refers to."""
+        """Return the addresses of the sources, replicas and group members that a server reports."""
         return self._graph.neighbours(key)
 
     def named_by(self, key: InstanceKey) -> list[Instance]:
@@ -479,11 +489,11 @@ class Topology:
         return self._membership.members(cluster_id)
 
     def record(self, cluster_id: str) -> DirectoryEntry | None:
-        """Return the record of a cluster; None = it has none."""
+        """Return the stored record of a cluster, with its primary and members; None = it has none."""
         return self._membership.published(cluster_id)
 
     def recorded_cluster(self, server_uuid: str) -> str:
-        """Return the cluster whose record has a server; empty = none."""
+        """Return the ID of the cluster whose stored record lists this server UUID; empty = none."""
         return self._membership.recorded_cluster(server_uuid)
 
     def missing_primaries(self) -> Mapping[InstanceKey, str]:
@@ -491,7 +501,7 @@ class Topology:
         return self._membership.missing_primaries()
 
     def failure_timeout(self, key: InstanceKey) -> timedelta | None:
-        """Return the failure timeout that a policy sets for a known instance. Cheaper than its whole policy."""
+        """Return how long a server may be silent before it counts as failed, by policy; None = no policy sets that."""
         instance, policies = self.instances.get(key), self._annotations.registry.policies
         for scope in scopes_of(instance.cluster_id, key) if instance is not None and policies else ():
             if scope in policies and policies[scope].HasField("failure_timeout"):
@@ -504,7 +514,7 @@ class Topology:
 
     @property
     def aliases(self) -> Mapping[str, str]:
-        """The original alias of each cluster by id."""
+        """By cluster ID, the name that each cluster got when it was discovered: its topmost server's `host:port`."""
         return self._membership.aliases
 
     def _update(self, instance: Instance, now: datetime, reading: Reading) -> Delta:
@@ -532,11 +542,11 @@ class Topology:
         return self._publish((key, *compared), now, raw=instance, reading=reading)
 
     def _is_leaf(self, instance: Instance | None) -> bool:
-        """Return whether no other known instance depends on the position of this one in the graph."""
+        """Return whether a server has no replicas and is in no replication group; True for None."""
         return instance is None or (instance.group is None and not self._graph.replicas(instance.key))
 
     def _update_leaf(self, old: Instance | None, instance: Instance, now: datetime, reading: Reading) -> Delta:
-        """Apply a new instance without replicas, or one with another source or identity than before.
+        """Store a server without replicas that is new, or has a new source or UUID; return the topology change.
 
         Only the instances whose cluster or depth changes are derived again, because a cluster can have a thousand
         replicas, and a hostile one can report another identity in each reading.
