@@ -85,7 +85,7 @@ class ClusterFollower:
         self._down_at = float("-inf")
         self.doubt = ""
         self.evaluated = asyncio.Event()
-        self.used_at = self._began_at = monotonic_s()
+        self.used_at = self._created_at = self._began_at = monotonic_s()
         self._followed_at = self._leaderless_at = self._late_at = float("-inf")
         self._late_since: float | None = None
         """When the first of consecutive slow reads ended; None = the last read was on time."""
@@ -199,7 +199,7 @@ class ClusterFollower:
         lost_before = datetime.min.replace(tzinfo=UTC)
         if contact_at is not None:
             lost_before = snapshot_time - timedelta(seconds=monotonic_s() - contact_at) - tolerated
-        grace = _GRACE if self._is_safe_to_keep or self._is_late() or self._awaits_election() else timedelta()
+        grace = self._grace()
         evidence = evidence_about(self._primary, snapshot, max_age=tolerated, grace=grace, lost_before=lost_before)
         if evidence.followed_time is not None:
             self._followed_at = requested_at - (snapshot_time - evidence.followed_time).total_seconds()
@@ -229,6 +229,14 @@ class ClusterFollower:
         if self._late_since is None:
             self._late_since = now
         self._election_due_at = max(self._election_due_at, now + min(now - self._late_since, _MAX_ELECTION_S))
+
+    def _grace(self) -> timedelta:
+        """Return for how long a possible successor may have missed its probes."""
+        if not (self._is_safe_to_keep or self._is_late() or self._awaits_election()):
+            return timedelta()
+        # Discovery stores missed probes. Those from before a restart must not use up the time for the first election.
+        is_new = monotonic_s() < self._created_at + _GRACE.total_seconds()
+        return timedelta.max if is_new and self._directory.leader_contact_at is None else _GRACE
 
     def _awaits_election(self) -> bool:
         """Return whether a recent overload still explains why this node has no leader."""

@@ -57,7 +57,7 @@ async def seconds_until_withdrawal(slow_s: float, last_contact_s: float) -> floa
     channel: Any = SlowDiscovery(slow_s)
     directory = Directory(channel)
     follower = ClusterFollower(PRIMARY, directory, channel)
-    directory.leader_contact_at = began_at = monotonic_s()
+    began_at = monotonic_s()
     async with asyncio.TaskGroup() as tasks, asyncio.timeout(60):
         following = tasks.create_task(follower.run())
         while follower.standing(PRIMARY) is not Standing.DOUBTFUL:
@@ -75,6 +75,7 @@ async def seconds_until_withdrawal(slow_s: float, last_contact_s: float) -> floa
         pytest.param(0.5, 0, 2, 5, id="one-slow-read-in-a-partition"),
         pytest.param(12, 13, 15, 17, id="partition-after-starvation"),
         pytest.param(60, 0, 27, 33, id="endless-starvation"),
+        pytest.param(60, -1, 27, 35, id="no-leader-since-the-start"),
     ],
 )
 def test_overload_delays_the_withdrawal_within_bounds(
