@@ -189,5 +189,11 @@ async def build_backlog(primary: LabInstance, replicas: Sequence[LabInstance], c
     for replica in replicas:
         assert await has_applied(replica, await executed_gtids(primary), within=60)
         locks.enter_context(replica.connect(timeout_s=60)).cursor().execute("LOCK TABLES app.backlog READ")
-    await primary.execute(f"CALL app.fill({count})", timeout_s=600)
+    await primary.execute(
+        "SET @binlog = @@sync_binlog, @redo = @@innodb_flush_log_at_trx_commit",
+        "SET GLOBAL sync_binlog = 0, GLOBAL innodb_flush_log_at_trx_commit = 2",  # Only to shorten the preparation.
+        f"CALL app.fill({count})",
+        "SET GLOBAL sync_binlog = @binlog, GLOBAL innodb_flush_log_at_trx_commit = @redo",
+        timeout_s=600,
+    )
     return locks.close
