@@ -95,6 +95,25 @@ async def test_search_keeps_the_focus_while_the_page_gets_the_fleet_again(page: 
         await expect(page.get_by_role("searchbox")).to_be_focused()
 
 
+async def test_slow_answer_is_shown_unless_a_newer_one_has_arrived(page: Page) -> None:
+    async with ScriptedNode(cluster_named("shop", 1)).behind_gateway() as port:
+        await page.goto(f"http://127.0.0.1:{port}/")
+        shown = await page.evaluate(
+            """async () => {
+                const { answerTo } = await import('/console/updates.js');
+                const replies = [], shown = [];
+                const ask = (version) => answerTo('slow', version, () => new Promise((reply) => replies.push(reply)));
+                [0, 1, 2].forEach(ask);
+                for (const version of [0, 2, 1]) {
+                    await replies[version](version);
+                    shown.push(ask(2).value);
+                }
+                return shown;
+            }"""
+        )
+        assert shown == [0, 2, 2]
+
+
 async def test_page_goes_on_at_another_host_when_its_own_dies(page: Page) -> None:
     nodes = [ScriptedNode(cluster_named("shop", 2)) for _ in range(2)]
     nodes[1].member.name = "node2"

@@ -26,14 +26,17 @@ const answers = new Map();
  * @returns {{value?: any, error?: Error}} nothing yet: an empty object.
  */
 export function answerTo(key, version, ask) {
-  const known = answers.get(key) ?? { shown: {} };
+  const known = answers.get(key) ?? { shown: {}, lastAsked: 0, lastAnswered: 0 };
   if (known.version !== version) {
     known.version = version;
     answers.delete(key);
     answers.set(key, known);
     if (answers.size > 50) answers.delete(answers.keys().next().value);
+    const number = ++known.lastAsked;
     const settle = (shown) => {
-      if (known.version !== version) return;
+      // A busy node may answer each request only after the next was sent.
+      if (number < known.lastAnswered) return;
+      known.lastAnswered = number;
       known.shown = shown;
       update();
     };
