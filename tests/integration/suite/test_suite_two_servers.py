@@ -107,6 +107,8 @@ async def test_commits_pause_without_an_error_if_the_replica_hangs_or_dies(
 ) -> None:
     async with pair_of(lab, tmp_path, flavor) as pair:
         primary, replica = pair.fleet
+        not_strict = "policy set shop --durability semi-sync --degrade-after 1s --reason test"
+        assert "needs a strict durability" in await pair.operator.run(not_strict, code=None)
         with pair.writing() as writer:
             await pair.commits(writer)
             replica.stop()
