@@ -13,7 +13,7 @@ from lab.eventually import eventually
 from services.gateway.directory import PublishedPrimary
 from services.gateway.http import Request
 from services.gateway.routers import Router, Routers
-from services.recovery.health.routers import doubtful_routes, misrouted, refusals, uninformed_routers
+from services.recovery.health.routers import doubtful_routes, listed_routers, misrouted, refusals, uninformed_routers
 from services.shared.topology.key import InstanceKey
 
 STREAM = Request("GET", "/routes/shop", "/routes/shop", headers={"primacy-router": "web1"})
@@ -168,3 +168,21 @@ async def test_router_is_asked_about_a_drain_only_when_the_gateway_can_send_that
         group.drain_s = 5
         await group.first.check("c1", 1, DB1, 0.01, draining=True)
         assert len(group.first.questions_for(router, SHOP)) == 1
+
+
+def test_each_router_is_listed_once_with_its_main_problem() -> None:
+    haproxy, proxysql = RouterReport.KIND_HAPROXY, RouterReport.KIND_PROXYSQL
+    reports = [
+        RouterReport(name="web2", kind=haproxy, state=RouterReport.STATE_SILENT),
+        RouterReport(name="web2", kind=haproxy, state=RouterReport.STATE_REFUSED),
+        # A router needs only one gateway.
+        RouterReport(name="web1", kind=haproxy, state=RouterReport.STATE_SILENT),
+        RouterReport(name="web1", kind=haproxy, state=RouterReport.STATE_FOLLOWING, site="fra"),
+        RouterReport(name="sql1", kind=proxysql, state=RouterReport.STATE_FOLLOWING),
+        RouterReport(name="sql1", kind=proxysql, state=RouterReport.STATE_FAILING, error=f"cannot reach {DB1}"),
+    ]
+    assert [(router.name, router.kind, router.site, router.problem) for router in listed_routers(reports)] == [
+        ("sql1", "ProxySQL", "", f"the router sql1 cannot reach {DB1}"),
+        ("web1", "HAProxy", "fra", ""),
+        ("web2", "HAProxy", "", "the credential of the router web2 is refused"),
+    ]
