@@ -1,6 +1,6 @@
 """How long judging takes: `make bench NAME=analysis`, 10,000 instances in 500 clusters.
 
-A full pass judges every instance anew; a single change is a reading of one replica, or of a primary that dies, taken by
+A full pass judges every instance; a single change is a reading of one replica, or of a primary that dies, taken by
 the analyst; from a delta to its finding it passes the converters both ways, as between two services, without the wire.
 """
 

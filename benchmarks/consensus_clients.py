@@ -22,7 +22,7 @@ async def recoveries(leader: MemberProcess, token: int, count: int) -> list[str]
 
 
 def step(recovery_id: str, token: int, number: int) -> journal_pb2.RecordStepRequest:
-    """Return a write of one step; written anew it changes one row, so what is measured does not grow."""
+    """Return a write of one step; written again it changes one row, so what is measured does not grow."""
     data = number.to_bytes(COMMAND_BYTES, "big")
     record = journal_pb2.StepRecord(number=1, phase=journal_pb2.StepRecord.PHASE_INTENT, data=data)
     return journal_pb2.RecordStepRequest(recovery_id=recovery_id, fencing_token=token, step=record)

@@ -6,7 +6,7 @@ servers in four data centres, whose positions move all the time; two clusters ar
 - from the start of the node until all primaries are in the directory;
 - `kill -9` of one real primary as soon as it is published, while others are not: the outage as below, or `null` with
   the reason if that primary was not published in time;
-- the processor time of the node in the next `REST` seconds (5); first logins and rehearsals go on for minutes;
+- the processor time of the node in the next `REST` seconds (5); first logins and dry runs go on for minutes;
 - then, for `SECONDS`, that of each service, and of the fleet itself, which shares the cores; the age of the readings;
   resident memory;
 - the number of metric series, for Prometheus;
@@ -233,7 +233,7 @@ async def _cpu_percents(processes: Mapping[str, int], seconds: float) -> dict[st
 
 
 async def measure_series(scene: Scene) -> None:
-    """Count the series that Prometheus reads, after a minute of rehearsals."""
+    """Count the series that Prometheus reads, after a minute of dry runs."""
     await asyncio.sleep(60)
     for service, where in scene.metrics.items():
         text = await eventually(partial(_metrics, where), within=30)

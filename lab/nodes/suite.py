@@ -415,7 +415,7 @@ class Suite:
     async def caught_up(self, *, within: float = 60.0) -> None:
         """Wait until consensus, discovery, analysis and recovery of each running node know what has happened so far.
 
-        It does not wait for what follows from that: a recovery, a rehearsal, or the review of conditions.
+        It does not wait for what follows from that: a recovery, a dry run, or the review of conditions.
         """
         commit_index = (await (await self.leader(within=within)).status()).commit_index
         await asyncio.gather(*(node.caught_up(commit_index, within=within) for node in self.running))

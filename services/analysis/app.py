@@ -145,7 +145,7 @@ class AnalysisApp:
         self._note_unavailable("journal", problem)
 
     async def _find_peers(self, tasks: asyncio.TaskGroup, peers: PeerClients) -> None:
-        """Follow the verdicts of the group's other members; return once the membership is known."""
+        """Follow the votes of the group's other members; return once the membership is known."""
 
         def changed(endpoints: Sequence[str]) -> None:
             for endpoint in sorted(self._peer_tasks.keys() - endpoints):
@@ -271,9 +271,9 @@ class AnalysisApp:
 
     def _publish(self, changes: FindingChanges | None) -> None:
         self._changed.set()  # The next tick may be due earlier than before.
-        verdicts = self._analyst.verdicts.take_changes(self._clock())
-        if verdicts is not None:
-            self._vote_watchers.publish(verdicts)
+        votes = self._analyst.votes.take_changes(self._clock())
+        if votes is not None:
+            self._vote_watchers.publish(votes)
         if changes is None:
             return
         self._watchers.publish(changes)
@@ -361,8 +361,8 @@ class AnalysisApp:
         return self._watch(self._watchers, self._analyst.everything)
 
     def watch_votes(self) -> AsyncGenerator[VoteChanges | None, None]:
-        """Yield the verdicts of this node on all instances, then every change; otherwise as `watch_findings`."""
-        return self._watch(self._vote_watchers, lambda: self._analyst.verdicts.everything(self._clock()))
+        """Yield the votes of this node on all instances, then every change; otherwise as `watch_findings`."""
+        return self._watch(self._vote_watchers, lambda: self._analyst.votes.everything(self._clock()))
 
     async def _watch(self, watchers: Watchers[T], everything: Callable[[], T]) -> AsyncGenerator[T | None, None]:
         await self._synced.wait()

@@ -14,7 +14,7 @@ from services.analysis.core.changelog import FindingChange
 from services.analysis.core.checks.model import Account, ClusterReading, PreflightReading
 from services.analysis.core.description import Explanation, advice_for, is_pending, severity_of
 from services.analysis.core.instance_facts import InstanceFacts
-from services.analysis.core.kinds import NOTICES, VERDICTS, Emergency, Notice, RecoveryClass, Severity, consequence_of
+from services.analysis.core.kinds import NOTICES, RULE_KINDS, Emergency, Notice, RecoveryClass, Severity, consequence_of
 from services.analysis.core.model import (
     Finding,
     FindingChanges,
@@ -49,7 +49,7 @@ from services.shared.topology.key import InstanceKey
 _delta_from_proto = mapping(TopologyDelta, discovery_pb2.TopologyDelta)[1]
 _counts_to_proto = mapping(ReplicaCounts, pb.ReplicaCounts)[0]
 _severity_to_proto, severity_from_proto = enum_mapping(Severity, pb.Severity.DESCRIPTOR)
-_verdict_from_proto = {kind_to_proto(kind): kind for kind in VERDICTS}.get
+_rule_kind_from_proto = {kind_to_proto(kind): kind for kind in RULE_KINDS}.get
 _type_to_proto = enum_mapping(InstanceType, pb.InstanceType.DESCRIPTOR)[0]
 _emergency_to_proto = enum_mapping(Emergency, pb.Emergency.DESCRIPTOR)[0]
 _recovery_to_proto = enum_mapping(RecoveryClass, pb.RecoveryClass.DESCRIPTOR)[0]
@@ -195,33 +195,31 @@ def _observer_to_proto(observer: Observer) -> pb.ObserverVerdict:
 def votes_to_proto(
     node: str, changes: VoteChanges | None, staleness: timedelta | None
 ) -> verdict_pb2.WatchVerdictsResponse:
-    """Return verdicts as a message; None becomes a keep-alive message."""
+    """Return votes as a message; None becomes a keep-alive message."""
     delta = changes or VoteChanges()
     return verdict_pb2.WatchVerdictsResponse(
         node=node,
-        changed=[_verdict_to_proto(verdict) for verdict in delta.changed],
+        changed=[_vote_to_proto(vote) for vote in delta.changed],
         ended=[str(key) for key in delta.ended],
         staleness=duration_to_proto(staleness),
     )
 
 
-def _verdict_to_proto(verdict: PeerVote) -> pb.Verdict:
-    kind, held = kind_to_proto(verdict.kind), duration_to_proto(verdict.held)
-    return pb.Verdict(instance=str(verdict.instance), kind=kind, held=held)
+def _vote_to_proto(vote: PeerVote) -> pb.Verdict:
+    kind, held = kind_to_proto(vote.kind), duration_to_proto(vote.held)
+    return pb.Verdict(instance=str(vote.instance), kind=kind, held=held)
 
 
 def peer_message_from_proto(message: verdict_pb2.WatchVerdictsResponse) -> PeerMessage:
-    """Return the verdicts in a message from another node; unknown kinds are left out."""
-    known = [(verdict, _verdict_from_proto(verdict.kind)) for verdict in message.changed]
-    verdicts = (
-        PeerVote(key_from_proto(verdict.instance), kind, duration_from_proto(verdict.held))
-        for verdict, kind in known
-        if kind
+    """Return the votes in a message from another node; unknown kinds are left out."""
+    known = [(vote, _rule_kind_from_proto(vote.kind)) for vote in message.changed]
+    votes = (
+        PeerVote(key_from_proto(vote.instance), kind, duration_from_proto(vote.held)) for vote, kind in known if kind
     )
-    unknown = (key_from_proto(verdict.instance) for verdict, kind in known if kind is None)
+    unknown = (key_from_proto(vote.instance) for vote, kind in known if kind is None)
     ended = (*(key_from_proto(endpoint) for endpoint in message.ended), *unknown)
     staleness = duration_from_proto(message.staleness) if message.HasField("staleness") else None
-    return PeerMessage(message.node, VoteChanges(tuple(verdicts), ended), staleness)
+    return PeerMessage(message.node, VoteChanges(tuple(votes), ended), staleness)
 
 
 def list_to_proto(

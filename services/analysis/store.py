@@ -10,7 +10,7 @@ from typing import Any, Final
 import sqlalchemy as sa
 from sqlalchemy.exc import SQLAlchemyError
 
-from services.analysis.core.changelog import LONGEST, RETENTION, FindingChange, Found, NotWritten, Past, Unwritten
+from services.analysis.core.changelog import MAX_CHANGES, RETENTION, FindingChange, Found, NotWritten, Past, Unwritten
 from services.shared.runtime.sql_store import open_store, reason_of, unusable
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
@@ -60,7 +60,7 @@ class ChangelogStore:
 
     def load(self) -> Past:
         """Return the stored changelog; if it is too long, only the newest changes."""
-        newest = sa.select(CHANGES).order_by(CHANGES.c.number.desc()).limit(LONGEST)
+        newest = sa.select(CHANGES).order_by(CHANGES.c.number.desc()).limit(MAX_CHANGES)
         try:
             with self._engine.connect() as connection:
                 changes = connection.execute(newest).all()

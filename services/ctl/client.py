@@ -201,8 +201,8 @@ def open_ctl_channel(endpoint: str, settings: CtlSettings | None) -> grpc.aio.Ch
 
 _ELECTION_PAUSE_S: Final = 0.25
 """Pause before the nodes are asked again for a leader: a fraction of an election."""
-_PATIENCE_S: Final = 60.0
-_PATIENCE_TIMEOUTS: Final = 6
+_MAX_RETRY_S: Final = 60.0
+_MAX_RETRY_TIMEOUTS: Final = 6
 """A call is repeated for a minute, or for this many times its timeout if that is shorter."""
 _QUIET_S: Final = 1.0
 """A shorter delay is not reported."""
@@ -247,7 +247,7 @@ class _Backoff:
     """The pauses between the attempts of one call. They are reported on stderr, once for each reason."""
 
     def __init__(self, timeout_s: float) -> None:
-        self._limit_s = min(_PATIENCE_S, _PATIENCE_TIMEOUTS * timeout_s)
+        self._limit_s = min(_MAX_RETRY_S, _MAX_RETRY_TIMEOUTS * timeout_s)
         self._began_s: float | None = None
         self._reported: set[str] = set()
 

@@ -15,6 +15,8 @@ from typing import Any, Final
 from google.protobuf.duration_pb2 import Duration
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from services.shared.wording import and_more
+
 
 class Style(enum.Enum):
     """Meaning of a piece of text; the renderer selects the colour."""
@@ -91,11 +93,11 @@ def _wrapped(content: Line, hang: int) -> Iterator[Line]:
         yield content
         return
     text = "".join(span.text for span in content)
-    moods = [span.style for span in content for _ in span.text]
+    styles = [span.style for span in content for _ in span.text]
     margin = " " * (len(text) - len(text.lstrip(" ")) + hang)
 
     def part(start: int, end: int) -> Line:
-        runs = groupby(range(start, end), key=moods.__getitem__)
+        runs = groupby(range(start, end), key=styles.__getitem__)
         return line(margin if start else "", *(Span("".join(text[at] for at in run), style) for style, run in runs))
 
     start = end = 0
@@ -121,7 +123,7 @@ def one_screen(head: Sequence[Line], lists: Mapping[str, Sequence[Line]], foot: 
 
     def block(title: str) -> list[Line]:
         omitted = len(lists[title]) - kept[title]
-        more = [line(dim(f"and {omitted} more"))] if omitted else []
+        more = [line(dim(and_more(omitted, "{}")))] if omitted else []
         return wrapped(section(title, [*lists[title][: kept[title]], *more]), hang=3)
 
     while True:

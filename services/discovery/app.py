@@ -249,7 +249,7 @@ class DiscoveryApp:
         await self._poller.wait_started()
         self.instance(key)
         await self._poller.probe_again(self.known_under(key))
-        if readiness_of(instance := self.instance(key)).harms:  # An operator may have corrected them just now.
+        if readiness_of(instance := self.instance(key)).mismatches:  # An operator may have corrected them just now.
             with_schemas = any(shortfall.lack in OF_SCHEMA for shortfall in instance.shortfalls)
             await self.comparer.compare(instance.cluster_id, with_schemas=with_schemas)
         self._publisher.flush()

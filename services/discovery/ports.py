@@ -57,7 +57,7 @@ class Prober(Protocol):
             NoSlot: The probe did not start within the `MAX_WAIT_S` of its pool.
         """
 
-    def watch(self, key: InstanceKey, origin: bytes, least: int, patience_s: float, listener: WatchListener) -> bool:
+    def watch(self, key: InstanceKey, origin: bytes, least: int, max_wait_s: float, listener: WatchListener) -> bool:
         """Send a routine probe whose response is only compared with a `Baseline`; False: only `probe` can read it.
 
         A call of `probe` continues such a probe, and returns its result, unless it has ended as unchanged.

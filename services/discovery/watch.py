@@ -96,8 +96,8 @@ class Watch:
         marked_origin, least = self._marks.get(key, (origin, 0))
         newest = self._newest.get(primary_key) or split_newest(primary.executed_gtid_set.encode(), origin)[1]
         self._marks[key] = origin, newest
-        patience_s = LONG_S if topology.has_replicas(key) else self._settings.slow_after.total_seconds()
-        if is_sent := self.prober.watch(key, origin, least if marked_origin == origin else 0, patience_s, self):
+        max_wait_s = LONG_S if topology.has_replicas(key) else self._settings.slow_after.total_seconds()
+        if is_sent := self.prober.watch(key, origin, least if marked_origin == origin else 0, max_wait_s, self):
             self._sent.add(key)
         return is_sent
 

@@ -68,7 +68,7 @@ class ClusterFollower:
 
     Attributes:
         members: By endpoint; None = not read yet.
-        verdicts: On the same members.
+        readiness: Whether each of the same members could serve applications.
         down: The primary, if the last readings show that it is down.
         doubt: Why the primary may have been replaced, by the last probes; empty = they give no such reason.
         evaluated: Set once the first attempt to read the cluster has ended.
@@ -80,7 +80,7 @@ class ClusterFollower:
         self._directory = directory
         self._discovery = discovery_pb2_grpc.DiscoveryServiceStub(discovery)
         self.members: dict[str, topology_pb2.Instance] | None = None
-        self.verdicts: dict[str, Readiness] = {}
+        self.readiness: dict[str, Readiness] = {}
         self.down: DownPrimary | None = None
         self._down_at = float("-inf")
         self.doubt = ""
@@ -117,7 +117,7 @@ class ClusterFollower:
 
     def is_fresh(self, endpoint: str, max_lag: timedelta) -> bool:
         """Return whether the data of a member is young enough. That of a stopped replica ages with the clock."""
-        lag = self.verdicts[endpoint].data_age(self.down) if self.verdicts else None
+        lag = self.readiness[endpoint].data_age(self.down) if self.readiness else None
         if lag is not None and lag <= max_lag:
             return True
         # After an outage of the primary, replicas need a moment to connect. Until then, their lag includes the outage.
@@ -174,7 +174,7 @@ class ClusterFollower:
         self.members = {plain(member.endpoint): member for member in response.snapshot.instances}
         snapshot_time, now = response.snapshot.snapshot_time.ToDatetime(UTC), monotonic_s()
         servers = {endpoint: instance_from_proto(member) for endpoint, member in self.members.items()}
-        self.verdicts = {endpoint: readiness_of(server) for endpoint, server in servers.items()}
+        self.readiness = {endpoint: readiness_of(server) for endpoint, server in servers.items()}
         primary = servers.get(self._primary.endpoint)
         self.down = None if primary is None else down_primary(primary, servers.values())
         policy = self._directory.policy_of(self._primary)
@@ -182,7 +182,7 @@ class ClusterFollower:
         if self.down is not None:
             self._down_at = now
         for endpoint, member in self.members.items():
-            lag = timedelta() if endpoint == self._primary.endpoint else self.verdicts[endpoint].data_age(self.down)
+            lag = timedelta() if endpoint == self._primary.endpoint else self.readiness[endpoint].data_age(self.down)
             if lag is not None:
                 age = snapshot_time - member.reading.last_seen_time.ToDatetime(UTC) + lag
                 self._current_at[endpoint] = now - age.total_seconds()

@@ -50,9 +50,9 @@ class Routing:
         match kind:
             case "health" if not cluster:
                 problem = self._directory.problem
-                return _verdict(not problem, problem or "serving")
+                return _check_response(not problem, problem or "serving")
             case "leader" if not cluster:
-                return _verdict(self._directory.leads, f"leader: {self._directory.leader or 'none'}")
+                return _check_response(self._directory.leads, f"leader: {self._directory.leader or 'none'}")
             case "primary" if cluster:
                 return await self._primary(cluster, instance)
             case "replica" if cluster:
@@ -66,35 +66,37 @@ class Routing:
     async def _primary(self, name: str, instance: str) -> Response:
         primary = self._directory.primary_of(name)
         if primary is None:
-            return _verdict(False, f"{name} has no published primary")
+            return _check_response(False, f"{name} has no published primary")
         if primary.writes_closed:
-            return _verdict(False, f"writes to {primary.alias} are closed")
+            return _check_response(False, f"writes to {primary.alias} are closed")
         cluster = self._clusters.of(primary)
         match cluster.standing(primary):
             case Standing.UNVERIFIED if not cluster.evaluated.is_set():
                 await cluster.evaluated.wait()
                 return await self._primary(name, instance)
             case Standing.REPLACED | Standing.ABANDONED:
-                return _verdict(False, f"{primary.endpoint} is being replaced")
+                return _check_response(False, f"{primary.endpoint} is being replaced")
             case Standing.DOUBTFUL:
-                return _verdict(False, f"this node has no leader, and cannot confirm the primary: {cluster.doubt}")
+                return _check_response(
+                    False, f"this node has no leader, and cannot confirm the primary: {cluster.doubt}"
+                )
         if not instance:
-            return _verdict(True, primary.endpoint)
+            return _check_response(True, primary.endpoint)
         text = f"the primary of {primary.alias} is {primary.endpoint}, epoch {primary.epoch}"
-        return _verdict(instance == primary.endpoint, text)
+        return _check_response(instance == primary.endpoint, text)
 
     async def _replica(self, name: str, instance: str, max_lag: timedelta) -> Response:
         primary = self._directory.primary_of(name)
         if primary is None:
-            return _verdict(False, f"{name} has no published primary")
+            return _check_response(False, f"{name} has no published primary")
         cluster = self._clusters.of(primary)
         await cluster.evaluated.wait()
         if cluster.members is None:
-            return _verdict(False, f"the discovery service of this node has not reported {name} yet")
+            return _check_response(False, f"the discovery service of this node has not reported {name} yet")
         if instance not in cluster.members:
-            return _verdict(False, f"{instance} is not a replica of {name}")
-        problem = cluster.verdicts[instance].why_no_reads(max_lag, cluster.down)
-        return _verdict(not problem, f"{instance}: {problem}" if problem else f"{instance} replicates")
+            return _check_response(False, f"{instance} is not a replica of {name}")
+        problem = cluster.readiness[instance].why_no_reads(max_lag, cluster.down)
+        return _check_response(not problem, f"{instance}: {problem}" if problem else f"{instance} replicates")
 
     async def stream(
         self, request: Request, client: str, is_allowed: Callable[[], bool], receive: Receive, send: Send
@@ -184,7 +186,7 @@ class Routing:
     ) -> dict[str, str]:
         """Return the servers whose data may be read; `!` marks those that keep their connections, but get no more."""
         replicas = {name: member for name, member in (cluster.members or {}).items() if name != primary.endpoint}
-        fit = [name for name in replicas if not cluster.verdicts[name].why_no_reads(max_lag, cluster.down)]
+        fit = [name for name in replicas if not cluster.readiness[name].why_no_reads(max_lag, cluster.down)]
         chosen = [name for name in fit if site and replicas[name].data_center == site]
         chosen = chosen or [name for name in fit if name not in distant]
         fresh = [name for name in replicas if cluster.is_fresh(name, max_lag)]
@@ -200,5 +202,5 @@ def _names_in(request: Request) -> list[str]:
     return [unquote(name) for name in request.raw_path.removeprefix(ROUTES).split("/")]
 
 
-def _verdict(is_up: bool, text: str) -> Response:
+def _check_response(is_up: bool, text: str) -> Response:
     return Response(200 if is_up else 503, f"{text}\n".encode())

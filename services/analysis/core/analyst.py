@@ -68,8 +68,8 @@ class Analyst:
         self._instance_policies: dict[InstanceKey, registry_pb2.Policy] = {}
         self._peers = peers or PeerVotes()
         self._registry_view = RegistryView()
-        self.verdicts = Votes()
-        """The verdict of this node on each instance, for the other nodes."""
+        self.votes = Votes()
+        """The vote of this node on each instance, for the other nodes."""
         self.setting_problems: tuple[str, ...] = ()
         """Problems of analysis settings in the registry."""
         self._view = TopologyView()
@@ -77,7 +77,7 @@ class Analyst:
         self.changelog = Changelog()
         """History of the findings."""
         self._findings: dict[InstanceKey, Finding] = {}
-        self._reviewer = Reviewer(self._view, self._registry_view, self._peers, self.verdicts)
+        self._reviewer = Reviewer(self._view, self._registry_view, self._peers, self.votes)
         self._downtime_ends: dict[InstanceKey, datetime] = {}
         self._timeout_ends: dict[InstanceKey, datetime] = {}
         self._wait_ends: dict[InstanceKey, datetime] = {}
@@ -294,9 +294,9 @@ class Analyst:
             instance = self._view.instances[key]
             if not self._is_analysed(instance):
                 continue
-            verdict = self._reach_verdict(instance, now)
-            if verdict.clean and not any(why_omitted(verdict)):
-                findings.append(self._render(instance, verdict, now))
+            result = self._apply_rules(instance, now)
+            if result.clean and not any(why_omitted(result)):
+                findings.append(self._render(instance, result, now))
         return tuple(findings)
 
     def notices(self, now: datetime, cluster_ids: Iterable[str] | None = None) -> tuple[Notice, ...]:
@@ -309,12 +309,12 @@ class Analyst:
         """Return what is known about a cluster besides its readings, without the findings of the decision table."""
         return replace(self._reviewer.view_of(cluster_id, self._findings, self._limits, now).context, judged={})
 
-    def verdict(self, key: InstanceKey, now: datetime) -> RuleResult | None:
-        """Return the verdict on an instance, even an unreported one; None if it is unknown or not analysed."""
+    def rule_result(self, key: InstanceKey, now: datetime) -> RuleResult | None:
+        """Return the rules' result for an instance, even if unreported; None if it is unknown or not analysed."""
         instance = self._view.instances.get(key)
         if instance is None or not self._is_analysed(instance):
             return None
-        return self._reach_verdict(instance, now)
+        return self._apply_rules(instance, now)
 
     def clusters_named(self, name: str) -> tuple[str, ...]:
         """Return the ids of the clusters with this id or exact alias."""
@@ -327,13 +327,13 @@ class Analyst:
         return tuple(key for key in members if key in noticed or self._is_analysed(self._view.instances[key]))
 
     def explain(self, key: InstanceKey, now: datetime) -> Explanation | None:
-        """Return the result of every rule for an instance, and the verdict; None if the instance is unknown."""
+        """Return the result of every rule for an instance, and its finding; None if the instance is unknown."""
         key = self._view.known_as(key)
         instance = self._view.instances.get(key)
         if instance is None:
             return None
-        verdict = self._reach_verdict(instance, now)
-        finding = self._findings.get(key) or self._render(instance, verdict, now)
+        result = self._apply_rules(instance, now)
+        finding = self._findings.get(key) or self._render(instance, result, now)
         replicas = self._view.direct_replicas(key)
         witnesses = witnesses_of(instance, replicas, self._memory, self._limits, now)
         subject = self._registry_view.on(instance, now)
@@ -341,11 +341,11 @@ class Analyst:
         explanation = Explanation(finding, subject, witnesses, notices=notices, cluster_domain=domain)
         if not self._is_analysed(instance):
             return explanation
-        seen = verdict.instance_facts
+        seen = result.instance_facts
         return replace(
             explanation,
             rules=trace(seen),
-            suppressions=(*why_omitted(verdict), *why_skipped(verdict), *why_not_actionable(verdict)),
+            suppressions=(*why_omitted(result), *why_skipped(result), *why_not_actionable(result)),
             seen=seen,
             downtime_remaining=subject.downtime.end_time - now if seen.downtimed and subject.downtime else None,
         )
@@ -364,7 +364,7 @@ class Analyst:
             self.evidence_time = time
 
     def _is_troubled(self, key: InstanceKey) -> bool:
-        """Return whether an instance has failed or has a problem. Only then can times and positions change its verdict.
+        """Return whether an instance has failed or has a problem. Only then can times and positions change its result.
 
         Whether replicas still receive, and whether a position stands still, matters only for a server that has failed
         or may be locked.
@@ -376,7 +376,7 @@ class Analyst:
     def _is_analysed(self, instance: Instance) -> bool:
         return is_analysed(instance, self._view.replica_count(instance.key), self._limits)
 
-    def _reach_verdict(self, instance: Instance, now: datetime) -> RuleResult:
+    def _apply_rules(self, instance: Instance, now: datetime) -> RuleResult:
         replicas = [self._registry_view.on(replica, now) for replica in self._view.direct_replicas(instance.key)]
         subject = self._registry_view.on(instance, now)
         replaced = self._view.is_replaced(instance)
@@ -447,34 +447,34 @@ class Analyst:
         if not self._is_analysed(instance):
             if learn:
                 self._memory.clear_position(key)
-                self.verdicts.drop(key)
+                self.votes.drop(key)
             return None
-        verdict = self._reach_verdict(instance, now)
+        result = self._apply_rules(instance, now)
         if learn:
-            self._remember(instance, verdict)
-            self.verdicts.note(key, verdict.kind, now)
-            self.changelog.note(verdict, instance.cluster_id, now)
-        if verdict.clean or any(why_omitted(verdict)):
+            self._remember(instance, result)
+            self.votes.note(key, result.kind, now)
+            self.changelog.note(result, instance.cluster_id, now)
+        if result.clean or any(why_omitted(result)):
             return None
-        return self._render(instance, verdict, now)
+        return self._render(instance, result, now)
 
     def _forget(self, key: InstanceKey) -> None:
         self._memory.forget(key)
         self.changelog.forget(key)
-        self.verdicts.drop(key)
+        self.votes.drop(key)
         self._downtime_ends.pop(key, None)
         self._timeout_ends.pop(key, None)
 
-    def _remember(self, instance: Instance, verdict: RuleResult) -> None:
-        if next_time := verdict.instance_facts.timeout.next_time:
+    def _remember(self, instance: Instance, result: RuleResult) -> None:
+        if next_time := result.instance_facts.timeout.next_time:
             self._timeout_ends[instance.key] = next_time
-        if verdict.kind in LOCKS:
+        if result.kind in LOCKS:
             self._memory.suspect_position(instance)
         else:
             self._memory.clear_position(instance.key)
 
-    def _render(self, instance: Instance, verdict: RuleResult, now: datetime) -> Finding:
-        kind, seen = verdict.kind, verdict.instance_facts
+    def _render(self, instance: Instance, result: RuleResult, now: datetime) -> Finding:
+        kind, seen = result.kind, result.instance_facts
         before = self._findings.get(instance.key)
         replicas = self._view.direct_replicas(instance.key)
         recent = self.changelog.recent(instance.key, now)
@@ -485,16 +485,16 @@ class Analyst:
         else:
             detect_time, evidence_time = now, newest_evidence(instance, replicas)
         may_test = kind.unreachable and seen.read_before and not self._peers.any_reaches(instance.key)
-        skipped = {suppression.name for suppression in why_skipped(verdict)}
-        refusals = {suppression.name for suppression in why_not_actionable(verdict)}
+        skipped = {suppression.name for suppression in why_skipped(result)}
+        refusals = {suppression.name for suppression in why_not_actionable(result)}
         return Finding(
             instance=instance.key,
             kind=kind,
             cluster_id=instance.cluster_id,
             cluster_alias=self._view.alias(instance.cluster_id),
             server_uuid=instance.server_uuid,
-            description=describe(kind, verdict.warnings, seen),
-            warnings=verdict.warnings,
+            description=describe(kind, result.warnings, seen),
+            warnings=result.warnings,
             instance_type=seen.instance_type,
             primary=seen.primary,
             cluster_primary=self._view.primary_of(instance.cluster_id) == instance.key,

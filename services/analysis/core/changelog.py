@@ -19,7 +19,7 @@ from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 
 RETENTION: Final = timedelta(hours=240)
-LONGEST: Final = 20_000
+MAX_CHANGES: Final = 20_000
 """Maximum number of rows, so that flapping instances do not exhaust the memory."""
 RECENT: Final = timedelta(hours=1)
 """Period in which the changes of one instance are counted; several changes mean that it flaps."""
@@ -74,10 +74,10 @@ class Changelog:
 
     def __init__(self) -> None:
         self._last: dict[InstanceKey, Found] = {}
-        self._changes: deque[FindingChange] = deque(maxlen=LONGEST)
+        self._changes: deque[FindingChange] = deque(maxlen=MAX_CHANGES)
         self._times: dict[InstanceKey, deque[datetime]] = {}
         self._number = 0
-        self._new: deque[FindingChange] = deque(maxlen=LONGEST)
+        self._new: deque[FindingChange] = deque(maxlen=MAX_CHANGES)
         self._moved: dict[InstanceKey, Found | None] = {}
 
     def restore(self, past: Past) -> None:
@@ -85,18 +85,18 @@ class Changelog:
         for change in past.changes:
             self._keep(change)
 
-    def note(self, verdict: RuleResult, cluster_id: str, now: datetime) -> None:
-        seen = verdict.instance_facts
+    def note(self, result: RuleResult, cluster_id: str, now: datetime) -> None:
+        seen = result.instance_facts
         if seen.counts.replicas == 0:
             return
         before = self._last.get(seen.instance)
-        if before is not None and before.kind is verdict.kind:
+        if before is not None and before.kind is result.kind:
             return
-        self._last[seen.instance] = self._moved[seen.instance] = Found(verdict.kind, now)
+        self._last[seen.instance] = self._moved[seen.instance] = Found(result.kind, now)
         if before is None:
             return
         lasted = max(timedelta(), now - before.since)
-        change = FindingChange(self._number + 1, seen.instance, cluster_id, before.kind, verdict.kind, now, lasted)
+        change = FindingChange(self._number + 1, seen.instance, cluster_id, before.kind, result.kind, now, lasted)
         self._keep(change)
         self._new.append(change)
         while self._changes and self._changes[0].time < now - RETENTION:
@@ -104,7 +104,7 @@ class Changelog:
 
     def note_ended(self, notice: Notice, now: datetime) -> None:
         rating, since = PROBLEMS[notice.kind], notice.detect_time or now
-        if rating.severity is Severity.INFO or now - since < rating.patience:
+        if rating.severity is Severity.INFO or now - since < rating.alarm_delay:
             return
         kinds = (notice.kind, FindingKind.NO_PROBLEM)
         change = FindingChange(

@@ -30,13 +30,13 @@ from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
-PATIENCE: Final = timedelta(seconds=15)
+ALARM_DELAY: Final = timedelta(seconds=15)
 """How long evidence may be missing without an alarm: a restarted server or service is back within this time."""
 SECOND_READING: Final = timedelta(minutes=3)
 """The same for a comparison that needs another reading. Discovery sends 100 readings of healthy clusters a second."""
 
 _NEXT_COMPARISON: Final = timedelta(seconds=5)
-"""A promotion is followed by a comparison, which may find that a shortfall has been corrected."""
+"""A promotion is followed by a comparison, which may find that a mismatch has been corrected."""
 _MAX_FURTHER_CAUSES: Final = 10
 _MAX_AFFECTED: Final = 20
 _NEVER_ACCEPTED: Final = frozenset(
@@ -61,7 +61,7 @@ class Gap(NamedTuple):
     instance: InstanceKey | None
     text: str
     advice: Advice = _NEXT_READING
-    patience: timedelta = PATIENCE
+    alarm_delay: timedelta = ALARM_DELAY
     accepted: str = ""
     is_critical: bool = False
 
@@ -89,7 +89,7 @@ def _without_writer(view: ClusterView) -> Iterator[Gap]:
 
 
 def _uncompared(replica: Instance) -> Gap:
-    return Gap(replica.key, "its position was not compared with that of its source yet", patience=SECOND_READING)
+    return Gap(replica.key, "its position was not compared with that of its source yet", alarm_delay=SECOND_READING)
 
 
 def _exclusion(replica: Instance) -> str:
@@ -124,11 +124,13 @@ def _open(view: ClusterView) -> Iterator[Gap]:
         yield Gap(published.key, "it is the published primary, and accepts no writes", is_critical=True)
     for writer in view.writers:
         denied = [
-            reason for reason in reasons_of(writer.shortfalls) if reason.effect.harm is MismatchSeverity.ACCESS_DENIED
+            reason
+            for reason in reasons_of(writer.shortfalls)
+            if reason.effect.severity is MismatchSeverity.ACCESS_DENIED
         ]
         if denied and writer is published:
             text, work = f"it was promoted although {text_of(denied)}", by_hand(denied[0].work_on(writer))
-            yield Gap(writer.key, text, work, patience=_NEXT_COMPARISON, is_critical=True)
+            yield Gap(writer.key, text, work, alarm_delay=_NEXT_COMPARISON, is_critical=True)
         if writer.fails_writes:
             yield Gap(writer.key, "its write probe fails")
         if writer.tx_read_only:
@@ -260,7 +262,7 @@ class Conditions:
 
     Attributes:
         current: `MONITORED` to `DURABLE`; empty before the first `update`.
-        alarm_time: When `update` must be called although nothing has changed, because a patience ends; None = never.
+        alarm_time: When `update` must be called although nothing has changed, because an alarm is due; None = never.
     """
 
     def __init__(self) -> None:
@@ -310,7 +312,7 @@ class Conditions:
 
     def _unknown(self, claim: Claim, gap: Gap, accepted: Mapping[InstanceKey, str], now: datetime) -> pb.Condition:
         how = accepted.get(gap.instance, gap.accepted) if gap.instance else ""
-        alarm_time = self._unproven_since.get(claim, now) + gap.patience
+        alarm_time = self._unproven_since.get(claim, now) + gap.alarm_delay
         pending = not how and now < alarm_time
         if pending:
             self.alarm_time = min(alarm_time, self.alarm_time or alarm_time)

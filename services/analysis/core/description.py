@@ -246,7 +246,7 @@ def is_listed(finding: Reported, least: Severity | None) -> bool:
 
 def is_pending(finding: Reported, now: datetime) -> bool:
     """Return whether a finding or notice is so recent that it may end by itself, as after a restart."""
-    return finding.detect_time is not None and now < finding.detect_time + PROBLEMS[finding.kind].patience
+    return finding.detect_time is not None and now < finding.detect_time + PROBLEMS[finding.kind].alarm_delay
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,6 @@
-"""The evidence for a verdict: the last probe of each server, its age, and the verdicts of the other nodes. No I/O.
+"""The evidence for a finding: the last probe of each server, its age, and the votes of the other nodes. No I/O.
 
-The decision table does not use the verdicts of other nodes: each node reaches its verdict independently. They are
+The decision table does not use the votes of other nodes: each node reaches its vote independently. They are
 attached to the finding, so that a recovery can require the agreement of several nodes.
 
 If a finding needs newer evidence, the servers to probe immediately are selected here. Discovery starts a burst of
@@ -130,8 +130,8 @@ class ProbeRequests:
 
 
 WAIT: Final = timedelta(milliseconds=300)
-"""How long after the start of a finding to wait for the verdicts of the other nodes. Each node probes independently,
-and its kernel reports a broken connection, so the same verdict arrives within milliseconds unless the node differs."""
+"""How long after the start of a finding to wait for the votes of the other nodes. Each node probes independently,
+and its kernel reports a broken connection, so the same vote arrives within milliseconds unless the node differs."""
 SETTLED: Final = timedelta(seconds=2)
 """Verdicts must differ for this long to count as a disagreement; before, a node may only be late."""
 
@@ -149,72 +149,72 @@ _BLIND: Final = frozenset(
 class _Peer:
     name: str
     heard: bool = False
-    verdicts: dict[InstanceKey, tuple[FindingKind, datetime]] = field(default_factory=dict)
+    votes: dict[InstanceKey, tuple[FindingKind, datetime]] = field(default_factory=dict)
 
 
 class PeerVotes:
-    """The verdicts of the other nodes, by the endpoint of their analysis."""
+    """The votes of the other nodes, by the endpoint of their analysis."""
 
     def __init__(self, node: str = "", peers: Sequence[str] = ()) -> None:
         self._node = node
         self._peers = {peer: _Peer(peer) for peer in peers}
 
     def set_peers(self, peers: Sequence[str]) -> bool:
-        """Keep the verdicts of these nodes only, of which new ones are silent; return whether the nodes changed."""
+        """Keep the votes of these nodes only, of which new ones are silent; return whether the nodes changed."""
         before = self._peers
         self._peers = {peer: before.get(peer) or _Peer(peer) for peer in peers}
         return self._peers.keys() != before.keys()
 
     def take(self, peer: str, message: PeerMessage, now: datetime, *, first: bool = False) -> set[InstanceKey]:
-        """Apply a message from a node; return the instances for which its verdict may have changed.
+        """Apply a message from a node; return the instances for which its vote may have changed.
 
         Args:
-            first: This is the first message of a stream: it replaces all earlier verdicts.
+            first: This is the first message of a stream: it replaces all earlier votes.
         """
         changes, staleness = message.changes, message.staleness
         known = self._peers[peer]
         known.name = message.node or peer
-        touched = {verdict.instance for verdict in changes.changed} | set(changes.ended)
+        touched = {vote.instance for vote in changes.changed} | set(changes.ended)
         if first:
-            touched |= known.verdicts.keys()
-            known.verdicts = {}
+            touched |= known.votes.keys()
+            known.votes = {}
         for key in changes.ended:
-            known.verdicts.pop(key, None)
-        for verdict in changes.changed:
-            known.verdicts[verdict.instance] = (verdict.kind, now - verdict.held)
+            known.votes.pop(key, None)
+        for vote in changes.changed:
+            known.votes[vote.instance] = (vote.kind, now - vote.held)
         heard = staleness is not None and staleness <= STALE_AFTER
         if heard is not known.heard:
             known.heard = heard
-            touched |= known.verdicts.keys()
+            touched |= known.votes.keys()
         return touched
 
     def lose(self, peer: str) -> set[InstanceKey]:
-        """Record that a node no longer responds; return the instances for which it had reported a verdict."""
+        """Record that a node no longer responds; return the instances for which it had reported a vote."""
         known = self._peers[peer]
         known.heard = False
-        return set(known.verdicts)
+        return set(known.votes)
 
     def observers_of(self, key: InstanceKey, kind: FindingKind, since: datetime | None) -> tuple[Observer, ...]:
-        """Return the verdict of each node on an instance with a finding: this node first, the others by endpoint."""
+        """Return the vote of each node on an instance with a finding: this node first, the others by endpoint."""
         own = Observer(self._node, ObserverStanding.AGREES, kind.orchestrator_code, since)
         return (own, *(_observer(self._peers[peer], key, kind) for peer in sorted(self._peers)))
 
     def any_reaches(self, key: InstanceKey) -> bool:
         """Return whether an instance responds to another node."""
-        kinds = (peer.verdicts[key][0] for peer in self._peers.values() if peer.heard and key in peer.verdicts)
+        kinds = (peer.votes[key][0] for peer in self._peers.values() if peer.heard and key in peer.votes)
         return any(not kind.unreachable and not kind.dead for kind in kinds)
 
     def differing(self, key: InstanceKey, kind: FindingKind, since: datetime, now: datetime) -> tuple[Observer, ...]:
         """Return this node and the nodes that have disagreed with it for a while; empty if there are none.
 
         Args:
-            kind: The verdict of this node, which may be `NO_PROBLEM`.
+            kind: The vote of this node, which may be `NO_PROBLEM`.
         """
         others = [peer for peer in map(self._peers.get, sorted(self._peers)) if peer is not None and peer.heard]
         observers = tuple(
             _observer(peer, key, kind)
             for peer in others
-            if key in peer.verdicts and _differ(kind, peer.verdicts[key][0]) and now - peer.verdicts[key][1] >= SETTLED
+            if key in peer.votes and _differ(kind, peer.votes[key][0]) and now - peer.votes[key][1] >= SETTLED
         )
         if not observers or now - since < SETTLED:
             return ()
@@ -222,23 +222,21 @@ class PeerVotes:
 
     def actionable_among(self, keys: Sequence[InstanceKey]) -> set[InstanceKey]:
         """Return those of some instances for which a responding node reports an actionable finding."""
-        heard = [peer.verdicts for peer in self._peers.values() if peer.heard]
-        return {
-            key for verdicts in heard for key in keys if key in verdicts and consequence_of(verdicts[key][0]).actionable
-        }
+        heard = [peer.votes for peer in self._peers.values() if peer.heard]
+        return {key for votes in heard for key in keys if key in votes and consequence_of(votes[key][0]).actionable}
 
     def instances(self) -> Iterator[InstanceKey]:
         """Yield every instance for which a responding node reports an actionable finding."""
         for peer in self._peers.values():
             if peer.heard:
-                yield from (key for key, (kind, _) in peer.verdicts.items() if consequence_of(kind).actionable)
+                yield from (key for key, (kind, _) in peer.votes.items() if consequence_of(kind).actionable)
 
 
 def _observer(peer: _Peer, key: InstanceKey, kind: FindingKind) -> Observer:
-    verdict = peer.verdicts.get(key) if peer.heard else None
-    if verdict is None:
+    vote = peer.votes.get(key) if peer.heard else None
+    if vote is None:
         return Observer(peer.name, ObserverStanding.SILENT)
-    theirs, since = verdict
+    theirs, since = vote
     return Observer(peer.name, _standing(kind, theirs), theirs.orchestrator_code, since)
 
 

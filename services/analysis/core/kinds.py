@@ -40,7 +40,7 @@ class StructureWarning(enum.Enum):
 
 
 class Emergency(enum.Enum):
-    """An action that provides evidence for the next verdict; it does not change the current one."""
+    """An action that provides evidence for the next finding; it does not change the current one."""
 
     READ_INSTANCE = "read the instance"
     READ_SOURCE = "read its source"
@@ -177,7 +177,7 @@ NOTICES: Final[Mapping[FindingKind, str]] = {
     _K.OBSERVERS_DISAGREE: "the nodes disagree about a server",
 }
 """The kinds of notices with a short description, the most important first."""
-VERDICTS: Final = tuple(takewhile(lambda kind: kind not in NOTICES, (kind for kind in _K if kind is not _K.UNKNOWN)))
+RULE_KINDS: Final = tuple(takewhile(lambda kind: kind not in NOTICES, (kind for kind in _K if kind is not _K.UNKNOWN)))
 """The kinds of the decision table, which `FindingKind` lists first."""
 LOCKS: Final = frozenset({_K.LOCKED_SEMI_SYNC_PRIMARY, _K.LOCKED_SEMI_SYNC_PRIMARY_HYPOTHESIS})
 

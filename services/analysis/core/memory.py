@@ -1,4 +1,4 @@
-"""Remembers facts from earlier probes, for verdicts that need more than the last probe.
+"""Remembers facts from earlier probes, for findings that need more than the last probe.
 
 The facts are when a channel last received something, how long a binary log position has not changed, how long a
 restarted IO thread has been without a connection, and when a server could not be read. These durations end with the

@@ -1,6 +1,6 @@
-"""The immutable values of analysis: findings, limits, explanations, and the verdicts that other nodes ask for.
+"""The immutable values of analysis: findings, limits, explanations, and the votes that other nodes ask for.
 
-Votes for other nodes ignore downtimes and filters: these determine whether to act on a verdict, not what this node
+Votes for other nodes ignore downtimes and filters: these determine whether to act on a finding, not what this node
 observes.
 """
 
@@ -27,7 +27,7 @@ from services.shared.topology.snapshot import Cluster
 
 @dataclass(frozen=True, slots=True)
 class PeerVote:
-    """A verdict for another node. `held` is its age, not a timestamp, because the clocks of nodes may differ."""
+    """A vote for another node. `held` is its age, not a timestamp, because the clocks of nodes may differ."""
 
     instance: InstanceKey
     kind: FindingKind
@@ -36,14 +36,14 @@ class PeerVote:
 
 @dataclass(frozen=True, slots=True)
 class VoteChanges:
-    """New or changed verdicts, and instances that are no longer analysed."""
+    """New or changed votes, and instances that are no longer analysed."""
 
     changed: tuple[PeerVote, ...] = ()
     ended: tuple[InstanceKey, ...] = ()
 
 
 class Votes:
-    """The current verdicts, and their changes since they were last sent."""
+    """The current votes, and their changes since they were last sent."""
 
     def __init__(self) -> None:
         self._held: dict[InstanceKey, tuple[FindingKind, datetime]] = {}
@@ -60,7 +60,7 @@ class Votes:
             self._untold.add(key)
 
     def since(self, key: InstanceKey) -> tuple[FindingKind, datetime] | None:
-        """Return the verdict on an instance, and its start time; None if the instance is not analysed."""
+        """Return the vote on an instance, and its start time; None if the instance is not analysed."""
         return self._held.get(key)
 
     def everything(self, now: datetime) -> VoteChanges:
@@ -219,7 +219,7 @@ class PeerMessage:
     """A message from the analysis of another node.
 
     Attributes:
-        changes: Its new and ended verdicts; the first message contains all verdicts.
+        changes: Its new and ended votes; the first message contains all votes.
         staleness: Age of its newest evidence; None if it has none.
     """
 

@@ -158,12 +158,12 @@ class Reviewer:
         check_count: How often all checks of a cluster have run.
     """
 
-    def __init__(self, view: TopologyView, registry: RegistryView, peers: PeerVotes, verdicts: Votes) -> None:
+    def __init__(self, view: TopologyView, registry: RegistryView, peers: PeerVotes, votes: Votes) -> None:
         """Create a reviewer without notices. It reads the parts of the analyst but does not change them."""
         self._view = view
         self._registry = registry
         self._peers = peers
-        self._verdicts = verdicts
+        self._votes = votes
         self._recoveries: dict[str, dict[str, EndedRecovery]] = {}
         self._due: OrderedDict[str, bool] = OrderedDict()  # Whether more than times and positions has changed.
         self._moved: dict[str, None] = {}  # Clusters with new readings since their last check.
@@ -310,13 +310,11 @@ class Reviewer:
     def _disagreements(
         self, members: Sequence[InstanceKey], judged: Mapping[InstanceKey, FindingKind], now: datetime
     ) -> dict[InstanceKey, tuple[Observer, ...]]:
-        """Return the verdicts of all nodes for those instances on which they disagree."""
+        """Return the votes of all nodes for those instances on which they disagree."""
         actionable = {key for key in members if key in judged and consequence_of(judged[key]).actionable}
         actionable |= self._peers.actionable_among(members)
-        held = {key: self._verdicts.since(key) for key in sorted(actionable)}
+        held = {key: self._votes.since(key) for key in sorted(actionable)}
         differing = {
-            key: self._peers.differing(key, verdict[0], verdict[1], now)
-            for key, verdict in held.items()
-            if verdict is not None
+            key: self._peers.differing(key, vote[0], vote[1], now) for key, vote in held.items() if vote is not None
         }
         return {key: observers for key, observers in differing.items() if observers}

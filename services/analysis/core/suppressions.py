@@ -1,4 +1,4 @@
-"""The reasons for which a verdict is not reported, or not as an actionable finding. Pure.
+"""The reasons for which the result of the rules is not reported, or not as an actionable finding. Pure.
 
 Whether an actionable finding starts a recovery is decided by the gates of the recovery service.
 """
@@ -31,32 +31,32 @@ class RuleResult:
         return self.kind is FindingKind.NO_PROBLEM and not self.warnings
 
 
-def why_omitted(verdict: RuleResult) -> Iterator[Suppression]:
+def why_omitted(result: RuleResult) -> Iterator[Suppression]:
     """Yield the reasons for which there is no finding."""
-    facts = verdict.instance_facts
+    facts = result.instance_facts
     if (pattern := facts.limits.ignoring(facts.instance.host)) is not None:
         advice = by_hand("remove the filter from the setting recovery_ignore_hostname_filters")
         yield _suppression("ignored_host", f"the filter {pattern!r} matches its host name", advice)
     # With replicas, a replaced primary stays a finding: they need a new source.
-    if facts.replaced and verdict.kind is FindingKind.DEAD_PRIMARY_WITHOUT_REPLICAS:
+    if facts.replaced and result.kind is FindingKind.DEAD_PRIMARY_WITHOUT_REPLICAS:
         yield _suppression("replaced", "another server is the published primary", NO_ADVICE)
 
 
-def why_skipped(verdict: RuleResult) -> Iterator[Suppression]:
+def why_skipped(result: RuleResult) -> Iterator[Suppression]:
     """Yield the reasons for which lists show the finding only on request."""
-    facts = verdict.instance_facts
+    facts = result.instance_facts
     if facts.downtimed:
         advice = Advice.of(WaitUntil("the downtime ends")) | by_hand("start a recovery by hand")
         yield _suppression("downtime", "it is in downtime", advice)
-    if consequence_of(verdict.kind).about_replicas and facts.counts.replicas == facts.counts.downtimed:
+    if consequence_of(result.kind).about_replicas and facts.counts.replicas == facts.counts.downtimed:
         reason = "the finding is only about its replicas, which are all in downtime"
         yield _suppression("replicas_downtime", reason, by_hand("end the downtime of one replica"))
 
 
-def why_not_actionable(verdict: RuleResult) -> Iterator[Suppression]:
+def why_not_actionable(result: RuleResult) -> Iterator[Suppression]:
     """Yield the reasons for which a problem is reported, but is not actionable."""
-    facts, kind = verdict.instance_facts, verdict.kind
-    if not consequence_of(kind).actionable and not verdict.clean:
+    facts, kind = result.instance_facts, result.kind
+    if not consequence_of(kind).actionable and not result.clean:
         recovery = consequence_of(kind).recovery
         reason = (
             f"the recovery for {kind.value} is: {recovery.value}"

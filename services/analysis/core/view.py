@@ -1,6 +1,6 @@
 """The topology in memory, indexed by source, updated by deltas, and divided into clusters.
 
-Every update returns the instances whose verdict it may affect, so that only those are evaluated again.
+Every update returns the instances whose finding it may affect, so that only those are evaluated again.
 
 In a topology file that does not define clusters, instances belong to one cluster if they replicate from each other,
 share a replication group, or are the same server under two endpoints. The cluster is named after its primary, as in
@@ -119,7 +119,7 @@ class TopologyView:
         return self._reached(instance)
 
     def _reached(self, instance: Instance) -> set[InstanceKey]:
-        """Return the instances whose verdict may depend on this one: itself, its sources, others at its endpoint."""
+        """Return the instances whose finding may depend on this one: itself, its sources, others at its endpoint."""
         owners = (self._owners.get(name, ()) for name in (instance.key, *instance.sources))
         return {instance.key, *instance.sources, *(key for keys in owners for key in keys)}
 
@@ -219,7 +219,7 @@ class ClusterContext:
     Attributes:
         lag: A replica with a higher lag counts as lagging.
         judged: Findings of the decision table for its servers; healthy servers are left out.
-        disagreements: Instances on which the nodes disagree, with the verdict of each node.
+        disagreements: Instances on which the nodes disagree, with the finding of each node.
         recoveries: Recoveries of the cluster that have ended, oldest first.
         progress: What the positions of its replicas prove.
         guests: Members of other clusters that have one of its servers as a further source, or as an upstream.

@@ -88,7 +88,7 @@ async def topology(
     More than ten clusters are listed with one line each, the worst first. SEMI-SYNC is `waits` where commits wait for
     replicas, `acks` on a replica that acknowledges them, and `inactive` if it is enabled but not working. `-` = not
     applicable, `?` = not known. Problems, unusual settings, and any role other than primary and replica are noted
-    below each server. The verdict on each replica, a pause, upstreams and standbys follow the tree.
+    below each server. The readiness of each replica, a pause, upstreams and standbys follow the tree.
     """
     if snapshot:
         if watch or cluster:

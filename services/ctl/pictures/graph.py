@@ -98,8 +98,8 @@ def _card(
 
 
 def _worst(spans: Line) -> Style:
-    moods = {span.style for span in spans}
-    return next((style for style in (Style.BAD, Style.WARN) if style in moods), Style.GOOD)
+    styles = {span.style for span in spans}
+    return next((style for style in (Style.BAD, Style.WARN) if style in styles), Style.GOOD)
 
 
 def _arrows(

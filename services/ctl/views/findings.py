@@ -369,7 +369,7 @@ def _of(explanation: analysis_pb2.Explanation, blocked: Blocked | None) -> Block
 
 
 def explanation_tree(explanation: analysis_pb2.Explanation, blocked: Blocked | None, now: datetime) -> TreeLine:
-    """Return the verdict about one instance with its evidence and consequences; arguments as above."""
+    """Return the finding about one instance with its evidence and consequences; arguments as above."""
     finding = explanation.finding
     healthy = finding.kind == analysis_pb2.FINDING_KIND_NO_PROBLEM
     findings = _problems_of(explanation)
@@ -393,7 +393,7 @@ def explanation_tree(explanation: analysis_pb2.Explanation, blocked: Blocked | N
 
 
 def _witness(witness: analysis_pb2.Witness) -> Cell:
-    """Return a server that the verdict depends on: its last reading, the age of it, and what it showed."""
+    """Return a server that the finding depends on: its last reading, the age of it, and what it showed."""
     mark = good("valid") if witness.valid else warn("not valid")
     age = f", read {duration_text(witness.age)} ago" if witness.HasField("age") else ", never read"
     return line(endpoint_text(witness.instance), ": ", mark, dim(f"{age}; {witness.seen}"))
@@ -412,18 +412,18 @@ def _rules(rules: Sequence[analysis_pb2.RuleTrace]) -> TreeLine:
     if not rules:
         return tree_line(dim(_NOT_ASKED))
     deciding = next((rule for rule in rules if rule.decides), None)
-    verdict = (
+    outcome = (
         line(strong(_kind(deciding)), f": decided by rule {deciding.number}") if deciding else good("none applies")
     )
-    return tree_line(line("rules: ", verdict), [_rule(rule) for rule in rules])
+    return tree_line(line("rules: ", outcome), [_rule(rule) for rule in rules])
 
 
 def _rule(rule: analysis_pb2.RuleTrace) -> TreeLine:
     if rule.decides:
-        verdict = strong("decides")
+        outcome = strong("decides")
     else:
-        verdict = warn("applies, but an earlier rule has decided") if rule.holds else dim("does not apply")
-    return tree_line(line(f"{rule.number} {_kind(rule)}: ", verdict), _conditions(rule))
+        outcome = warn("applies, but an earlier rule has decided") if rule.holds else dim("does not apply")
+    return tree_line(line(f"{rule.number} {_kind(rule)}: ", outcome), _conditions(rule))
 
 
 def _kind(rule: analysis_pb2.RuleTrace) -> str:

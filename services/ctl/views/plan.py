@@ -291,7 +291,7 @@ def phases_line(recovery: recovery_pb2.Recovery) -> list[Line]:
 
 
 def recovery_state(recovery: recovery_pb2.Recovery) -> Span:
-    moods = {
+    styles = {
         recovery_pb2.Recovery.STATE_RUNNING: Style.WARN,
         recovery_pb2.Recovery.STATE_SUCCEEDED: Style.GOOD,
         recovery_pb2.Recovery.STATE_SUCCEEDED_WITH_LOSSES: Style.WARN,
@@ -302,7 +302,7 @@ def recovery_state(recovery: recovery_pb2.Recovery) -> Span:
     word = enum_word(recovery_pb2.Recovery.State, recovery.state)
     if recovery.state == recovery_pb2.Recovery.STATE_SUCCEEDED_WITH_LOSSES:
         word = f"partly-succeeded ({_what_is_missing(recovery)})"
-    return Span(word, moods.get(recovery.state, Style.PLAIN))
+    return Span(word, styles.get(recovery.state, Style.PLAIN))
 
 
 def _what_is_missing(recovery: recovery_pb2.Recovery) -> str:

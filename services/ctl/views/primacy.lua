@@ -17,7 +17,7 @@ local START_S = 2 -- The saved routes may be old, so the gateways get this long 
 local SILENCE_S = 4 -- A gateway sends a line every second.
 local RETRY_MS = 500
 local HOLD_MS = 3 -- Interval at which a held connection is checked.
-local LONGEST_HOLD_S = 10 -- From the first held connection, so that a long outage does not use up those for reads.
+local MAX_HOLD_S = 10 -- From the first held connection, so that a long outage does not use up those for reads.
 local RECONNECT_MS = 200 -- Between attempts to reach a primary that has not accepted a connection.
 local CHECKS_PER_S = 8000 -- Of all held connections together. 800 of them took a core at the interval above.
 local LOGIN_S = 1.2 -- For each step of a login. A little more than `timeout connect`.
@@ -142,7 +142,7 @@ local function supersedes(report, route, all_have_leader)
     elseif report.epoch == route.epoch then
         return report.standing ~= "unverified"
     end
-    -- If no gateway of a working group has the epoch, the group was created anew, without a backup.
+    -- If no gateway of a working group has the epoch, the group was created again, without a backup.
     return report.epoch > route.epoch or all_have_leader
 end
 
@@ -533,7 +533,7 @@ core.register_action("primacy_await_primary", { "tcp-req" }, function(txn, name)
     local is_held = must_hold(cluster) or (starting and not cluster.primary.list)
     txn:set_var("txn.primacy_held", is_held and 1 or 0)
     if is_held then
-        cluster.hold_end = cluster.hold_end or now() + LONGEST_HOLD_S
+        cluster.hold_end = cluster.hold_end or now() + MAX_HOLD_S
         if now() < math.max(cluster.hold_end, cluster.drain and cluster.drain.deadline or 0) then
             cluster.held_at = now()
             return hold()

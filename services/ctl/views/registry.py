@@ -182,13 +182,14 @@ def _switch(standing: policy_pb2.GetPolicyResponse) -> Line:
     return line("automatic recoveries are ", bad("off"), f" in the fleet, by {by.owner}: {by.reason or '-'}")
 
 
-def _circuit_breaker(brake: policy_pb2.FleetBrake) -> Line:
-    if not brake.count:
-        return line("no brake: automatic promotions are not limited")
-    text = f"brake: after {brake.count} automatic promotions within {duration_text(brake.period)}, further ones pause"
-    if not brake.HasField("paused_until_time"):
+def _circuit_breaker(breaker: policy_pb2.FleetBrake) -> Line:
+    if not breaker.count:
+        return line("no circuit breaker: automatic promotions are not limited")
+    period = duration_text(breaker.period)
+    text = f"circuit breaker: after {breaker.count} automatic promotions within {period}, further ones pause"
+    if not breaker.HasField("paused_until_time"):
         return line(text)
-    return line(text, "; ", warn(f"paused until {time_text(brake.paused_until_time)}"))
+    return line(text, "; ", warn(f"paused until {time_text(breaker.paused_until_time)}"))
 
 
 def why_held_back(standing: policy_pb2.GetPolicyResponse) -> str:

@@ -41,6 +41,7 @@ from services.ctl.views.consensus import BLOCKER_SENTENCES
 from services.ctl.views.verification import last_verification_lines
 from services.shared.advice.convert import advice_from_proto
 from services.shared.topology.instance import heading_of
+from services.shared.wording import and_more
 
 _SCREEN: Final = 18
 """Lines for clusters and the group, after which further clusters are only counted."""
@@ -356,4 +357,4 @@ def ignored_endpoints(nodes: Sequence[NodeStatus]) -> list[discovery_pb2.Refused
 def _ignored_lines(ignored: Sequence[discovery_pb2.RefusedEndpoint]) -> list[Line]:
     lines = columns([("ignored", endpoint_text(entry.endpoint), entry.reason) for entry in ignored[:_MAX_IGNORED]])
     rest = len(ignored) - _MAX_IGNORED
-    return [*lines, line(dim(f"and {rest} more: --output json has them all"))] if rest > 0 else lines
+    return [*lines, line(dim(and_more(rest, "{}: --output json has them all")))] if rest > 0 else lines

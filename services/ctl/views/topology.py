@@ -105,7 +105,7 @@ def clusters_lines(
         return [line("no cluster matches")]
     shown = clusters[: most or None]
     left = len(clusters) - len(shown)
-    rest = f"and {left} more; --problems, --name and --data-center filter the list, --limit 0 shows all"
+    rest = and_more(left, "{}; --problems, --name and --data-center filter the list, --limit 0 shows all")
     return [*columns([_row(cluster, alarms) for cluster, alarms in shown]), *([line(dim(rest))] if left else [])]
 
 

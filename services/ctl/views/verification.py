@@ -12,6 +12,7 @@ from primacy.topology.v1.topology_pb2 import SchemaComparison, Shortfall
 
 from services.ctl.text import Line, age_text, bad, dim, good, indent, line, printable, warn
 from services.shared.advice.convert import advice_from_proto
+from services.shared.wording import and_more
 
 
 def last_verification_lines(cluster: ClusterHealth, now: datetime) -> list[Line]:
@@ -69,22 +70,22 @@ def verification_lines(
         for result in sorted(verification.results, key=lambda result: not result.differs)
     ]
     if (unlisted_count := verification.different_table_count + verification.uncompared_table_count - len(details)) > 0:
-        details.append(line(f"and {unlisted_count} more"))
+        details.append(line(and_more(unlisted_count, "{}")))
     if verification.state == Verification.STATE_RUNNING:
         return [progress_line([verification]), *indent(details)]
-    verdict = {
+    outcome = {
         Verification.STATE_EQUAL: good("equals"),
         Verification.STATE_DIFFERENT: bad("differs from"),
     }.get(verification.state, warn("was not fully compared with"))
     if schema is not None:
         details += _schema_lines(schema)
-        verdict = bad("differs from") if is_noticeable(schema) else verdict
+        outcome = bad("differs from") if is_noticeable(schema) else outcome
     elif verification.state == Verification.STATE_EQUAL:
-        verdict = good("has the rows of")
+        outcome = good("has the rows of")
     scope = f" in {', '.join(verification.tables)}" if verification.tables else ""
     age = f" (verified {age_text(verification.end_time, now)} ago)" if now else ""
     count = verification.equal_table_count
     summary = verification.problem or f"{verification.row_count:,} rows read, {count} table{'s' * (count != 1)} equal"
     summary += f", {verification.ignored_table_count} ignored by the policy" * bool(verification.ignored_table_count)
-    heading = line(f"{verification.replica} ", verdict, printable(f" {verification.primary}{scope}{age}"))
+    heading = line(f"{verification.replica} ", outcome, printable(f" {verification.primary}{scope}{age}"))
     return [heading, *indent([*details, line(printable(summary))])]

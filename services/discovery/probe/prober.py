@@ -64,7 +64,7 @@ class _Sent:
     started_ns: int
     late_ns: int
     least: int
-    patience_s: float
+    max_wait_s: float
     listener: WatchListener
     is_polled: bool = False
 
@@ -183,12 +183,12 @@ class PymysqlProber:
         times, late_ns = (started_ns, finished_ns, self._clock.utc_now()), self._late_ns(finished_ns) - late_ns
         return ProbeResult(key, depth, reading.outcome, *times, reading.gaps, reading.peer, late_ns)
 
-    def watch(self, key: InstanceKey, origin: bytes, least: int, patience_s: float, listener: WatchListener) -> bool:
+    def watch(self, key: InstanceKey, origin: bytes, least: int, max_wait_s: float, listener: WatchListener) -> bool:
         """Send a routine probe whose response is only compared; see `ports.Prober.watch`."""
         session, now_ns = self._sessions.get(key), self._clock.boottime_ns()
         if session is None or key in self._reading or key in self._handed_over or not session.watch(origin):
             return False
-        self._sent[key] = _Sent(now_ns, self._late_ns(now_ns), least, patience_s, listener)
+        self._sent[key] = _Sent(now_ns, self._late_ns(now_ns), least, max_wait_s, listener)
         return True
 
     def kept(self, key: InstanceKey) -> list[ProbeResult]:
@@ -236,7 +236,7 @@ class PymysqlProber:
             if key in self._sent and waited_s >= _TICK_NS / 1e9 and not sent.is_polled:
                 sent.is_polled = True
                 self._compare(self._sessions[key])  # A response shorter than the last one arrives without a callback.
-            if key in self._sent and waited_s >= sent.patience_s:
+            if key in self._sent and waited_s >= sent.max_wait_s:
                 self._hand_over(key, has_changed=False)
 
     def _excused_s(self, running: _Running) -> float:

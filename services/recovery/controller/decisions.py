@@ -130,7 +130,7 @@ class Decisions:
         known = self._known_about(cluster_id)
         try:
             return [advise(self._with_errant(problem), known, waits) for problem in problems]
-        except Exception:  # What one server reports must not end the verdict on other clusters.
+        except Exception:  # What one server reports must not end the health reports of other clusters.
             log.exception("recovery.not_advised", extra={"cluster": cluster_id})
             return [problem.manual for problem in problems]
 
@@ -141,7 +141,7 @@ class Decisions:
         """Return the servers of a cluster that are down, and that primacy would rejoin once they run."""
         try:
             return rejoining(self._known_about(cluster_id))
-        except Exception:  # What one server reports must not end the verdict on other clusters.
+        except Exception:  # What one server reports must not end the health reports of other clusters.
             log.exception("recovery.not_advised", extra={"cluster": cluster_id})
             return []
 

@@ -49,7 +49,7 @@ _AGAIN_S: Final = 0.05
 T = TypeVar("T")
 
 _RELEASE_PAUSE: Final = timedelta(minutes=1)
-_PATIENCE: Final = timedelta(seconds=5)
+_MAX_WAIT: Final = timedelta(seconds=5)
 """How long an operator's request is retried while automatic work, such as a rejoin, changes the same cluster."""
 _ATTACHMENT: Final = timedelta(seconds=15)
 
@@ -489,7 +489,7 @@ class Declarations:
             return await self._apply(record, declaration, dry_run=dry_run)
 
         outcome = await self._repeating(attempt)
-        deadline = utc_now() + _PATIENCE
+        deadline = utc_now() + _MAX_WAIT
         while outcome.record is not None and self._has_removed_upstream(outcome.record):
             if utc_now() > deadline:
                 effect = f"{outcome.record.endpoint} still has it: the status shows why"
@@ -613,7 +613,7 @@ class Declarations:
 
     async def _repeating(self, attempt: Callable[[], Awaitable[T]]) -> T:
         """Run `attempt`, and retry for up to 5 s if the cluster record changes or an automatic recovery is open."""
-        deadline = utc_now() + _PATIENCE
+        deadline = utc_now() + _MAX_WAIT
         while True:
             self._token()
             try:

@@ -27,13 +27,13 @@ _INTERRUPTED: Final = "its outcome is not recorded"
 
 
 class Drills:
-    """Runs scheduled switchovers (drills), one at a time, on the leader; `verdicts` is the health by cluster ID."""
+    """Runs scheduled switchovers (drills), one at a time, on the leader; `health` is keyed by cluster ID."""
 
-    def __init__(self, app: RecoveryApp, work: PlannedWorkRequests, verdicts: Mapping[str, ClusterHealth]) -> None:
+    def __init__(self, app: RecoveryApp, work: PlannedWorkRequests, health: Mapping[str, ClusterHealth]) -> None:
         self._app = app
         self._node = app.node
         self._work = work
-        self._verdicts = verdicts
+        self._health = health
 
     async def run(self) -> NoReturn:
         state = self._node.state
@@ -61,7 +61,7 @@ class Drills:
         assert due is not None
         primary = node.situation(node.state.snapshot.known_as(record.endpoint)).primary
         refusal = node.policies.why_not_reconciled(primary)
-        refusal = refusal or drills.why_skipped(record.planned_work, self._verdicts.get(record.cluster_id), now)
+        refusal = refusal or drills.why_skipped(record.planned_work, self._health.get(record.cluster_id), now)
         problem = refusal and f"it was skipped: {refusal}"
         begun = drills.after(due, problem or _INTERRUPTED, now)
         if await self._replace(record, due, begun) and not problem:

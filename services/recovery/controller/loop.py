@@ -504,7 +504,7 @@ class RecoveryApp:
             now=utc_now(),
             forbidden=self._recoveries.forbids(finding.cluster_id, finding.instance),
             registry=self._state.registry,
-            brake=self._policies.brake,
+            circuit_breaker=self._policies.circuit_breaker,
             paused_until=self._paused_until() if with_circuit_breaker else None,
             hook_refusal=self._detecting.refusal(finding),
             unrecorded=self._state.unrecorded.get(finding.instance),
@@ -525,4 +525,4 @@ class RecoveryApp:
     def _paused_until(self) -> datetime | None:
         recovering = (cluster_id for cluster_id in self._recoveries.clusters if cluster_id not in self._recording)
         begun = sum(self._state.open_record(cluster_id) is None for cluster_id in recovering)
-        return self._policies.brake.until(self._state.records.values(), utc_now(), begun)
+        return self._policies.circuit_breaker.until(self._state.records.values(), utc_now(), begun)

@@ -126,7 +126,7 @@ class PlannedWorkRequests:
         monitoring: Monitoring,
         declarations: Declarations,
         provision: Provision,
-        verdicts: Mapping[str, ClusterHealth],
+        health: Mapping[str, ClusterHealth],
     ) -> None:
         self._app = app
         self._node = app.node
@@ -135,7 +135,7 @@ class PlannedWorkRequests:
         self._monitoring = monitoring
         self._declarations = declarations
         self._provision = provision
-        self._verdicts = verdicts
+        self._health = health
         self._starting = asyncio.Lock()
 
     async def drain(self, scope: Scope, terms: DrainTerms, wait: timedelta, *, dry_run: bool = False) -> Progress:
@@ -151,7 +151,7 @@ class PlannedWorkRequests:
         progress = Progress([f"{key} is left out: its cluster has no published primary" for key in sorted(unrecorded)])
         jobs = [_Job(key, partial(drains.drain, endpoints=keys, terms=terms)) for key, keys in servers.items()]
         if dry_run or len(jobs) > 1:  # If one cluster refuses, no other one is changed.
-            for place in await asyncio.gather(*map(self._workplace, jobs)):
+            for place in await asyncio.gather(*map(self._job_context, jobs)):
                 new = [key for key in servers[place.record.cluster_id] if dry_run or place.drain_of(key) is None]
                 if dry_run or self._state.open_record(place.record.cluster_id) is None:
                     effects = drains.plan_drain(place, new, terms.successor)
@@ -189,7 +189,7 @@ class PlannedWorkRequests:
         self._node.policies.require(job.cluster_id)
         progress = Progress()
         if dry_run or terms.begin:
-            place = await self._workplace(job)
+            place = await self._job_context(job)
             planned = roll.begin(place, terms)
             await self._require_writer(place, planned.work.roll.remaining if planned.work.roll else (), terms.drain)
             progress.effects += roll.restart_warnings(await self._node.executor.uncloned_tables(place.primary))
@@ -223,7 +223,7 @@ class PlannedWorkRequests:
         await self._publish_single_server(cluster, endpoint)
         job = _Job(self._record(cluster).cluster_id, partial(drains.join, endpoint=endpoint, site=site, owner=owner))
         self._node.policies.require(job.cluster_id, endpoint)
-        place, progress = await self._workplace(job), Progress()
+        place, progress = await self._job_context(job), Progress()
         if place.drain_of(endpoint) is None and not drains.is_in_service(place, endpoint):
             drains.require_source(place.primary)
             known = self._state.snapshot.at(endpoint)
@@ -402,7 +402,7 @@ class PlannedWorkRequests:
         """Run the maintenance actions that are possible in a cluster now; return what they wait for; empty = done."""
         effect_count = len(progress.effects)
         while not (running := self._running(job.cluster_id)):
-            place = await self._workplace(job)
+            place = await self._job_context(job)
             if self._running(job.cluster_id) or self._record(job.cluster_id).version != place.record.version:
                 return self._running(job.cluster_id) or "the roles of the cluster are changing"
             try:
@@ -506,7 +506,7 @@ class PlannedWorkRequests:
 
     # The input.
 
-    async def _workplace(self, job: _Job) -> JobContext:
+    async def _job_context(self, job: _Job) -> JobContext:
         """Read the servers of a cluster, and return the input for choosing the next action of a maintenance request.
 
         The primary is read first, so that replicas do not seem to lag.
@@ -526,7 +526,7 @@ class PlannedWorkRequests:
             self._state.snapshot,
             job.marks,
             self._state.conditions.get(job.cluster_id, ()),
-            self._verdicts.get(job.cluster_id),
+            self._health.get(job.cluster_id),
             {blocked.instance: f"{blocked.reason}; {blocked.advice.text}" for blocked in waits},
             not node.policies.why_not_reconciled(primary),
             partial(node.policies.allows_changes, job.cluster_id),

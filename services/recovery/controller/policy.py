@@ -74,7 +74,7 @@ class Policies:
         return self._cache[scope]
 
     @property
-    def brake(self) -> CircuitBreaker:
+    def circuit_breaker(self) -> CircuitBreaker:
         return circuit_breaker_of(self._node_state.registry.settings, len(self._node_state.primaries))
 
     def topology(self) -> TopologySnapshot:
@@ -186,7 +186,7 @@ class EffectiveState:
 
     policy: Policy
     switch: pb.Setting | None
-    brake: CircuitBreaker
+    circuit_breaker: CircuitBreaker
     paused_until: datetime | None
 
 
@@ -210,12 +210,12 @@ class OperatorActions:
     def standing(self, cluster: str, instance: InstanceKey | None) -> EffectiveState:
         """Return the effective settings of a cluster (ID or exact alias) or an instance, else global ones."""
         scope = Scope(self._node_state.cluster_of(cluster), instance)
-        brake = self._policies.brake
+        circuit_breaker = self._policies.circuit_breaker
         return EffectiveState(
             self._policies.policy(self._cluster_of(scope), instance),
             self._node_state.registry.recoveries_off,
-            brake,
-            brake.until(self._node_state.records.values(), utc_now()),
+            circuit_breaker,
+            circuit_breaker.until(self._node_state.records.values(), utc_now()),
         )
 
     def _cluster_of(self, scope: Scope) -> str:

@@ -22,7 +22,7 @@ from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.rebuild_hook import why_hook_would_fail
 from services.recovery.controller.with_agents import WITH_AGENT, complete_fence
 from services.recovery.core.decision.notes import notes_of_end, notes_of_publication, notes_of_steps, with_back_off
-from services.recovery.core.engine.lease import PATIENCE_NS, LeaseGuard, nanoseconds, outlasting_ns
+from services.recovery.core.engine.lease import MAX_EXTENSION_WAIT_NS, LeaseGuard, nanoseconds, outlasting_ns
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCancel
 from services.recovery.core.model.hooks import HookCall
@@ -381,7 +381,7 @@ class RecoveryRunner:
 
     async def _require_lease(self) -> None:
         """Wait briefly for a late extension of the lease; raise `LeaseLost` if the lease does not become valid."""
-        latest_ns = self._guard.now_ns() + PATIENCE_NS
+        latest_ns = self._guard.now_ns() + MAX_EXTENSION_WAIT_NS
         while reason := self._guard.lost():
             if self._guard.now_ns() > latest_ns or not self._guard.may_be_extended:
                 raise LeaseLost(reason)

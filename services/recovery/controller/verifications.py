@@ -45,7 +45,7 @@ _CLUSTERS_PER_TURN: Final = 50
 _AGAIN_S: Final = 0.25
 _CHECKPOINT_S: Final = 30.0
 """Seconds between saves of a row comparison's progress to the Raft log: the most work that a new leader repeats."""
-_PATIENCE_S: Final = 600.0
+_MAX_WAIT_S: Final = 600.0
 """Seconds for which a comparison of rows waits for a replica that is down, lags or does not replicate."""
 _SHARED_WAIT_S: Final = 10.0
 """Seconds for which one slow replica may delay the row comparison of the others, which share reads of the primary."""
@@ -276,7 +276,7 @@ class _Run:
         obstacles = {key: reason for key in running if (reason := rules.why_incomparable(cluster, members[key]))}
         now_s = monotonic_s()
         self._absent_since_s = {key: self._absent_since_s.get(key, now_s) for key in obstacles}
-        if overdue := [key for key, since_s in self._absent_since_s.items() if now_s - since_s > _PATIENCE_S]:
+        if overdue := [key for key, since_s in self._absent_since_s.items() if now_s - since_s > _MAX_WAIT_S]:
             return {key: rules.ended(running[key], utc_now(), obstacles[key]) for key in overdue}
         self._waited_s = {verification: self._waited_s.get(verification, 0) for verification in running.values()}
         turns = {key: self._waited_s[running[key]] // _SHARED_WAIT_S for key in running if key not in obstacles}
@@ -296,7 +296,7 @@ class _Run:
         except ComparisonWaits as wait:
             for key in (key for key in group if members[key].key == wait.server):
                 self._waited_s[running[key]] += monotonic_s() - now_s + _RETRY_S
-                if self._waited_s[running[key]] > _PATIENCE_S:
+                if self._waited_s[running[key]] > _MAX_WAIT_S:
                     return {key: rules.ended(running[key], utc_now(), str(wait))}
             raise
         following = {key: _following(self._tables[key, running[key].begin_time], cursor) for key in group}

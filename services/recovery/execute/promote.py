@@ -31,7 +31,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.process import has_restarted
 
 _EVENTS_S: Final = 0.1
-"""Time for scheduled events before applications are told of the new primary; an application can have thousands."""
+"""Time for scheduled events before applications learn of the new primary; an application can have thousands."""
 _BEFORE_WRITES: Final = (Ahead.WAITING_APPLIERS, Ahead.ROW_LOCKERS, Ahead.TABLE_LOCKS, Ahead.LOCK_OUT)
 _AFTER_WRITES: Final = (Ahead.REFUSING_VARIABLES, Ahead.READ_LOCK, Ahead.STORED_ACCOUNT, Ahead.WAITING_APPLIERS)
 

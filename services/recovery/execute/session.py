@@ -426,9 +426,9 @@ class Session(ABC):
         A statement that waits for a replication thread to stop is not interrupted by a kill; it may be one that an
         earlier step did not wait for.
         """
-        patience_ns = nanoseconds(_LOCK_TIMEOUT)
+        lock_timeout_ns = nanoseconds(_LOCK_TIMEOUT)
         # This much of the hold is left for the statement that needs the lock.
-        latest_ns = min(guard.now_ns(), (guard.hold_until_ns or 0) - 2 * patience_ns) + patience_ns
+        latest_ns = min(guard.now_ns(), (guard.hold_until_ns or 0) - 2 * lock_timeout_ns) + lock_timeout_ns
         until_ns = max(guard.older_until_ns or 0, latest_ns)
         while not self._wait_for_lock():
             guard.check(0)
@@ -451,7 +451,7 @@ class Session(ABC):
 
     @abstractmethod
     def _open(self, within: timedelta) -> tuple[int, Dialect]:
-        """Connect anew, allowing at least this time; return the connection ID and the dialect."""
+        """Connect again, allowing at least this time; return the connection ID and the dialect."""
 
     @property
     @abstractmethod

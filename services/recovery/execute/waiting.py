@@ -65,7 +65,7 @@ class RetryPolicy:
             self.check()
 
     def run(self, attempt: Callable[[timedelta], T], may_repeat: Callable[[], bool]) -> T:
-        """Return the result of the first attempt that succeeds; each is told how long it may take.
+        """Return the result of the first attempt that succeeds; each gets its time limit.
 
         Raises:
             NoAnswer: The deadline has passed.

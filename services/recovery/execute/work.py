@@ -183,7 +183,7 @@ class Work(Generic[CommandT_co]):
                     raise StillStopping(str(self.instance.key), 0, "its replication has not stopped yet")
             case SetSemiSync(source=True, waits_without_replicas=True):
                 self.session.send(operation, self.guard, self.limits.semi_sync, then_read=(Ahead.SEMI_SYNC, *then_read))
-                # After a fallback, no commit waits until a replica has caught up, or the source side is enabled anew.
+                # After a fallback, no commit waits until a replica has caught up, or the source side is enabled again.
                 if self.session.read_semi_sync(self.instance).semi_sync.source_status is False:
                     self.send(SetSemiSync(source=False))
                     self.send(SetSemiSync(source=True))

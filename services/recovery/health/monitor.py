@@ -101,7 +101,7 @@ class _Interval(float, enum.Enum):
     """The longest time in seconds for which an assessment stands while its evidence does not change."""
 
     CHANGING = 0.0
-    """Until the next tick: an alarm is about to begin, or the story counts seconds or steps."""
+    """Until the next tick: an alarm is about to begin, or the summary counts seconds or steps."""
     TROUBLED = 5.0
     """A failover cooldown may end, or a drain become overdue."""
     HEALTHY = 50.0
@@ -330,7 +330,7 @@ class HealthMonitor:
     def _assess_group(self, topology: TopologySnapshot) -> Sequence[Condition]:
         """Return the conditions of the group, and update what follows from it for clusters."""
         state, view, now = self._state, with_cut_off_sites(self._view(), topology.instances.values()), self._now()
-        paused_until = self._app.node.policies.brake.until(state.records.values(), now)
+        paused_until = self._app.node.policies.circuit_breaker.until(state.records.values(), now)
         conditions = group_conditions(view, state.leadership.leader, topology.clusters, state.registry, paused_until)
         refusals = [cause for cause in conditions if cause.type == Condition.TYPE_FAILOVER_READY and cause.reason]
         if (blindness := view.blindness) is not None:
@@ -407,12 +407,12 @@ class HealthMonitor:
             *(readiness.overdue_drains(published.planned_work, now) if published else ()),
             *readiness.fence_problems(policy, shared.nodes_without_fencing_hook),
         )
-        rehearsed = None
+        cached = None
         if primary and len(members) > 1 and not is_group_member(primary) and state.ready and shared.blindness is None:
-            rehearsed = self._rehearsal(cluster_id, primary, policy, topology)
+            cached = self._cached_dry_run(cluster_id, primary, policy, topology)
         else:
             self._waiting.pop(cluster_id, None)
-        dry_run = rehearsed.dry_run if rehearsed else None
+        dry_run = cached.dry_run if cached else None
         reports = self._agents.get(cluster_id, {})
         if primary and reports:
             refusals += tuple(
@@ -455,8 +455,8 @@ class HealthMonitor:
             health.agents_summary = agents_summary(reports, primary.key, members, policy)
         self._lags[cluster_id].note(now, highest_lag(members) if shared.blindness is None else None)
         history = state.history_of(cluster_id)
-        if rehearsed and rehearsed.summary:
-            health.rehearsal.CopyFrom(rehearsed.summary)
+        if cached and cached.summary:
+            health.rehearsal.CopyFrom(cached.summary)
             outages = (recovery.outage for recovery in reversed(history) if recovery.counts_as_promotion)
             if outage := next(filter(None, outages), None):
                 health.rehearsal.expected_outage.FromTimedelta(outage)
@@ -512,7 +512,7 @@ class HealthMonitor:
         dry_run_version, servers = self._rejoining.get(cluster_id, (None, ()))
         return servers if dry_run_version == version else ()
 
-    def _rehearsal(
+    def _cached_dry_run(
         self, cluster_id: str, primary: Instance, policy: Policy, topology: TopologySnapshot
     ) -> _CachedDryRun | None:
         """Return a valid dry run, a new one if the budget allows.

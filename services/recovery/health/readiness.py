@@ -126,7 +126,7 @@ def dry_run_failover(situation: Situation, side_effects: SideEffects, earlier: D
     worst = _worst_cases(situation, side_effects, crash, earlier.worst if earlier else None)
     loss = crash.loss
     for weakness in worst.weaknesses if loss.state is LossState.PROVEN_NONE else ():
-        if weakness.harm is WeaknessKind.WRITE_LOST:
+        if weakness.kind is WeaknessKind.WRITE_LOST:
             loss = Loss(LossState.UNKNOWN, proof=weakness.text)
     return DryRun(replace(crash, steps=(), loss=loss), worst.silence, worst)  # Thousands of results are kept.
 
@@ -143,8 +143,8 @@ def _worst_cases(situation: Situation, side_effects: SideEffects, crash: Plan, k
     )
     if known is not None and known.inputs == inputs:
         return known
-    harms = weaknesses(replica_set) if situation.kind is RecoveryKind.DEAD_PRIMARY else ()
-    return WorstCases(inputs, harms, _silence_problem(situation, side_effects))
+    weak_points = weaknesses(replica_set) if situation.kind is RecoveryKind.DEAD_PRIMARY else ()
+    return WorstCases(inputs, weak_points, _silence_problem(situation, side_effects))
 
 
 def _silence_problem(situation: Situation, side_effects: SideEffects) -> Condition | None:
@@ -158,11 +158,11 @@ def _silence_problem(situation: Situation, side_effects: SideEffects) -> Conditi
     return not_ready("silent-primary-refused", evidence, advice, situation.failed)
 
 
-def _broken_promises(cluster: Cluster, failover: Plan, harms: Iterable[Weakness]) -> Iterator[Condition]:
-    for harm, server, text in harms:
-        if harm in _REASONS and not (harm is WeaknessKind.REPLICA_LOST and server in failover.lost_replicas):
-            reason, work = _REASONS[harm]
-            advice = of_missing_acknowledger(cluster, failover) if harm is WeaknessKind.COMMITS_WAIT else NO_ADVICE
+def _broken_promises(cluster: Cluster, failover: Plan, weak_points: Iterable[Weakness]) -> Iterator[Condition]:
+    for kind, server, text in weak_points:
+        if kind in _REASONS and not (kind is WeaknessKind.REPLICA_LOST and server in failover.lost_replicas):
+            reason, work = _REASONS[kind]
+            advice = of_missing_acknowledger(cluster, failover) if kind is WeaknessKind.COMMITS_WAIT else NO_ADVICE
             yield not_ready(reason, text, advice | by_hand(work.format(primary=failover.failed, server=server)), server)
 
 

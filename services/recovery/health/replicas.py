@@ -1,4 +1,4 @@
-"""What the verdicts on its replicas mean for the health of a cluster. Pure."""
+"""What the readiness of its replicas means for the health of a cluster. Pure."""
 
 from __future__ import annotations
 
@@ -14,27 +14,27 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.shortfall import Lack
 
 
-def _verdicts(cluster: Cluster, primary: Instance) -> Sequence[tuple[Instance, Readiness]]:
+def _assess_replicas(cluster: Cluster, primary: Instance) -> Sequence[tuple[Instance, Readiness]]:
     replicas = [server for server in cluster.servers if server.key != primary.key and server.group is None]
     by_gtid = any_by_gtid(cluster.snapshot.direct_replicas(primary.key))
     return [(replica, cluster.readiness_of(replica, primary, by_gtid=by_gtid)) for replica in replicas]
 
 
 def replica_verdicts(cluster: Cluster, primary: Instance) -> Iterator[ReplicaVerdict]:
-    for replica, verdict in _verdicts(cluster, primary):
+    for replica, readiness in _assess_replicas(cluster, primary):
         yield ReplicaVerdict(
             endpoint=str(replica.key),
-            grade=ReplicaVerdict.Grade.Value(f"GRADE_{verdict.grade.name}"),
-            reasons=[ReplicaVerdict.Reason(code=reason.kind.value, text=reason.text) for reason in verdict.reasons],
+            grade=ReplicaVerdict.Grade.Value(f"GRADE_{readiness.grade.name}"),
+            reasons=[ReplicaVerdict.Reason(code=reason.kind.value, text=reason.text) for reason in readiness.reasons],
         )
 
 
 def no_ready_replica(cluster: Cluster, primary: Instance) -> Iterator[Condition]:
     """Yield a problem unless a replica is ready, or would be once the problems that have their own alarm have ended."""
     candidates = [
-        (verdict.harm, replica, [reason for reason in verdict.objections if reason.effect.work])
-        for replica, verdict in _verdicts(cluster, primary)
-        if verdict.grade is not Grade.UNFIT and replica.key not in cluster.drained
+        (readiness.severity, replica, [reason for reason in readiness.objections if reason.effect.work])
+        for replica, readiness in _assess_replicas(cluster, primary)
+        if readiness.grade is not Grade.UNFIT and replica.key not in cluster.drained
     ]
     if candidates and all(reasons for _, _, reasons in candidates):
         _, best, reasons = min(candidates, key=lambda candidate: (len(candidate[2]), candidate[0]))
@@ -49,6 +49,6 @@ def server_problems(cluster: Cluster, primary: Instance) -> Iterator[Condition]:
             if reason.kind in (Lack.CERTIFICATE_EXPIRES, Lack.CERTIFICATE_EXPIRED):
                 evidence = f"{server.key} needs a new certificate, because {reason.text}"
                 yield not_ready(f"server-{reason.kind.value}", evidence, reason.work_on(server), server.key)
-            elif server.key == primary.key and reason.effect.harm is MismatchSeverity.OTHER_BEHAVIOUR:
+            elif server.key == primary.key and reason.effect.severity is MismatchSeverity.OTHER_BEHAVIOUR:
                 evidence = f"{server.key} was promoted although {reason.text}"
                 yield not_ready("primary-differs", evidence, reason.work_on(server), server.key)

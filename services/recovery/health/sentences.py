@@ -1,4 +1,4 @@
-"""Every sentence of the story of a cluster, by slot. Pure.
+"""Every sentence of the summary of a cluster, by slot. Pure.
 
 A sentence is whole, and is never joined to another one. `evidence` and `reason` are clauses of conditions and blockers.
 """

@@ -1,4 +1,4 @@
-"""The story of a cluster, in fixed slots with the present first: now, why, to do, earlier. Pure.
+"""The summary of a cluster, in fixed slots with the present first: now, why, to do, earlier. Pure.
 
 The conditions have the evidence, and `sentences.py` has the wording. This module only selects and orders, and adds what
 the record and the journal know. Ids, timestamps and codes are left out.
@@ -40,7 +40,7 @@ from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import Role
 
 _NEWS_FOR: Final = timedelta(days=1)
-"""How long a promotion is part of the story."""
+"""How long a promotion is part of the summary."""
 _MAX_PROBLEMS: Final = 4
 _DOWN: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
 _SECOND_WRITER: Final = (FindingKind.SEVERAL_PRIMARIES.code, FindingKind.UNPUBLISHED_WRITER.code)
@@ -83,7 +83,7 @@ _WAIT: Final = by_hand("wait a few seconds, because this has just begun and may 
 
 @dataclass(frozen=True, slots=True)
 class ClusterFacts:
-    """What the story needs besides the verdict.
+    """What the summary needs besides the verdict.
 
     Attributes:
         policy: That of its primary, which may differ from that of the cluster.
@@ -184,7 +184,7 @@ class _Present(NamedTuple):
 
 
 def story_of(health: pb.ClusterHealth, facts: ClusterFacts) -> pb.Story:
-    """Return the story of a cluster, given its six conditions and its dry run."""
+    """Return the summary of a cluster, given its six conditions and its dry run."""
     causes = causes_of(health.conditions)
     present = _with_closure(_without_writes(health, causes, facts) or _with_writes(health, causes, facts), facts)
     why = dict.fromkeys(sentence for problem in present.why for sentence in problem.sentences)

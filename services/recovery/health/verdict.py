@@ -218,7 +218,7 @@ def fleet_health(conditions: Sequence[Condition], clusters: Collection[pb.Cluste
     """Return the worst verdict with its cause.
 
     The group comes first, because it may explain the clusters. A missing node does not: it has usually failed together
-    with a server, and the story of that cluster matters more.
+    with a server, and the summary of that cluster matters more.
     """
     cause = cause_of(conditions)
     verdict, summary = verdict_of(cause), cause.evidence

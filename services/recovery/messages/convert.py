@@ -290,15 +290,15 @@ def _source(stored: registry_pb2.Policy) -> policy_pb2.PolicySource:
 
 def standing_to_proto(standing: EffectiveState) -> policy_pb2.GetPolicyResponse:
     """Return the effective policy of a scope as message, with the global switch and the circuit breaker."""
-    switch, brake = standing.switch, standing.brake
+    switch, breaker = standing.switch, standing.circuit_breaker
     return policy_pb2.GetPolicyResponse(
         effective=policy_to_proto(standing.policy),
         sources={name: _source(stored) for name, stored in standing.policy.sources.items()},
         recoveries_on=switch is None,
         recoveries_off_by=None if switch is None else switch.written,
         brake=policy_pb2.FleetBrake(
-            count=brake.count,
-            period=duration_to_proto(brake.period),
+            count=breaker.count,
+            period=duration_to_proto(breaker.period),
             paused_until_time=time_to_proto(standing.paused_until),
         ),
     )

@@ -31,7 +31,7 @@ from services.shared.runtime.rpc.requests import Parser, key_from_request, words
 from services.shared.runtime.security.callers import current_caller
 from services.shared.topology.key import InstanceKey
 
-_LONGEST: Final = timedelta(seconds=60)
+_MAX_TIMEOUT: Final = timedelta(seconds=60)
 _MAX_CHANNEL: Final = 64
 
 
@@ -87,8 +87,8 @@ def _channel(name: str, field: str) -> str:
 
 def _timeout(duration: duration_pb2.Duration, field: str) -> timedelta:
     timeout = duration_from_proto(duration)
-    if not timedelta() < timeout <= _LONGEST:
-        raise InvalidField(field, f"is not between 0 and {_LONGEST.total_seconds():g} s")
+    if not timedelta() < timeout <= _MAX_TIMEOUT:
+        raise InvalidField(field, f"is not between 0 and {_MAX_TIMEOUT.total_seconds():g} s")
     return timeout
 
 
@@ -177,7 +177,7 @@ def gtid_request_from_proto(message: Message, primary_of: Callable[[str], Instan
     given = requests.fields_from_request(message, "cluster", **{**_PARSERS, "timeout": _catch_up})
     del given["validate_only"]
     primary = primary_of(given.pop("cluster"))
-    return ChangeRequest(ChangeKind.ENABLE_CLUSTER_GTID, primary, **{"timeout": _LONGEST, **given})
+    return ChangeRequest(ChangeKind.ENABLE_CLUSTER_GTID, primary, **{"timeout": _MAX_TIMEOUT, **given})
 
 
 def wanted_from_proto(request: pb.ListRecoveriesRequest) -> RecoveryFilter:

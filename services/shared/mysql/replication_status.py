@@ -55,7 +55,7 @@ _COUNT_HEARTBEATS: Final = (
 MAX_TEXT: Final = 1024
 """Maximum number of characters that are kept of an error message."""
 
-_LARGEST: Final = 2**32 - 1
+_MAX_UINT32: Final = 2**32 - 1
 RESCUE_CHANNEL: Final = "primacy_rescue"
 """The temporary channel, and its user, with which a replica fetches transactions from an agent."""
 _MAX_CHANNELS: Final = 256
@@ -231,11 +231,11 @@ def _without_space(value: object) -> str:
 
 def _number(value: object) -> int:
     """Return a port or an error number, 0 = none; raise `ValueError` if it is too large to be valid."""
-    if type(value) is int and 0 <= value <= _LARGEST:  # Nearly always.
+    if type(value) is int and 0 <= value <= _MAX_UINT32:  # Nearly always.
         return value
     text = _text(value)
     number = int(text) if text.isdecimal() else 0
-    if number > _LARGEST:
+    if number > _MAX_UINT32:
         raise ValueError(f"{text} is too large for a port or an error number")
     return number
 

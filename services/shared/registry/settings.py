@@ -21,7 +21,7 @@ AUDIT_KEEP: Final = "audit.keep"
 """How long the group keeps records of the audit log; at least a day, so that a call that shortens it stays recorded."""
 DEFAULT_AUDIT_KEEP: Final = timedelta(days=90)
 _MAX_KEPT: Final = timedelta(days=3650)
-LONGEST: Final = timedelta(days=1)
+MAX_LAG: Final = timedelta(days=1)
 """A replica that lags more than a day counts as lagging in any case."""
 
 
@@ -52,7 +52,7 @@ def _switch(text: str) -> bool:
 
 def _span(text: str) -> timedelta:
     span = parse_duration(text)
-    if not timedelta() < span <= LONGEST:
+    if not timedelta() < span <= MAX_LAG:
         raise ValueError(f"{text!r} is not above 0s and at most 1d")
     return span
 
@@ -76,7 +76,7 @@ def _patterns(text: str) -> tuple[str, ...]:
 KNOWN: Final[Mapping[str, Callable[[str], Any]]] = {
     "recoveries": _one_of("on", "off"),
     "brake.recoveries": _matching(
-        r"\d{1,4}|([1-9]\d?|100)%", "a number of recoveries, 0 for no brake, or a share of the clusters such as 40%"
+        r"\d{1,4}|([1-9]\d?|100)%", "a number of recoveries, 0 for no limit, or a share of the clusters such as 40%"
     ),
     "brake.period": _matching(r"[1-9]\d{0,7}[smhd]", "a duration with a unit, such as 10m"),
     AUDIT_KEEP: _keep,

@@ -1,4 +1,4 @@
-"""How old the data of a replica is, also while its primary is down. A part of its verdict. Pure."""
+"""How old the data of a replica is, also while its primary is down. A part of its readiness. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The verdict on a replica: whether it could serve applications in place of its primary. Pure.
+"""The readiness of a replica: whether it could serve applications in place of its primary. Pure.
 
 Health, findings, preflights, the choice, the switchover and the routers read it. See `docs/concepts/readiness.md`.
 """
@@ -55,7 +55,7 @@ class FailedCheck(enum.Enum):
 
 
 class MismatchSeverity(enum.IntEnum):
-    """What applications would notice on a server with a shortfall; larger is worse."""
+    """What applications would notice on a server with a mismatch; larger is worse."""
 
     NONE = 0
     OTHER_BEHAVIOUR = 1
@@ -73,7 +73,7 @@ class Effect(NamedTuple):
     """
 
     grade: Grade
-    harm: MismatchSeverity = MismatchSeverity.NONE
+    severity: MismatchSeverity = MismatchSeverity.NONE
     work: str = ""
     hides_age: bool = False
 
@@ -126,7 +126,7 @@ EFFECTS: Final[Mapping[FailedCheck | Lack, Effect]] = {
 
 
 class Reason(NamedTuple):
-    """One part of a verdict; the fields are those of `Shortfall`."""
+    """One failed readiness check; the fields are those of `Shortfall`."""
 
     kind: FailedCheck | Lack
     text: str
@@ -152,8 +152,8 @@ class Readiness:
         return self.reasons[0].effect.grade if self.reasons else Grade.READY
 
     @property
-    def harm(self) -> MismatchSeverity:
-        return max((reason.effect.harm for reason in self.reasons), default=MismatchSeverity.NONE)
+    def severity(self) -> MismatchSeverity:
+        return max((reason.effect.severity for reason in self.reasons), default=MismatchSeverity.NONE)
 
     @property
     def objections(self) -> list[Reason]:
@@ -161,9 +161,9 @@ class Readiness:
         return [reason for reason in self.reasons if reason.effect.grade is not Grade.READY]
 
     @property
-    def harms(self) -> list[Reason]:
+    def mismatches(self) -> list[Reason]:
         """The reasons that applications would notice."""
-        return [reason for reason in self.reasons if reason.effect.harm]
+        return [reason for reason in self.reasons if reason.effect.severity]
 
     def has(self, kind: FailedCheck | Lack) -> bool:
         return any(reason.kind is kind for reason in self.reasons)
@@ -222,7 +222,7 @@ def readiness_of(
     peers: Peers | None = None,
     primary: Instance | None = None,
 ) -> Readiness:
-    """Return the verdict on a replica.
+    """Return the readiness of a replica.
 
     Args:
         by_gtid: False: its siblings replicate by file and position, so it needs no GTIDs.
@@ -256,11 +256,13 @@ def readiness_of(
         *(Reason(failed_check, text) for failed_check, text in texts.items() if text),
         *reasons_of(replica.shortfalls),
     ]
-    return Readiness(replica, tuple(sorted(reasons, key=lambda reason: (-reason.effect.grade, -reason.effect.harm))))
+    return Readiness(
+        replica, tuple(sorted(reasons, key=lambda reason: (-reason.effect.grade, -reason.effect.severity)))
+    )
 
 
 def reasons_of(shortfalls: Iterable[Shortfall]) -> Iterator[Reason]:
-    """Yield the part of a verdict that comparisons have found. It still applies after a promotion."""
+    """Yield the mismatches that comparisons with the primary have found. They still apply after a promotion."""
     return (Reason(shortfall.lack, shortfall.text, shortfall.subject) for shortfall in shortfalls)
 
 

@@ -14,13 +14,13 @@ import sys
 import time
 from typing import Final
 
-PATIENCE_S: Final = 2.0
+MAX_WAIT_S: Final = 2.0
 _PAUSE_S: Final = 0.05
 
 
 def await_free(host_port: str) -> None:
     """Wait up to two seconds until an address is free; binding it then reports any remaining problem."""
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + MAX_WAIT_S
     while _is_taken(host_port) and time.monotonic() < deadline:
         time.sleep(_PAUSE_S)
 

@@ -12,7 +12,7 @@ class FindingKind(enum.Enum):
     UNKNOWN = ""
     """No kind, or one of a later version."""
 
-    # The verdicts of the decision table of analysis.
+    # The findings of the decision table of analysis.
     NO_PROBLEM = "NoProblem"
     DEAD_PRIMARY_WITHOUT_REPLICAS = "DeadMasterWithoutReplicas"
     DEAD_PRIMARY = "DeadMaster"

@@ -10,7 +10,7 @@ from services.shared.topology.key import InstanceKey
 
 
 class Lack(enum.Enum):
-    """The kinds of shortfalls; described in `topology.proto`."""
+    """The kinds of mismatches; described in `topology.proto`."""
 
     UNKNOWN = "unknown"
     STANDSTILL = "standstill"

@@ -14,7 +14,7 @@ from primacy.discovery.v1 import discovery_pb2
 from services.analysis import convert
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.description import advice_for, describe
-from services.analysis.core.kinds import NOTICES, VERDICTS, Emergency, Notice, RecoveryClass, Severity, consequence_of
+from services.analysis.core.kinds import NOTICES, RULE_KINDS, Emergency, Notice, RecoveryClass, Severity, consequence_of
 from services.analysis.core.model import (
     AnalysisLimits,
     FindingChanges,
@@ -94,13 +94,13 @@ ALIASES = {
 
 
 def test_every_kind_has_its_message_value_and_the_name_users_know() -> None:
-    assert {kind_to_proto(kind): kind.orchestrator_code for kind in VERDICTS} == ALIASES
+    assert {kind_to_proto(kind): kind.orchestrator_code for kind in RULE_KINDS} == ALIASES
     notices = {kind_to_proto(kind) for kind in NOTICES}
     assert set(pb.FindingKind.values()) == {0, *ALIASES, *notices}
     assert {int(severity) for severity in pb.Severity.values()} == {0, *Severity}
 
 
-@pytest.mark.parametrize("kind", [kind for kind in VERDICTS if kind is not FindingKind.PRIMARY_WITHOUT_REPLICAS])
+@pytest.mark.parametrize("kind", [kind for kind in RULE_KINDS if kind is not FindingKind.PRIMARY_WITHOUT_REPLICAS])
 def test_out_of_every_finding_leads_a_recovery_or_something_that_is_told(kind: FindingKind) -> None:
     assert bool(advice_for(kind, instance_facts(a_primary(), []))) != consequence_of(kind).actionable
 
@@ -136,7 +136,7 @@ def test_start_of_mysqld_is_advised_only_if_it_has_ended(kind: FindingKind, read
     assert advice.options[-1].steps == (StartServer(finding.instance, may_run=may_run),)
 
 
-@pytest.mark.parametrize("kind", VERDICTS)
+@pytest.mark.parametrize("kind", RULE_KINDS)
 def test_every_kind_is_described_with_the_instance(kind: FindingKind) -> None:
     text = describe(kind, (), instance_facts(a_primary(answers=False), [a_replica(1)]))
     assert "db0:3306" in text

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from services.analysis.core.evidence import ProbeRequests
-from services.analysis.core.kinds import VERDICTS
+from services.analysis.core.kinds import RULE_KINDS
 from services.analysis.core.model import Finding
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
@@ -33,7 +33,7 @@ READ = {
 }
 
 
-@pytest.mark.parametrize("kind", VERDICTS)
+@pytest.mark.parametrize("kind", RULE_KINDS)
 def test_a_finding_asks_for_what_the_reference_reads(kind: FindingKind) -> None:
     assert ProbeRequests(lambda _: (REPLICA,)).due([finding(kind)], at(2), limit=9) == READ.get(kind, ())
 

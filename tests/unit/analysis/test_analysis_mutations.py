@@ -11,7 +11,7 @@ import pytest
 
 from services.analysis.core.analyst import Analyst
 from services.analysis.core.instance_facts import InstanceFacts
-from services.analysis.core.kinds import CONSEQUENCES, VERDICTS, StructureWarning, consequence_of
+from services.analysis.core.kinds import CONSEQUENCES, RULE_KINDS, StructureWarning, consequence_of
 from services.analysis.core.replica import GtidKind
 from services.analysis.core.rules import RULES, WARNING_RULES, Rule, WarningRule, judge, warn
 from services.analysis.core.suppressions import RuleResult, why_not_actionable, why_omitted, why_skipped
@@ -34,7 +34,7 @@ def verdicts() -> Mapping[str, RuleResult]:
         analyst = Analyst(case.limits)
         analyst.take(case.snapshot, case.now)
         analyst.take_over(case.memories, case.now)
-        verdict = analyst.verdict(example.subject, case.now)
+        verdict = analyst.rule_result(example.subject, case.now)
         assert verdict is not None
         found[name] = verdict
     return found
@@ -172,7 +172,7 @@ ABOUT_REPLICAS = {
 
 
 def test_consequences_are_those_of_the_reference() -> None:
-    told = {kind.value: consequence_of(kind) for kind in VERDICTS}
+    told = {kind.value: consequence_of(kind) for kind in RULE_KINDS}
     assert {code: each.recovery.name for code, each in told.items() if each.recovery} == ACTIONABLE
     assert {code for code, each in told.items() if each.registered} == REGISTERED_ONLY | ACTIONABLE.keys()
     emergencies = {code: [one.name for one in each.emergency] for code, each in told.items() if each.emergency}

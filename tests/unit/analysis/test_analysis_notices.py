@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from services.analysis.core.checks.catalogue import CATALOGUE, PROBLEMS
-from services.analysis.core.kinds import NOTICES, VERDICTS, Notice, Severity
+from services.analysis.core.kinds import NOTICES, RULE_KINDS, Notice, Severity
 from services.analysis.core.notices import Notices, check_cluster
 from services.analysis.core.registry import Consequences, EndedRecovery, RivalLoss
 from services.analysis.core.view import ClusterContext, ClusterView
@@ -706,4 +706,4 @@ def test_every_kind_is_rated_and_the_first_are_critical() -> None:
 
 def test_each_problem_has_one_code() -> None:
     assert len({problem.code for problem in CATALOGUE}) == len(CATALOGUE)
-    assert [code_for(kind.orchestrator_code) for kind in VERDICTS] == [PROBLEMS[kind].code for kind in VERDICTS]
+    assert [code_for(kind.orchestrator_code) for kind in RULE_KINDS] == [PROBLEMS[kind].code for kind in RULE_KINDS]

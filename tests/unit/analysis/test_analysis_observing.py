@@ -138,16 +138,16 @@ def test_a_lonely_node_is_its_only_observer_and_waits_for_nobody() -> None:
 
 
 def test_what_is_told_to_other_nodes_is_the_bare_verdict(analyst: Analyst) -> None:
-    (told,) = analyst.verdicts.everything(at(3)).changed
+    (told,) = analyst.votes.everything(at(3)).changed
     assert (told.instance, told.kind, told.held) == (PRIMARY, K.NO_PROBLEM, timedelta(seconds=2))
-    analyst.verdicts.take_changes(at(3))
-    assert analyst.verdicts.take_changes(at(3)) is None
+    analyst.votes.take_changes(at(3))
+    assert analyst.votes.take_changes(at(3)) is None
     analyst.take(DIES, at(4))
-    changes = analyst.verdicts.take_changes(at(4))
+    changes = analyst.votes.take_changes(at(4))
     assert changes is not None
     assert changes.changed[0] == PeerVote(PRIMARY, K.DEAD_PRIMARY)
     analyst.take(TopologyDelta(removed_instances=(PRIMARY,)), at(5))
-    assert analyst.verdicts.take_changes(at(5)) == VoteChanges(ended=(PRIMARY,))
+    assert analyst.votes.take_changes(at(5)) == VoteChanges(ended=(PRIMARY,))
 
 
 def disagreements(analyst: Analyst, seconds: float) -> list[str]:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from services.analysis.core.kinds import VERDICTS, StructureWarning, consequence_of
+from services.analysis.core.kinds import RULE_KINDS, StructureWarning, consequence_of
 from services.analysis.core.model import AnalysisLimits
 from services.analysis.offline import main, read_case
 from services.shared.topology.findings import FindingKind
@@ -40,7 +40,7 @@ def test_there_is_a_file_for_every_example_and_no_other() -> None:
 
 
 def test_every_name_has_an_example() -> None:
-    assert set(FINDINGS) == set(VERDICTS) - {FindingKind.PRIMARY_WITHOUT_REPLICAS}
+    assert set(FINDINGS) == set(RULE_KINDS) - {FindingKind.PRIMARY_WITHOUT_REPLICAS}
     assert set(WARNINGS) == set(StructureWarning)
 
 

@@ -10,7 +10,7 @@ from functools import cache
 import pytest
 
 from services.analysis.core.instance_facts import InstanceFacts
-from services.analysis.core.kinds import VERDICTS
+from services.analysis.core.kinds import RULE_KINDS
 from services.analysis.core.model import AnalysisLimits, kind_to_proto
 from services.analysis.core.replica import ReplicaCounts
 from services.analysis.core.rules import ORCHESTRATOR_RULES as RULES
@@ -207,7 +207,7 @@ def test_rules_come_in_the_order_of_the_reference() -> None:
 
 
 def test_every_kind_but_two_has_a_rule() -> None:
-    assert {rule.kind for rule in RULES} == set(VERDICTS) - {
+    assert {rule.kind for rule in RULES} == set(RULE_KINDS) - {
         K.NO_PROBLEM,
         K.PRIMARY_WITHOUT_REPLICAS,
         K.STALLED_PRIMARY,

@@ -759,7 +759,8 @@ def test_standing_says_what_holds_and_who_says_so() -> None:
     assert {"observers not set default", "block-period 1 h default"} <= set(lines)
     assert lines[-2:] == [
         "automatic recoveries are off in the fleet, by ada: careful",
-        "brake: after 10 automatic promotions within 10m00s, further ones pause; paused until 2026-01-31 12:01:00.000Z",
+        "circuit breaker: after 10 automatic promotions within 10m00s, further ones pause;"
+        " paused until 2026-01-31 12:01:00.000Z",
     ]
 
 

@@ -27,7 +27,7 @@ __all__ = ["NoPrimary", "Primary", "PrimaryFollower", "Tls"]
 log = logging.getLogger(__name__)
 
 _FIRST_PAUSE_S: Final = 0.05
-_LONGEST_PAUSE_S: Final = 1.0
+_MAX_PAUSE_S: Final = 1.0
 # Channels share connections by default, so a new channel would reuse a dead one.
 _CHANNEL_OPTIONS: Final = (("grpc.use_local_subchannel_pool", 1),)
 
@@ -188,7 +188,7 @@ class PrimaryFollower:
             except OSError as error:
                 self._report(node, f"cannot read {error.filename}: {error.strerror}")
             self._closed.wait(pause_s)
-            pause_s = min(2 * pause_s, _LONGEST_PAUSE_S)
+            pause_s = min(2 * pause_s, _MAX_PAUSE_S)
 
     def _open_channel(self, node: str) -> grpc.Channel:
         if self._tls is None:

@@ -14,16 +14,25 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.analysis.core.checks import binary_log, channels, losses, outages, servers, upstreams, verdict, weaknesses
+from services.analysis.core.checks import (
+    binary_log,
+    channels,
+    losses,
+    outages,
+    readiness,
+    servers,
+    upstreams,
+    weaknesses,
+)
 from services.analysis.core.checks.model import Problem
-from services.analysis.core.kinds import NOTICES, VERDICTS, Claim, Severity
+from services.analysis.core.kinds import NOTICES, RULE_KINDS, Claim, Severity
 from services.shared.topology.findings import FindingKind
 
-_DAMAGE: Final = Problem(severity=Severity.CRITICAL, patience=timedelta(seconds=2))
-_OUTAGE: Final = Problem(severity=Severity.CRITICAL, patience=timedelta(seconds=5), contradicts=Claim.WRITABLE)
+_DAMAGE: Final = Problem(severity=Severity.CRITICAL, alarm_delay=timedelta(seconds=2))
+_OUTAGE: Final = Problem(severity=Severity.CRITICAL, alarm_delay=timedelta(seconds=5), contradicts=Claim.WRITABLE)
 """A switchover blocks writes for less time, and so does the failover of a server that has ended."""
-_WARNING: Final = Problem(severity=Severity.WARNING, patience=timedelta(seconds=5))
-_RESTART: Final = Problem(severity=Severity.WARNING, patience=timedelta(seconds=15))
+_WARNING: Final = Problem(severity=Severity.WARNING, alarm_delay=timedelta(seconds=5))
+_RESTART: Final = Problem(severity=Severity.WARNING, alarm_delay=timedelta(seconds=15))
 """A restarted server is available again within this time."""
 _UNREAD: Final = replace(_RESTART, contradicts=Claim.MONITORED)
 _BEHIND: Final = replace(_RESTART, contradicts=Claim.REPLICATING)
@@ -45,7 +54,7 @@ _CHECKED: Final[Mapping[FindingKind, Problem]] = {
     _N.SERVER_UNMONITORED: replace(_UNREAD, check=outages.unmonitored).breaks("that server is not re-pointed"),
     _N.GROUP_MEMBER_NOT_ONLINE: replace(_BEHIND, check=outages.not_online).slows("it cannot be elected"),
     _N.GREY_FAILURE: replace(_WARNING, check=outages.impaired),
-    _N.REPLICA_BROKEN: replace(_STOPPED, patience=timedelta(seconds=2), check=outages.broken),
+    _N.REPLICA_BROKEN: replace(_STOPPED, alarm_delay=timedelta(seconds=2), check=outages.broken),
     _N.REPLICA_NOT_RECEIVING: replace(_STOPPED, check=outages.not_receiving, statements=channels.start),
     _N.REPLICA_NOT_APPLYING: replace(_STOPPED, check=outages.not_applying, statements=channels.start),
     _N.REPLICA_STRANDED: replace(_STOPPED, check=outages.stranded),
@@ -88,7 +97,7 @@ def _of_decision_table(kind: FindingKind) -> Problem:
     if kind is FindingKind.NO_PROBLEM:
         return Problem()
     if kind in (FindingKind.LOCKED_SEMI_SYNC_PRIMARY, FindingKind.PRIMARY_CANNOT_COMMIT, FindingKind.STALLED_PRIMARY):
-        return replace(_OUTAGE, patience=timedelta())  # Their rules have waited already.
+        return replace(_OUTAGE, alarm_delay=timedelta())  # Their rules have waited already.
     if kind is FindingKind.READ_ONLY_PRIMARY or kind.dead_primary:
         return _OUTAGE
     if kind.dead or kind.unreachable:
@@ -97,7 +106,7 @@ def _of_decision_table(kind: FindingKind) -> Problem:
 
 
 PROBLEMS: Final[Mapping[FindingKind, Problem]] = {
-    **{kind: replace(_of_decision_table(kind), code=kind.code) for kind in VERDICTS},
+    **{kind: replace(_of_decision_table(kind), code=kind.code) for kind in RULE_KINDS},
     **{kind: replace(_CHECKED[kind], code=kind.code) for kind in NOTICES},
 }
 """The problems that are reported continuously, as findings."""
@@ -105,7 +114,7 @@ PROBLEMS: Final[Mapping[FindingKind, Problem]] = {
 # Semi-synchronous replication first: while commits are blocked, a GRANT on the primary does not complete either.
 CATALOGUE: Final = (
     *binary_log.SEMI_SYNC_RULES,
-    *verdict.VERDICT_RULES,
+    *readiness.READINESS_RULES,
     *servers.IDENTITY_RULES,
     *servers.ACCOUNT_RULES,
     *binary_log.BINARY_LOG_RULES,

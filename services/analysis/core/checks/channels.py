@@ -67,10 +67,10 @@ def _stops_waiting(channel: ReplicationChannel) -> str:
     settings = channel.settings
     if settings is None or settings.retry_count is None or settings.connect_retry is None or not settings.retry_count:
         return ""
-    patience = settings.retry_count * settings.connect_retry
-    if patience >= SHORTEST_RETRY_PERIOD:
+    retry_period = settings.retry_count * settings.connect_retry
+    if retry_period >= SHORTEST_RETRY_PERIOD:
         return ""
-    return f"it stops after {settings.retry_count} connection attempts, {patience.total_seconds():g} s"
+    return f"it stops after {settings.retry_count} connection attempts, {retry_period.total_seconds():g} s"
 
 
 def _no_heartbeat_read(channel: ReplicationChannel) -> str:

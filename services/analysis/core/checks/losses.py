@@ -26,7 +26,7 @@ from services.shared.topology.server import Flavor
 
 SetT = TypeVar("SetT", MysqlGtidSet, MariadbGtidSet)
 
-_LONGEST: Final = 200
+_MAX_GTID_TEXT: Final = 200
 """Maximum length of a GTID set in a sentence; the finding contains the full set."""
 
 
@@ -181,7 +181,7 @@ def set_back_primaries(view: ClusterView) -> Iterator[Seen]:
 
 
 def _shown(text: str) -> str:
-    return text if len(text) <= _LONGEST else f"{text[:_LONGEST]}…"
+    return text if len(text) <= _MAX_GTID_TEXT else f"{text[:_MAX_GTID_TEXT]}…"
 
 
 def unacknowledged_transactions(view: ClusterView) -> Iterator[Seen]:

@@ -131,7 +131,7 @@ Verdict = Fault | Undecided | None
 
 @dataclass(frozen=True, slots=True)
 class Subject:
-    """A server, the cluster around it, and the reasons of the verdict on it."""
+    """A server, the cluster around it, and its failed readiness checks."""
 
     server: PreflightReading
     cluster: ClusterReading
@@ -158,8 +158,8 @@ class Subject:
         instance = server.instance
         assert instance.flavor is not None
         flavor = next((other.instance.flavor for other in cluster.servers if other.key == cluster.primary), None)
-        verdict = readiness_of(instance, flavor=flavor, peers=peers)
-        return cls(server, cluster, Dialect.for_server(instance.flavor, instance.version), verdict.reasons)
+        readiness = readiness_of(instance, flavor=flavor, peers=peers)
+        return cls(server, cluster, Dialect.for_server(instance.flavor, instance.version), readiness.reasons)
 
     @property
     def instance(self) -> Instance:
@@ -218,7 +218,7 @@ class Problem:
         judge: Finds it on one server in a preflight, or reports that a value is missing.
         check: Finds it in the readings of a cluster, continuously and in a preflight.
         statements: Returns the statements that solve what `check` has found.
-        patience: The time before it becomes an alarm, because a restart or a switchover may be the cause.
+        alarm_delay: The time before it becomes an alarm, because a restart or a switchover may be the cause.
         contradicts: The condition that is false while it lasts.
     """
 
@@ -229,7 +229,7 @@ class Problem:
     check: Check = lambda _: iter(())
     statements: Callable[[Subject], tuple[str, ...]] = lambda _: ()
     severity: Severity = Severity.INFO
-    patience: timedelta = timedelta()
+    alarm_delay: timedelta = timedelta()
     contradicts: Claim | None = None
 
     def breaks(self, effect: str) -> Problem:

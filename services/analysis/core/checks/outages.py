@@ -14,7 +14,7 @@ from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import LostDataCenter
 
-from services.analysis.core.kinds import VERDICTS
+from services.analysis.core.kinds import RULE_KINDS
 from services.analysis.core.replica import CONNECTION_ERRORS, lag_of
 from services.analysis.core.view import ClusterView, Seen, TopologyView, names_of
 from services.shared.advice.advice import (
@@ -48,7 +48,7 @@ from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import CommitWait, GroupMemberState, GroupState, WaitCause
 from services.shared.topology.sources import Ancestry, ancestry_of
 
-_SAY_NO_ANSWER: Final = frozenset(kind for kind in VERDICTS if kind.dead or kind.unreachable)
+_SAY_NO_ANSWER: Final = frozenset(kind for kind in RULE_KINDS if kind.dead or kind.unreachable)
 """Findings of the decision table that already report that the server does not respond."""
 _SAY_UNPROTECTED: Final = frozenset(
     {
@@ -513,10 +513,12 @@ def unprotected(view: ClusterView) -> Iterator[Seen]:
             continue
         replicas = view.replicas_of(primary.key)
         by_gtid = any_by_gtid(replicas)
-        verdicts = [(replica.key, readiness_of(replica, by_gtid=by_gtid)) for replica in replicas]
-        is_exposed = all(verdict.grade is Grade.UNFIT or verdict.has(FailedCheck.NO_LOG) for _, verdict in verdicts)
+        assessed = [(replica.key, readiness_of(replica, by_gtid=by_gtid)) for replica in replicas]
+        is_exposed = all(
+            readiness.grade is Grade.UNFIT or readiness.has(FailedCheck.NO_LOG) for _, readiness in assessed
+        )
         if is_exposed and view.context.judged.get(primary.key) not in _SAY_UNPROTECTED:
-            details = "; ".join(f"{key}: {verdict.reasons[0].text}" for key, verdict in verdicts[:3])
+            details = "; ".join(f"{key}: {readiness.reasons[0].text}" for key, readiness in assessed[:3])
             why = details or "no server replicates from it"
             advice = by_hand(f"repair or add a replica; `primacy preflight {primary.key}` shows what each one lacks")
             yield Seen(primary.key, f"if it fails now, no server can take over: {why}", advice)

@@ -27,20 +27,20 @@ def report(cluster: ClusterReading, view: ClusterView) -> pb.PreflightResponse:
         check_count=len(RULES),
     )
     for problem in RULES:
-        for key, verdict in _verdicts(problem, subjects, view):
-            if verdict is not None and key in subjects and problem.impact is not Impact.NOTE:
-                _add_fix(response, subjects[key], verdict)
-            match verdict:
+        for key, outcome in _outcomes(problem, subjects, view):
+            if outcome is not None and key in subjects and problem.impact is not Impact.NOTE:
+                _add_fix(response, subjects[key], outcome)
+            match outcome:
                 case Fault():
-                    is_in_file = verdict.variables and all(name in response.option_file for name in verdict.variables)
+                    is_in_file = outcome.variables and all(name in response.option_file for name in outcome.variables)
                     response.advice.add(
-                        severity=verdict.severity or problem.impact,
+                        severity=outcome.severity or problem.impact,
                         instance=str(key),
                         check=problem.code,
-                        problem=verdict.problem,
+                        problem=outcome.problem,
                         reason=problem.effect,
-                        statements=verdict.statements,
-                        remedy=verdict.remedy,
+                        statements=outcome.statements,
+                        remedy=outcome.remedy,
                         in_option_file=bool(is_in_file) and problem.impact is Impact.SLOWS,
                     )
                 case Undecided(why):
@@ -53,22 +53,22 @@ def report(cluster: ClusterReading, view: ClusterView) -> pb.PreflightResponse:
     return response
 
 
-def _add_fix(response: pb.PreflightResponse, subject: Subject, verdict: Fault | Undecided) -> None:
+def _add_fix(response: pb.PreflightResponse, subject: Subject, outcome: Fault | Undecided) -> None:
     endpoint, persists = str(subject.server.key), subject.dialect.persists_variables
-    if variables := {name: value for name, value in verdict.variables.items() if name in SETTABLE}:
+    if variables := {name: value for name, value in outcome.variables.items() if name in SETTABLE}:
         # A mere `SET GLOBAL` would hide the problem until the next restart.
         (response.fixes[endpoint].variables if persists else response.option_file).update(variables)
-    if isinstance(verdict, Undecided):
+    if isinstance(outcome, Undecided):
         return
-    if verdict.needs_restart and persists:
+    if outcome.needs_restart and persists:
         response.restarts.append(endpoint)
-    if verdict.channel_timers:
+    if outcome.channel_timers:
         response.fixes[endpoint].channel_timers = True
-    if verdict.super_read_only:
+    if outcome.super_read_only:
         response.fixes[endpoint].super_read_only = True
 
 
-def _verdicts(
+def _outcomes(
     problem: Problem, subjects: Mapping[InstanceKey, Subject], view: ClusterView
 ) -> Iterator[tuple[InstanceKey, Verdict]]:
     for seen in problem.check(view):

@@ -217,7 +217,7 @@ async def show_effective(
         typer.Argument(metavar="SCOPE", help="A cluster (its name or id), or HOST:PORT; default: fleet."),
     ] = "fleet",
 ) -> None:
-    """Show the effective policy of a scope with the source of each field, and the global switch and brake."""
+    """Show the effective policy of a scope with the source of each field, the global switch and the circuit breaker."""
     request = policy_pb2.GetPolicyRequest(cluster="" if scope == "fleet" or names_instance(scope) else scope)
     if names_instance(scope):
         request.instance = parse_endpoint(scope)

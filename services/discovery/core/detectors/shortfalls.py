@@ -21,7 +21,7 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.shortfall import OF_SCHEMA, Lack, SchemaComparison, Shortfall
 
 _RENEW_WITHIN: Final = timedelta(days=14)
-_MOST: Final = 20
+_MAX_LISTED: Final = 20
 _MAX_REPORTED: Final = 100
 _OF_BACKUPS: Final = frozenset({("SELECT", EVERYWHERE), ("LOCK TABLES", EVERYWHERE)})
 _MAX_TEXT: Final = 500
@@ -196,7 +196,7 @@ def _id(shortfall: Shortfall) -> _Difference:
     return shortfall.lack, shortfall.subject
 
 
-def _bounded(shortfalls: Iterable[Shortfall], count: int = _MOST) -> tuple[Shortfall, ...]:
+def _bounded(shortfalls: Iterable[Shortfall], count: int = _MAX_LISTED) -> tuple[Shortfall, ...]:
     """Return the first `count` mismatches, informational ones last, with texts cut to a maximum length."""
     first = sorted(shortfalls, key=lambda shortfall: shortfall.lack is Lack.NOTE)[:count]
     return tuple(Shortfall(one.lack, one.text[:_MAX_TEXT], one.subject[:_MAX_TEXT]) for one in first)

@@ -185,14 +185,14 @@ class Topology:
         reading = freshness.after_success(old.reading, now, result.latency, slow=slow, gaps=gaps)
         channels = result.outcome.channels
         source = self.instances.get(channels[0].source) if len(channels) == 1 else None
-        has_new_verdict = self._standstills.note(old, result.outcome, source, now)
+        has_stall_changed = self._standstills.note(old, result.outcome, source, now)
         if may_be_set_back(old, result.outcome):
             primary = old.co_primary or self._is_primary(old)
             self._setbacks[key] = setback_of(old, result.outcome, self.replicas(key), now, primary=primary)
             return self._update(result.outcome, now, reading)
         known = self._as_recent(old)
         is_routine = same_place and result.depth is not ProbeDepth.FULL and self._stays_healthy(known, reading)
-        if is_routine and not has_new_verdict and shows_same_shape(known, result.outcome):
+        if is_routine and not has_stall_changed and shows_same_shape(known, result.outcome):
             newer = with_reading_of(known, result.outcome, reading)
             delta = self._renew(known, newer, moved=shows_new_positions(known, newer))
             return delta if known is old or key not in delta.moved | delta.renewed.keys() else self._aged((key,))

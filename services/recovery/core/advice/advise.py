@@ -103,7 +103,7 @@ def _decides(wait: Wait, problem: Problem) -> bool:
     if problem.kind in _OF_WRITERS and wait.is_alarm:
         return True
     if wait.server != problem.server or (problem.kind is FindingKind.PRIMARY_SET_BACK and not wait.is_alarm):
-        return False  # A setback outlasts the repair of its server.
+        return False  # A loss of transactions outlasts the repair of its server.
     is_same_problem = wait.blocked.orchestrator_code == problem.kind.orchestrator_code and problem.kind not in AUTHORS
     is_unreported = (
         wait.action is None or wait.row is Row.FAILOVER_BY_SQL or (wait.is_alarm and not wait.action.is_reported)

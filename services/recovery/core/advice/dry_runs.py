@@ -125,8 +125,8 @@ def gate_before(known: DecisionInput, kind: RecoveryKind, server: InstanceKey) -
     context = known.gate_context(finding := known.action(Row.OTHER_FINDING, kind, server, "").finding)
     if context.registry.recoveries_off is not None:
         return Advice.of(advised.enable_recoveries())
-    lasting = (BlockerKind.POLICY, BlockerKind.PAUSED, BlockerKind.DOWNTIME, BlockerKind.LAST_ATTEMPT_FAILED)
-    return next((gate.advice for gate in closed_gates(finding, context) if gate.blocker in lasting), NO_ADVICE)
+    long_term = (BlockerKind.POLICY, BlockerKind.PAUSED, BlockerKind.DOWNTIME, BlockerKind.LAST_ATTEMPT_FAILED)
+    return next((gate.advice for gate in closed_gates(finding, context) if gate.blocker in long_term), NO_ADVICE)
 
 
 # Topology changes.

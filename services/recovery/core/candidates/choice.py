@@ -57,7 +57,7 @@ class _Cost(NamedTuple):
         may_lack_rows: Its own drift, and that of its donor, would make the loss unknown.
         is_alone: No replica would remain. A promotion rule is not meant to dissolve the cluster.
         has_drift: Its promotion would give drift to all other members.
-        harm: What applications would notice, by its verdict.
+        severity: How badly its mismatches with the primary would affect applications.
         is_in_backup: Its promotion would start an SQL thread that was stopped by SQL.
     """
 
@@ -68,7 +68,7 @@ class _Cost(NamedTuple):
     commits_wait: bool
     is_alone: bool
     has_drift: bool
-    harm: MismatchSeverity
+    severity: MismatchSeverity
     is_in_backup: bool
     rule: tuple[int, bool]
     is_indirect: bool
@@ -194,9 +194,10 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
     failed, rule, delay = replica_set.failed, replica.promotion_rule, configured_delay(replica)
     holding, is_slow = replica_set.holdings.get(replica.key), replica_set.is_slow(replica)
     is_delayed = delay > (replica_set.policy.reasonable_maintenance_lag if rule in PREFERRED else timedelta())
-    harm = readiness_of(replica).harm
+    severity = readiness_of(replica).severity
     if is_delayed or replica.key in replica_set.cluster.drained:
-        harm = max(harm, MismatchSeverity.OTHER_BEHAVIOUR)  # A mere setting of another replica does not outweigh that.
+        # A mere setting of another replica does not outweigh that.
+        severity = max(severity, MismatchSeverity.OTHER_BEHAVIOUR)
         rule = PromotionRule.MUST_NOT  # Worse than every rule that a candidate can have.
     elif is_slow and rule in PREFERRED:
         rule = PromotionRule.NEUTRAL  # A preference is not worth a long outage.
@@ -210,7 +211,7 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
         commits_wait=False,
         is_alone=False,
         has_drift=handling.promoted is not Use.FREELY,
-        harm=harm,
+        severity=severity,
         is_in_backup=replica.key in replica_set.in_backup,
         rule=(rule.value, rule in PREFERRED and not near(replica, failed)),
         is_indirect=holding is None,
@@ -343,8 +344,8 @@ def _describe(replica_set: ReplicaSet, replica: Instance, lacking: _Lacking) -> 
         facts.append(drift)
     if no_source := why_no_source(replica):
         facts.append(no_source[1])
-    if harms := readiness_of(replica).harms:
-        facts.append(text_of(harms))
+    if mismatches := readiness_of(replica).mismatches:
+        facts.append(text_of(mismatches))
     return "; ".join(facts)
 
 

@@ -46,7 +46,7 @@ class WeaknessKind(enum.Enum):
 class Weakness(NamedTuple):
     """One way in which a single failure would end badly; `server` is the one to change."""
 
-    harm: WeaknessKind
+    kind: WeaknessKind
     server: InstanceKey
     text: str
 
@@ -55,7 +55,7 @@ def weaknesses(replica_set: ReplicaSet) -> list[Weakness]:
     """Return the first weakness of each kind and server, for replicas whose positions are `levelled`."""
     first: dict[tuple[WeaknessKind, InstanceKey], Weakness] = {}
     for weakness in _weaknesses(replica_set):
-        first.setdefault((weakness.harm, weakness.server), weakness)
+        first.setdefault((weakness.kind, weakness.server), weakness)
     return list(first.values())
 
 

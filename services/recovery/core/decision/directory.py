@@ -124,7 +124,7 @@ def _dead_sources(cluster_id: str, snapshot: TopologySnapshot) -> list[InstanceK
     return [key for key in sources if not instance_of(snapshot, key).reading.last_check_valid]
 
 
-_PATIENCE: Final = timedelta(seconds=10)
+_LOG_DELAY: Final = timedelta(seconds=10)
 """How long a cluster may have no recorded primary before that is logged; a newly discovered one has none yet."""
 _AGAIN: Final = timedelta(minutes=5)
 
@@ -162,7 +162,7 @@ class UnpublishedNotes:
             self._since = self._last_logged = None
             return False
         self._since = self._since or now
-        if now < self._since + _PATIENCE or (self._last_logged is not None and now < self._last_logged + _AGAIN):
+        if now < self._since + _LOG_DELAY or (self._last_logged is not None and now < self._last_logged + _AGAIN):
             return False
         self._last_logged = now
         return True

@@ -106,13 +106,13 @@ def _remaining(span: timedelta) -> str:
     return f"{minutes} more minutes" if minutes < 120 else f"{minutes // 60} more hours"
 
 
-def brake(finding: Finding, context: GateContext) -> Closed | None:
-    until = context.paused_until
+def circuit_breaker(finding: Finding, context: GateContext) -> Closed | None:
+    limit, until = context.circuit_breaker, context.paused_until
     if until is None or not promotes(finding, context):
         return None
     return Closed(
         BlockerKind.BRAKE,
-        f"{context.brake.count} automatic recoveries started within {value_text(context.brake.period)}: "
+        f"{limit.count} automatic recoveries started within {value_text(limit.period)}: "
         f"further ones are paused until {moment(until)}, so that an operator can check first",
         CIRCUIT_BREAKER_RESET,
         until,

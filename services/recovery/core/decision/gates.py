@@ -15,7 +15,7 @@ from typing import Final
 
 from services.recovery.core.decision.decision import Action, Row
 from services.recovery.core.decision.directory import why_superseded
-from services.recovery.core.decision.earlier_recoveries import back_off, brake, flapping, repetition, throttle
+from services.recovery.core.decision.earlier_recoveries import back_off, circuit_breaker, flapping, repetition, throttle
 from services.recovery.core.decision.registry_gates import (
     Check,
     Closed,
@@ -158,7 +158,7 @@ GATES: Final = (  # The first closed gate is reported.
     Gate("throttle", throttle, "no replication thread was started there recently"),
     Gate("flapping", flapping, "no promotion within the block period", is_bypassed=True),
     Gate("repetition", repetition, "not repeated within the block period", is_bypassed=True),
-    Gate("brake", brake, lambda _, context: f"fewer than {context.brake}", is_bypassed=True),
+    Gate("brake", circuit_breaker, lambda _, context: f"fewer than {context.circuit_breaker}", is_bypassed=True),
     Gate("last_attempt", back_off, "no attempt had failed, or the next one was due", is_bypassed=True),
     Gate("hooks", _hooks, "no detection hook objected", is_bypassed=True),
     Gate("log", _forbidden, "no downtime, setting or policy forbade it"),

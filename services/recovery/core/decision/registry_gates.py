@@ -140,7 +140,7 @@ class GateContext:
     now: datetime
     forbidden: RecoveryForbidden | None = None
     registry: Registry = field(default_factory=Registry)
-    brake: CircuitBreaker = field(default_factory=CircuitBreaker)
+    circuit_breaker: CircuitBreaker = field(default_factory=CircuitBreaker)
     paused_until: datetime | None = None
     hook_refusal: str = ""
     unrecorded: MemberRecord | None = None

@@ -20,7 +20,7 @@ from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 
 MARGIN_NS: Final = 20_000_000
 """The margin by which the lease must outlast a statement."""
-PATIENCE_NS: Final = 3_000_000_000
+MAX_EXTENSION_WAIT_NS: Final = 3_000_000_000
 """How long work waits for an extension of a lease that seems to have expired: on a busy machine it is often only late.
 No statement starts meanwhile, and those that are running had to end within the lease or a committed hold anyway."""
 _EXTENSION_NS: Final = 1_000_000_000
@@ -194,13 +194,13 @@ class LeaseGuard:
     def check(self, bound_ns: int) -> None:
         """Raise an error unless a statement of at most `bound_ns` may be sent now; then send it immediately.
 
-        Outside the event loop, it waits up to `PATIENCE_NS` for an extension of the lease.
+        Outside the event loop, it waits up to `MAX_EXTENSION_WAIT_NS` for an extension of the lease.
 
         Raises:
             LeaseLost: It may not be sent; the error contains the reason.
             HoldOver: The same, because the step has taken too long.
         """
-        latest_ns = self._clock_ns() + PATIENCE_NS
+        latest_ns = self._clock_ns() + MAX_EXTENSION_WAIT_NS
         while problem := self._problem(bound_ns):
             if self.hold_until_ns is not None and not self._lost_at(self._clock_ns() + MARGIN_NS):
                 raise HoldOver(problem)

@@ -28,7 +28,7 @@ from services.shared.mysql.gtid import abbreviated
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.key import InstanceKey
 
-LONGEST: Final = timedelta(days=1)
+MAX_TIMEOUT: Final = timedelta(days=1)
 """Longest timeout of an attempt."""
 _MAX_HOLD: Final = timedelta(seconds=30)
 """The limit of consensus. A hook may outlast its hold: unlike a statement, it is stopped when the lease is lost."""
@@ -342,7 +342,7 @@ class HookCall:
 
 
 _LINES: Final = 5
-_LONGEST: Final = 400
+_MAX_OUTPUT_TEXT: Final = 400
 
 
 @dataclass(frozen=True, slots=True)
@@ -361,7 +361,7 @@ def last_lines(output: bytes) -> str:
     """Return the last lines of an output, joined and shortened; empty if there are none."""
     lines = [line.strip() for line in output.decode(errors="replace").splitlines() if line.strip()]
     text = " | ".join("".join(character for character in line if character.isprintable()) for line in lines[-_LINES:])
-    return text if len(text) <= _LONGEST else f"…{text[-_LONGEST:]}"
+    return text if len(text) <= _MAX_OUTPUT_TEXT else f"…{text[-_MAX_OUTPUT_TEXT:]}"
 
 
 _FAILOVER: Final = (HookPoint.PRE_FAILOVER,)

@@ -339,7 +339,7 @@ def complete_promotion(run: Run, promoted: StepResult | None) -> Procedure[timed
             verified = replace(verified, state=StepState.FAILED, error=error)
     if run.has_routers and isinstance(routed := (yield from execute(Step(0, StepKind.ROUTE))), RouteResult):
         run.route_time = routed.route_time
-    run.end(*_verdict(run, verified))
+    run.end(*_final_state(run, verified))
     if not (verified.done or (isinstance(verified, DifferenceResult) and verified.can_commit)):
         return None
     return verified.transfer_time if isinstance(verified, VerifyResult) else timedelta()
@@ -362,7 +362,7 @@ def _late_transfer(run: Run) -> Transfer | None:
     return next((Transfer(inherited, replicas, wait.replica_count or 1, wait.timeout) for wait in waits), None)
 
 
-def _verdict(run: Run, verified: StepResult) -> tuple[RecoveryState, str]:
+def _final_state(run: Run, verified: StepResult) -> tuple[RecoveryState, str]:
     """Return how a promotion has ended. "Succeeded" needs a verification that found every server as intended."""
     recovery = run.recovery
     if verified.reading is not None and not (verified.reading.writable or run.cluster.is_closed):

@@ -78,7 +78,7 @@ NO_LOSS = Loss(
     "the primary is made read-only first, and is replaced only by a replica with all its transactions",
 )
 _LIMITED_BY_POLICY: Final = frozenset({FailedCheck.LAGS, FailedCheck.DELAYED, FailedCheck.DRIFT})
-"""Reasons of the verdict that a target may have, as far as the policy or the request allows."""
+"""The failed readiness checks that a target may have, as far as the policy or the request allows."""
 _HELD_AFTER_DRAIN: Final = timedelta(seconds=5)
 """How much longer clients wait for the new primary. It covers an election, and the default of `write_block`."""
 _MAX_YOUNG_FOR: Final = timedelta(seconds=3)
@@ -328,18 +328,21 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Refus
         return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} is drained"
     errant = None if positions else _surplus(situation, choice, target)  # Discovery's comparison may be older.
     as_read = replace(target, reading=replace(target.reading, outdated=False), errant_gtid_set=str(errant or ""))
-    verdict = cluster.readiness_of(as_read, situation.primary, by_gtid=not positions)
+    readiness = cluster.readiness_of(as_read, situation.primary, by_gtid=not positions)
     accepted = _LIMITED_BY_POLICY | (set() if positions or len(situation.replicas) > 1 else {FailedCheck.NO_LOG})
-    if failed_checks := [reason for reason in verdict.objections if reason.kind in set(FailedCheck) - accepted]:
+    if failed_checks := [reason for reason in readiness.objections if reason.kind in set(FailedCheck) - accepted]:
         refusal = PlanRefusal.SUCCESSOR_BANNED if cluster.banned(target) else PlanRefusal.SUCCESSOR_NOT_PROMOTABLE
-        reason = f"it {silence(target)}" if verdict.has(FailedCheck.UNREACHABLE) else text_of(failed_checks)
+        reason = f"it {silence(target)}" if readiness.has(FailedCheck.UNREACHABLE) else text_of(failed_checks)
         return refusal, f"{target.key} cannot be promoted: {reason}"
     if mismatch := _why_other_source(situation, target):
         return PlanRefusal.SUCCESSOR_SOURCE_MISMATCH, mismatch
     if reason := _why_drift_would_spread(situation, target):
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
-    if verdict.harms and not situation.force:
-        return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} is not ready, because {text_of(verdict.harms)}"
+    if readiness.mismatches and not situation.force:
+        return (
+            PlanRefusal.SUCCESSOR_NOT_PROMOTABLE,
+            f"{target.key} is not ready, because {text_of(readiness.mismatches)}",
+        )
     policy, loss = situation.policy, _loss(situation, target)
     if forbidden := policy_refusal(target, situation.primary, situation.failed, policy) or loss_refusal(loss, policy):
         return PlanRefusal.VETO, f"{target.key} would be promoted, but {forbidden[1]}"

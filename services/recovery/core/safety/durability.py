@@ -113,9 +113,9 @@ def failover_warnings(situation: Situation) -> tuple[str, ...]:
     unset = [
         altered(replica, semi_sync=SemiSync(priority=replica.semi_sync.priority)) for replica in replica_set.replicas
     ]
-    harms = weaknesses(replace(replica_set, replicas=unset))
-    remedy = [_RECOMMENDATION] if any(weakness.harm is WeaknessKind.COMMITS_WAIT for weakness in harms) else []
-    return (*untested, *(weakness.text for weakness in harms), *remedy)
+    weak_points = weaknesses(replace(replica_set, replicas=unset))
+    remedy = [_RECOMMENDATION] if any(weakness.kind is WeaknessKind.COMMITS_WAIT for weakness in weak_points) else []
+    return (*untested, *(weakness.text for weakness in weak_points), *remedy)
 
 
 def should_acknowledge(situation: Situation, primary: Instance, replica: Instance) -> bool:

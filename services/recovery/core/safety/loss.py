@@ -67,7 +67,7 @@ from services.shared.topology.process import ProcessMatch, has_run_for, match_re
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
-_LONGEST: Final = timedelta(days=365)
+_MAX_TIMEOUT: Final = timedelta(days=365)
 """A cap on the semi-sync timeout: some servers accept values that would overflow a date."""
 _MERGED_READINGS: Final = timedelta(seconds=3)
 """The longest gap between two probe results that still count as consecutive.
@@ -299,7 +299,7 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
     if _may_have_acknowledged_in_shutdown(primary, read):
         return unknown, _SHUTDOWN
     received = union_all(primary.flavor, filter(None, (holdings[replica.key].replicated for replica in read)))
-    until, has_ended = wait_start + min(timeout, _LONGEST), situation.primary_has_ended
+    until, has_ended = wait_start + min(timeout, _MAX_TIMEOUT), situation.primary_has_ended
     # The process that has ended during a fence may already have been its next one.
     is_last_process = has_ended and not (situation.fence and situation.fence.state is StepState.UNKNOWN)
     assumptions = [
@@ -647,7 +647,7 @@ class FormerPrimaryHistory:
 def classify_errant(
     extra: GtidSet, acknowledged: AcknowledgedTransactions, history: FormerPrimaryHistory
 ) -> ExtraTransactions:
-    """Classify errant transactions by whether a client may have been told that they succeeded."""
+    """Classify errant transactions by whether a client may have seen them committed."""
     if not extra:
         return ExtraTransactions(reason="the current primary has all transactions of the former one")
     match acknowledged.state:

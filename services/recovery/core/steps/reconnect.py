@@ -1,4 +1,4 @@
-"""RECONNECT: a replica connects to its source anew. Pure."""
+"""RECONNECT: a replica connects to its source again. Pure."""
 
 from __future__ import annotations
 

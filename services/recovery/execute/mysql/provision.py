@@ -36,7 +36,7 @@ _AS_ON_PRIMARY: Final = (
     *("binlog_format", "gtid_domain_id", "gtid_strict_mode", "sync_binlog"),
     *("max_connections", "max_allowed_packet", "sql_mode", "character_set_server", "collation_server"),
 )
-"""A server that needs a restart anyway is told to take these from the primary, so that it needs no second one."""
+"""If a server needs a restart anyway, the advice includes the primary's values of these, to avoid a second one."""
 
 
 async def provision(

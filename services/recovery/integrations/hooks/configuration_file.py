@@ -14,8 +14,8 @@ from primacy.recovery.v1 import hook_pb2 as pb
 from services.recovery.core.model.hooks import (
     DEFAULT_ATTEMPTS,
     DEFAULT_TIMEOUT,
-    LONGEST,
     MAX_ATTEMPTS,
+    MAX_TIMEOUT,
     PLACEHOLDERS,
     Action,
     CallService,
@@ -102,9 +102,9 @@ def _message(fields: object) -> pb.Hook:
 def _hook(point: HookPoint, message: pb.Hook) -> Hook:
     if not _NAME.fullmatch(message.name):
         raise _Wrong(("name",), "is not a name of letters, digits, `_`, `.` and `-`, at most 64")
-    default = LONGEST if point is HookPoint.REBUILD else DEFAULT_TIMEOUT
+    default = MAX_TIMEOUT if point is HookPoint.REBUILD else DEFAULT_TIMEOUT
     timeout = duration_from_proto(message.timeout) if message.HasField("timeout") else default
-    if not timeout > timeout * 0 or timeout > LONGEST:
+    if not timeout > timeout * 0 or timeout > MAX_TIMEOUT:
         raise _Wrong(("timeout",), "is not between 0 and one day")
     on_failure = _ON_FAILURE.get(message.on_failure)
     if message.background and on_failure is OnFailure.ABORT:

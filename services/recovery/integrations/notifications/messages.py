@@ -24,6 +24,7 @@ from services.shared.mysql.gtid import abbreviated
 from services.shared.registry.items import moment
 from services.shared.topology.findings import code_for
 from services.shared.topology.key import InstanceKey
+from services.shared.wording import and_more
 
 _MAX_TITLES: Final = 20
 _MAX_GTID_SET: Final = 200
@@ -269,7 +270,7 @@ def current_events(
     ended = (recovery for recovery in known if recovery.end_time is not None and now - recovery.end_time <= RECENT)
     stuck = [blocked_finding for blocked_finding in blocked if blocked_finding.blocker not in _SILENT]
     held = {str(blocked_finding.instance) for blocked_finding in stuck}
-    lasting = (
+    persistent = (
         blocked_finding
         for blocked_finding in stuck
         if blocked_finding.since_time is not None and now - blocked_finding.since_time >= BLOCKED_AFTER
@@ -287,7 +288,7 @@ def current_events(
 
     return [
         *filter(None, (of_recovery(recovery, block_period_of(recovery.cluster_id)) for recovery in ended)),
-        *(of_blocked(blocked_finding, findings.get(blocked_finding.instance)) for blocked_finding in lasting),
+        *(of_blocked(blocked_finding, findings.get(blocked_finding.instance)) for blocked_finding in persistent),
         *map(of_condition, of_group.values()),
         *(
             _of_alarm(alarm, cluster)
@@ -312,7 +313,7 @@ def digest(notifications: Sequence[Notification]) -> Notification:
         f"{len(notifications)} events in {len(clusters)} clusters. The worst: {titles[0]}",
         (
             *titles,
-            *((f"and {further} more.",) if further else ()),
+            *((and_more(further, "{}."),) if further else ()),
             "To do: `primacy status` and `primacy history` list them.",
         ),
     )

@@ -196,7 +196,7 @@ class StorePublisher:
             log.info("recovery.store_consistent", extra=facts)
 
 
-_LONGEST: Final = timedelta(seconds=8)
+_MAX_WAIT: Final = timedelta(seconds=8)
 """Longest time that a recovery waits for one store; the store is still updated afterwards."""
 
 
@@ -232,14 +232,14 @@ class Stores:
         publisher = self._publishers.get(name)
         if publisher is None:
             return StepResult(number, StepState.FAILED, error=f"this node does not publish to {name}")
-        guard.check(nanoseconds(_LONGEST))
+        guard.check(nanoseconds(_MAX_WAIT))
         try:
-            async with asyncio.timeout(_LONGEST.total_seconds()):
+            async with asyncio.timeout(_MAX_WAIT.total_seconds()):
                 return StepResult(number, StepState.DONE, await publisher.publish(command.recovery.cluster_id))
         except StoreUnavailable as error:
             problem = str(error)
         except TimeoutError:
-            problem = f"{name} did not accept the update within {_LONGEST.total_seconds():g} s"
+            problem = f"{name} did not accept the update within {_MAX_WAIT.total_seconds():g} s"
         return StepResult(number, StepState.FAILED, error=f"{problem}; it is retried until it succeeds")
 
     def notice(self) -> None:

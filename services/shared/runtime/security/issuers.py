@@ -25,7 +25,7 @@ from services.shared.runtime.security.certificates import NodeKeys, key_id, name
 from services.shared.runtime.security.identification import Identity
 
 _REMEMBERED: Final = 4_096
-"""Number of cached verdicts; the check of a signature takes longer than a small call."""
+"""Number of cached results; the check of a signature takes longer than a small call."""
 _MALFORMED: Final = (ValueError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension)
 
 

@@ -291,7 +291,7 @@ BRAKED = [
 def test_fleet_pauses_after_too_many_recoveries_in_a_short_time(
     records: tuple[JournalRecord, ...], under_way: int, until: Any
 ) -> None:
-    blocked = first_blocker(FINDING, seen(brake=BRAKE, paused_until=BRAKE.until(records, NOW, under_way)))
+    blocked = first_blocker(FINDING, seen(circuit_breaker=BRAKE, paused_until=BRAKE.until(records, NOW, under_way)))
     told = None if blocked is None else (blocked.blocker, blocked.until_time)
     assert told == (None if until is None else (BlockerKind.BRAKE, until))
 

@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from services.recovery.core.model.hooks import (
-    LONGEST,
+    MAX_TIMEOUT,
     Hook,
     HookPoint,
     Hooks,
@@ -76,6 +76,6 @@ def test_hook_has_its_turn_until_its_outcome_is_known(states: tuple[StepState, .
 
 
 def test_hold_of_a_long_hook_stays_within_the_limit_of_consensus() -> None:
-    longest = hook(HookPoint.PRE_FAILOVER, "x", OnFailure.RETRY, timeout=LONGEST)
+    longest = hook(HookPoint.PRE_FAILOVER, "x", OnFailure.RETRY, timeout=MAX_TIMEOUT)
 
     assert max(longest.hold(attempt) for attempt in range(1, 11)) <= timedelta(seconds=30)

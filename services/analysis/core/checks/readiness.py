@@ -1,6 +1,6 @@
-"""The rules of a preflight that list reasons of the verdict on a server. They judge nothing, and add the remedies.
+"""The rules of a preflight that list the failed readiness checks of a server. They only add the remedies.
 
-The other reasons have findings. The primary has a verdict too, because it is a replica after a failover.
+The other reasons have findings. The primary is checked too, because it is a replica after a failover.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def _shortfalls(subject: Subject) -> Verdict:
         text_of(reasons),
         tuple(sql for name, value in variables.items() for sql in set_variable(subject.dialect, name, value)[0]),
         reasons[0].work_on(subject.instance),
-        None if reasons[0].effect.harm else Impact.NOTE,
+        None if reasons[0].effect.severity else Impact.NOTE,
         variables,
     )
 
@@ -75,7 +75,7 @@ def _value_of_primary(subject: Subject, reason: Reason) -> str:
     return (subject.primary.variables or {}).get(reason.subject, "")
 
 
-VERDICT_RULES: Final = (
+READINESS_RULES: Final = (
     _listing(
         FailedCheck.SERVER_ID,
         "a replica skips events with its own server id, and a source treats two replicas with the same id as one",
