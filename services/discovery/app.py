@@ -115,7 +115,7 @@ class DiscoveryApp:
             if resolver is not None:
                 tasks.create_task(self._name_keeping.run(resolver))
             if profiles is not None:
-                tasks.create_task(self.comparer.run(profiles, self._ready, lambda: self._poller.is_overloaded))
+                self.comparer.start(tasks, profiles, self._ready, lambda: self._poller.is_overloaded)
             if queries is not None:
                 self._classifier.start(tasks, queries)
             if writes is not None:
@@ -240,8 +240,11 @@ class DiscoveryApp:
                 refused[key] = error.reason
         return len(wanted) - len(refused), refused
 
-    async def refresh(self, key: InstanceKey) -> Instance:
+    async def refresh(self, key: InstanceKey, *, compare: bool = True) -> Instance:
         """Probe a known instance now; the probe starts after the call.
+
+        Args:
+            compare: Also compare it with its primary if it has mismatches, which an operator may just have corrected.
 
         Raises:
             InstanceUnknown: It is not known.
@@ -249,7 +252,7 @@ class DiscoveryApp:
         await self._poller.wait_started()
         self.instance(key)
         await self._poller.probe_again(self.known_under(key))
-        if readiness_of(instance := self.instance(key)).mismatches:  # An operator may have corrected them just now.
+        if compare and readiness_of(instance := self.instance(key)).mismatches:
             with_schemas = any(shortfall.lack in OF_SCHEMA for shortfall in instance.shortfalls)
             await self.comparer.compare(instance.cluster_id, with_schemas=with_schemas)
         self._publisher.flush()

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
+from contextlib import suppress
+from dataclasses import asdict, replace
 from typing import Any, Final
 
 from primacy.discovery.v1 import discovery_pb2 as pb
@@ -39,6 +40,7 @@ Rows = Sequence[Mapping[str, Any]]
 Account = pb.Inspection.Account
 
 _HOSTS: Final = "hosts"
+_STILL_READING: Final = "recent changes of the schema (it is still being read; `primacy topology` will show the result)"
 
 
 class Inspector:
@@ -79,9 +81,13 @@ class Inspector:
     async def _inspect(self, cluster: str) -> pb.InspectResponse:
         async with self._turn:
             del self._waiting[cluster]
-            await self._app.comparer.compare(cluster, with_schemas=True)
-            probed = await asyncio.gather(*(self._probe(instance.key) for instance in self._app.instances(cluster)))
-            instances = [probe for probe in probed if probe is not None]
+            keys = [instance.key for instance in self._app.instances(cluster)]
+            await asyncio.gather(*map(self._probe, keys))
+            gaps = () if await self._app.comparer.compare(cluster, with_schemas=True) else (_STILL_READING,)
+            schemas = [
+                replace(last, not_compared=(*gaps, *last.not_compared)) for last in self._app.comparer.schemas(cluster)
+            ]
+            instances = [instance for instance in self._app.instances(cluster) if instance.key in keys]
             answering = [instance for instance in instances if _answers(instance)]
             servers = await asyncio.gather(*map(self._read, answering))
             return pb.InspectResponse(
@@ -89,15 +95,12 @@ class Inspector:
                 servers=servers,
                 unread=[instance_to_proto(instance) for instance in instances if not _answers(instance)],
                 replication_user=self._replication_user,
-                schemas=map(schema_to_proto, self._app.comparer.schemas(cluster)),
+                schemas=map(schema_to_proto, schemas),
             )
 
-    async def _probe(self, key: InstanceKey) -> Instance | None:
-        """Return the current state of an instance; None if it was forgotten in the meantime."""
-        try:
-            return await self._app.refresh(key)
-        except InstanceUnknown:
-            return None
+    async def _probe(self, key: InstanceKey) -> None:
+        with suppress(InstanceUnknown):  # It was forgotten in the meantime.
+            await self._app.refresh(key, compare=False)
 
     async def _read(self, instance: Instance) -> pb.Inspection:
         assert instance.flavor is not None

@@ -1,4 +1,4 @@
-"""Reads and compares the schemas of one cluster; `core/schema_differences.py` has the rules."""
+"""Reads and compares the schemas of one cluster; `core/detectors/schema_differences.py` has the rules."""
 
 from __future__ import annotations
 

@@ -1,0 +1,94 @@
+"""How often a schema of 5,000 tables is read, and what callers get meanwhile, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
+
+from services.discovery.app import DiscoveryApp
+from services.discovery.core.model import Remembered
+from services.discovery.core.probes.profile import Profile
+from services.discovery.core.probes.schema import Definition, Kind, ObjectName, SchemaObjects, SchemaSummary
+from services.discovery.inspection import Inspector
+from services.shared.topology.instance import Instance
+from tests.unit.discovery.fleets import REFUSED, instance
+from tests.unit.discovery.watched_fleet import (
+    LoopClock,
+    NoStore,
+    ScriptedProber,
+    ScriptedRunner,
+    run_virtually,
+    settings_for,
+)
+
+P, A, B = FLEET = [replace(instance(*names), version="8.4.0") for names in (["p"], ["a", "p"], ["b", "p"])]
+
+
+class SlowSchemas:
+    """A `ProfileReader` that takes 7 s for each schema. The servers in `incomplete` lack a procedure."""
+
+    def __init__(self) -> None:
+        self.incomplete = {A.key}
+        self.read_count = 0
+
+    async def read(self, server: Instance) -> Profile:
+        return Profile((8, 4), "", {}, frozenset(), True, {})
+
+    async def read_schema_summary(self, server: Instance) -> SchemaSummary:
+        self.read_count += 1
+        await asyncio.sleep(7)
+        return SchemaSummary("", {0: int(server.key in self.incomplete)}, {0: 55_000}, {})
+
+    async def read_schema_objects(self, server: Instance, row_counts: Mapping[int, int]) -> SchemaObjects:
+        objects = {} if server.key in self.incomplete else {ObjectName(Kind.PROCEDURE, "s", "refund"): Definition("")}
+        return SchemaObjects("", {0: objects})
+
+
+@asynccontextmanager
+async def compared_fleet() -> AsyncIterator[tuple[DiscoveryApp, ScriptedProber, SlowSchemas]]:
+    app = DiscoveryApp(settings_for(*FLEET), LoopClock(), NoStore(), Remembered())
+    prober, schemas = ScriptedProber(*FLEET), SlowSchemas()
+    async with asyncio.TaskGroup() as tasks:
+        running = tasks.create_task(app.run(prober, profiles=schemas))
+        await asyncio.sleep(60)
+        assert app.instance(A.key).shortfalls
+        schemas.read_count = 0
+        yield app, prober, schemas
+        running.cancel()
+
+
+def test_it_is_not_read_again_for_a_replica_that_misses_probes() -> None:
+    async def scenario() -> None:
+        async with compared_fleet() as (_, prober, schemas):
+            for answer in (REFUSED, B):
+                prober.answers[B.key] = answer
+                await asyncio.sleep(120)
+            assert schemas.read_count == 0
+
+    run_virtually(scenario())
+
+
+def test_inspection_returns_the_known_differences_before_its_caller_gives_up() -> None:
+    async def scenario() -> None:
+        async with compared_fleet() as (app, _, schemas):
+            response = await asyncio.wait_for(Inspector(app, ScriptedRunner()).inspect("p:3306"), 18)
+            assert "s.refund" in response.schemas[0].differences[0].text
+            assert "still being read" in response.schemas[0].not_compared[0]
+            await asyncio.sleep(60)
+            assert schemas.read_count == len(FLEET)
+
+    run_virtually(scenario())
+
+
+def test_repair_is_found_although_a_refresh_times_out() -> None:
+    async def scenario() -> None:
+        async with compared_fleet() as (app, _, schemas):
+            schemas.incomplete.clear()
+            with suppress(TimeoutError):
+                await asyncio.wait_for(app.refresh(A.key), 2)
+            await asyncio.sleep(30)
+            assert not app.instance(A.key).shortfalls
+
+    run_virtually(scenario())
