@@ -45,7 +45,7 @@ def is_noticeable(schema: SchemaComparison) -> bool:
 def _schema_lines(schema: SchemaComparison) -> Iterator[Line]:
     for difference in schema.differences:
         yield line("note: " if difference.lack == Shortfall.LACK_NOTE else "not ready: ", printable(difference.text))
-    yield from (line(dim(printable(f"not compared: {gap}"))) for gap in schema.not_compared)
+    yield from (line(warn("not compared"), printable(f": {gap}")) for gap in schema.not_compared)
 
 
 def progress_line(running: Sequence[Verification]) -> Line:

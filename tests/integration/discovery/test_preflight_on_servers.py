@@ -149,7 +149,7 @@ async def test_what_is_broken_is_named_and_its_statements_fix_it(
     # MariaDB takes the one from its option file only, and shows the password of no channel.
     beyond_statements = (
         {"read-only-at-start", "rejoin-account", "unfenced-accounts"} if flavor is Flavor.MARIADB else set()
-    ) | {"version-unsupported"}
+    ) | {"version-unsupported", "schema-grants"}
 
     async def clean() -> bool:
         found = await preflight(discovery)

@@ -65,13 +65,13 @@ HEALTHY: Final = {
 }
 GRANTS: Final = {
     Flavor.MYSQL: (
-        "GRANT SELECT, RELOAD, PROCESS, EVENT, SYSTEM_USER,"
+        "GRANT SELECT, RELOAD, PROCESS, EVENT, SHOW VIEW, TRIGGER, SYSTEM_USER,"
         " PERSIST_RO_VARIABLES_ADMIN, REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO x",
         "GRANT CONNECTION_ADMIN,REPLICATION_SLAVE_ADMIN,SYSTEM_VARIABLES_ADMIN ON *.* TO `primacy`@`%`",
     ),
     Flavor.MARIADB: (
         "GRANT SELECT, RELOAD, PROCESS, EVENT, SUPER, BINLOG MONITOR, SLAVE MONITOR, REPLICATION MASTER ADMIN,"
-        " REPLICATION SLAVE,"
+        " REPLICATION SLAVE, SHOW VIEW, TRIGGER,"
         " REPLICATION SLAVE ADMIN, CONNECTION ADMIN, READ_ONLY ADMIN ON *.* TO `primacy`@`%` IDENTIFIED BY 'x'",
     ),
 }
@@ -631,6 +631,13 @@ def test_who_lacks_a_grant_that_the_primary_lacks_too_gets_it_from_there() -> No
     assert [(host, bool(statements)) for host, _, statements in said(found, "recovery-grants")] == [
         ("p", True),
         ("r1", False),
+    ]
+
+
+def test_optional_grant_for_triggers_is_one_note() -> None:
+    documented = grants(*(grant.replace(" SHOW VIEW, TRIGGER,", "") for grant in GRANTS[MY]))
+    assert said(looked_at(MY, {P: documented, R1: documented}), "schema-grants") == [
+        ("p", NOTE, ("GRANT SHOW VIEW, TRIGGER ON *.* TO 'primacy'@'%'",))
     ]
 
 

@@ -198,6 +198,12 @@ def _grants(account_of: Callable[[PreflightReading], Account], tasks: Sequence[T
     return judge
 
 
+def _schema_grants(subject: Subject) -> Verdict:
+    """Report the optional privileges only where they must be granted: a replica gets them from its primary."""
+    fault = _grants(_of_probes, [Task.COMPARE_SCHEMA])(subject)
+    return fault if isinstance(fault, Fault) and fault.statements else None
+
+
 def _tag_grant(subject: Subject) -> Verdict:
     """Since MySQL 8.3, the injection of transactions with tagged GTIDs requires its own privilege."""
     if not any(_TAG.search(server.instance.executed_gtid_set) for server in subject.cluster.servers):
@@ -330,6 +336,13 @@ ACCOUNT_RULES: Final = (
         Impact.SLOWS,
         "data that probes cannot read is missing when a failure is analysed, or the server cannot be read at all",
         _grants(_of_probes, READER_TASKS),
+    ),
+    Problem(
+        "schema-grants",
+        Impact.NOTE,
+        "triggers and the queries of views are not compared, so a replica that lacks a trigger counts as ready;"
+        " the grant is optional, because TRIGGER also permits dropping them",
+        _schema_grants,
     ),
     Problem(
         "gtid-tag-grant",
