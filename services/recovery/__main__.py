@@ -44,8 +44,9 @@ from services.recovery.settings import RecoverySettings
 from services.recovery.verify.comparer import MysqlComparer
 from services.shared.mysql.connect import ConnectionSettings, KeyPins
 from services.shared.runtime.config.configuration import read_settings
+from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.reloading import Reloading
-from services.shared.runtime.config.settings import start_service
+from services.shared.runtime.config.settings import start_service, store_directory
 from services.shared.runtime.config.values import EXIT_CONFIG, config_path, read_secret
 from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.rpc.audit_trail import to_consensus
@@ -135,17 +136,19 @@ class Inputs:
     proxysql: ProxysqlAccount
     hooks: Callable[[], Hooks]
     targets: Callable[[], tuple[Target, ...]]
+    store_dirs: tuple[Path, ...]
 
     @classmethod
     def read(cls, settings: RecoverySettings, environ: Mapping[str, str]) -> Inputs:
         """Read the files; raises the same errors as `read_setting_file`."""
-        current = reloading(settings, environ)
+        current, with_stores = reloading(settings, environ), (Service.CONSENSUS, Service.DISCOVERY, Service.ANALYSIS)
         return cls(
             executor_settings(settings),
             store_access(settings),
             ProxysqlAccount(settings.proxysql_user, read_setting_file(settings.proxysql_password_file, "admin", str)),
             lambda: current().hooks,
             lambda: current().notify,
+            tuple(filter(None, (store_directory(service, environ) for service in with_stores))),
         )
 
 
@@ -183,7 +186,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         targets=inputs.targets,
         store_access=inputs.access,
         proxysql_account=inputs.proxysql,
-        check_host=HostChecks(settings, inputs.hooks),
+        check_host=HostChecks(settings, inputs.hooks, inputs.store_dirs),
     )
     async with assemble(settings, ports) as recovery:
         api, node_state = recovery.api, recovery.app.node.state

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
@@ -26,14 +26,16 @@ _RECEIVER_INTERVAL_S: Final = 60.0
 class HostChecks:
     """Returns the problems of this host when it is called. Blocks."""
 
-    def __init__(self, settings: RecoverySettings, hooks: Callable[[], Hooks]) -> None:
+    def __init__(self, settings: RecoverySettings, hooks: Callable[[], Hooks], store_dirs: Sequence[Path] = ()) -> None:
+        """Create the checks; `store_dirs` have the stores of the other services, which may be on other disks."""
+        self._store_dirs = store_dirs
         self._settings = settings
         self._hooks = hooks
         self._receivers_due_s = 0.0
 
     def __call__(self) -> list[Condition]:
         node = self._settings.node
-        problems = [*_disk_problems(node, self._settings.data_dir), *_file_problems(self._settings)]
+        problems = [*_disk_problems(node, self._settings.data_dir, self._store_dirs), *_file_problems(self._settings)]
         if monotonic_s() >= self._receivers_due_s:
             unreachable = list(_receiver_problems(node, self._hooks()))
             self._receivers_due_s = 0.0 if unreachable else monotonic_s() + _RECEIVER_INTERVAL_S
@@ -41,15 +43,21 @@ class HostChecks:
         return problems
 
 
-def _disk_problems(node: str, directory: Path) -> Iterator[Condition]:
-    try:
-        usage = shutil.disk_usage(directory)
-    except OSError:  # With its stores in MySQL, a node creates the directory only for its first export.
-        return
-    if not os.access(directory, os.W_OK):
-        yield group.disk_read_only(node, str(directory))
-    elif usage.free < max(_MIN_FREE_BYTES, min(usage.total // 20, _AMPLE_FREE_BYTES)):
-        yield group.disk_nearly_full(node, str(directory), usage.free)
+def _disk_problems(node: str, data_dir: Path, store_dirs: Sequence[Path]) -> Iterator[Condition]:
+    """Yield at most one problem for each file system. Recovery itself writes only to `data_dir`."""
+    devices = set[int]()
+    for directory in (data_dir, *store_dirs):
+        try:
+            device, usage = directory.stat().st_dev, shutil.disk_usage(directory)
+        except OSError:  # With its stores in MySQL, a node creates the directory only for its first export.
+            continue
+        if device in devices:
+            continue
+        devices.add(device)
+        if directory == data_dir and not os.access(directory, os.W_OK):
+            yield group.disk_read_only(node, str(directory))
+        elif usage.free < max(_MIN_FREE_BYTES, min(usage.total // 20, _AMPLE_FREE_BYTES)):
+            yield group.disk_nearly_full(node, str(directory), usage.free)
 
 
 def _file_problems(settings: RecoverySettings) -> Iterator[Condition]:

@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from lab import Flavor, Lab
+from lab.errors import MissingPrerequisite
+from lab.eventually import eventually
 from lab.nodes.operator import named_shop, suite_of
+from lab.nodes.suite import Suite
+from lab.small_disk import fill, small_disk
+from services.shared.runtime.config.values import CONFIG_VARIABLE
 from tests.integration.suite.test_suite_advice import status_with
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
@@ -53,3 +59,25 @@ async def test_node_sets_damaged_caches_aside_and_fails_over(lab: Lab, tmp_path:
         (file,) = files(tmp_path, "primacy.password")
         file.unlink()
         await status_with(operator, f"{file} is missing", options="--full")
+
+
+@pytest.mark.mariadb
+async def test_separate_disk_of_consensus_is_reported_before_it_is_full(lab: Lab, tmp_path: Path) -> None:
+    with small_disk(tmp_path / "raft", 260) as disk:
+        if disk is None:
+            raise MissingPrerequisite("mounting a file system needs root")
+        (file := tmp_path / "primacy.toml").write_text(f'[consensus]\nstore_url = "sqlite:///{disk}/consensus.db"\n')
+        fleet = await lab.deploy("p -> a", flavor=Flavor.MARIADB)
+        async with Suite(fleet, tmp_path / "suite", nodes=1, settings={CONFIG_VARIABLE: str(file)}) as suite:
+            operator = await named_shop(suite, fleet)
+
+            async def is_reported(expected: bool) -> bool:
+                outputs = [await operator.run(command, code=None) for command in ("status", "node status")]
+                return all(("MiB free in" in output) is expected for output in outputs)
+
+            (disk / "ballast").write_bytes(bytes(140 << 20))
+            await eventually(partial(is_reported, True), within=60)
+            fill(disk / "ballast")
+            assert await is_reported(True)
+            (disk / "ballast").unlink()
+            await eventually(partial(is_reported, False), within=60)

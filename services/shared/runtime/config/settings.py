@@ -15,7 +15,7 @@ from typing import Annotated, Any, ClassVar, Final, Self, TypeVar
 from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, model_validator
 from pydantic_settings import BaseSettings, NoDecode, PydanticBaseSettingsSource, SettingsConfigDict
 
-from services.shared.runtime.config.configuration import Internal, InvalidSettings, read_settings
+from services.shared.runtime.config.configuration import Internal, InvalidSettings, Sources, read_settings
 from services.shared.runtime.config.nodes import NodeAddress, Service
 from services.shared.runtime.config.values import (
     EXIT_CONFIG,
@@ -294,6 +294,22 @@ def load_settings(
     except InvalidSettings as invalid:
         sys.stderr.write(f"{invalid}\n")
         sys.exit(EXIT_CONFIG)
+
+
+def store_directory(service: Service, environ: Mapping[str, str]) -> Path | None:
+    """Return the directory of the SQLite store of another service of this node; None: it is not configured, or MySQL.
+
+    Raises:
+        InvalidSettings: The file cannot be parsed.
+    """
+
+    class OfService(ServiceSettings):
+        model_config = SettingsConfigDict(env_prefix=f"PRIMACY_{service.name}_")
+
+    values = {name: str(given.value) for name, given in Sources(OfService, environ).given.items()}
+    if url := values.get("store_url"):
+        return Path(url.partition(":///")[2]).parent if url.startswith("sqlite") else None
+    return Path(values["data_dir"]) if "data_dir" in values else None
 
 
 def start_service(kind: type[SettingsT], service: str, internal: Mapping[str, Any] | None = None) -> SettingsT:
