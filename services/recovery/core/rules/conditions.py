@@ -24,6 +24,7 @@ from services.recovery.core.servers.replicate_from import why_not_replicate_from
 from services.shared.mysql.extra_transactions import Has, Same, Unknown, compare
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back
 from services.shared.registry.policy import Mode
+from services.shared.replication.readiness import applier_failure
 from services.shared.topology.channel import BINLOG_UNAVAILABLE
 from services.shared.topology.drift import handling_of
 from services.shared.topology.process import ProcessMatch, match_process, started_after
@@ -292,13 +293,14 @@ def would_skip(member: Member, known: DecisionInput) -> bool:
 
 
 def cannot_apply(member: Member, known: DecisionInput) -> bool:
-    """A procedure for the member, such as a rejoin, has failed, and its channel from the primary is broken.
+    """A rejoin or a rebuild of the member has failed, and its channel from the primary is broken.
 
-    The applier has an error, or the primary lacks the binary logs that the member needs.
+    The applier has an error that a retry would not end, or the primary lacks the binary logs that the member needs.
     """
-    channels = member.reading.channels if member.reading is not None and member.record.failures else ()
+    failed = member.record.failed_kind
+    channels = member.reading.channels if member.reading is not None and failed and failed.attaches else ()
     return any(
-        channel.source == known.primary.key and (channel.sql_errno or channel.io_errno in BINLOG_UNAVAILABLE)
+        channel.source == known.primary.key and (applier_failure([channel]) or channel.io_errno in BINLOG_UNAVAILABLE)
         for channel in channels
     )
 

@@ -667,7 +667,8 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     ),
     "its applier fails after a rejoin": (
         (UP, replica("a", sql_state=ThreadState.OFF, sql_errno=1062)),
-        {"record": recorded(Role.LEFT, a={"failures": 1})}, Row.REJOIN_HAS_FAILED, {"a": Role.DIVERGED},
+        {"record": recorded(Role.LEFT, a={"failures": 1, "failed_kind": RecoveryKind.REJOIN})},
+        Row.REJOIN_HAS_FAILED, {"a": Role.DIVERGED},
     ),
     "never confirmed": ((UP, A), {"record": recorded(p={"process": 0})}, Row.PRIMARY_IS_READ, {"p": Role.PRIMARY}),
     "its binary log was reset": (
@@ -1073,6 +1074,13 @@ def test_advice_after_a_failed_failover_beside_a_promoted_member(
     (wait,) = node.app.decisions.decision_for(CLUSTER).waits
     assert wait.blocked.blocker is BlockerKind.LAST_ATTEMPT_FAILED
     assert wait.blocked.advice.text.startswith(first)
+
+
+@pytest.mark.parametrize(("kind", "errno"), [(RecoveryKind.FENCE, 1290), (RecoveryKind.REJOIN, 1205)])
+def test_neither_a_fence_nor_a_lock_shows_that_a_member_has_diverged(kind: RecoveryKind, errno: int) -> None:
+    record = recorded(Role.LEFT, a={"failures": 1, "failed_kind": kind})
+    decision = decided(UP, replica("a", sql_state=ThreadState.OFF, sql_errno=errno), record=record)
+    assert Row.REJOIN_HAS_FAILED not in decision.rows
 
 
 def test_only_an_operator_cancels_for_good() -> None:
