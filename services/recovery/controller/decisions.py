@@ -15,7 +15,7 @@ from services.recovery.controller.state import ClusterCache
 from services.recovery.core.advice.advise import advise
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.advice.rejoin import rejoining
-from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.cluster.situation import as_read_bottom_up, instance_of
 from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Row, Wait
 from services.recovery.core.decision.gates import gate_states, gates_of
 from services.recovery.core.decision.registry_gates import GateContext
@@ -206,6 +206,9 @@ class Decisions:
         try:
             if action.kind is RecoveryKind.REBUILD:  # It may need its hook.
                 return plan(situation, self._side_effects(action.finding.cluster_id, action.server))
+            if action.kind is RecoveryKind.STANDBY and action.target is not None:
+                cluster = as_read_bottom_up(situation.cluster, action.server, action.target)
+                situation = replace(situation, cluster=cluster)
             return plan(situation, until_writable=True)
         except Exception as error:
             log.exception("recovery.not_planned", extra={"cluster": situation.cluster_id, "failed": str(action.server)})

@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 from services.recovery.core.advice import dry_runs, rejoin
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.candidates.outcome import why_no_acknowledger
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import Situation, instance_of
+from services.recovery.core.cluster.situation import Situation, as_read_bottom_up, instance_of
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
@@ -18,7 +16,7 @@ from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.safety.degradation import replicas_in_service
 from services.recovery.core.safety.durability import awaited_servers, why_unattainable
-from services.recovery.core.servers.positions import by_position, executed, union
+from services.recovery.core.servers.positions import by_position
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
@@ -106,16 +104,8 @@ def of_missing_acknowledger(cluster: Cluster, failover: Plan) -> Advice:
         is_reserved = replica.downtime is not None or cluster.standby_of(replica.key)
         if is_reserved or any(why_no_acknowledger(replica, writer, siblings, cluster) for writer in writers):
             continue
-        readings = cluster.with_readings((_as_read_after(writers[0], replica),))
+        readings = as_read_bottom_up(cluster, replica.key)
         move = ChangeRequest(ChangeKind.RELOCATE, replica.key, primary)
         if not plan_change(ChangeContext(readings, move)).refusal_reason:
             return Advice.of(advised.relocate(replica.key, primary).that("lets it acknowledge"))
     return NO_ADVICE
-
-
-def _as_read_after(primary: Instance, replica: Instance) -> Instance:
-    """Return a primary with the transactions of a replica that only seems to be ahead, because it was read later."""
-    written, applied = executed(primary), executed(replica)
-    if written is None or applied is None or replica.flavor is not primary.flavor or replica.errant_gtid_set:
-        return primary
-    return replace(primary, executed_gtid_set=str(union(written, applied)))

@@ -30,6 +30,7 @@ from services.recovery.core.servers.positions import (
     own_transactions,
     read_from,
     received,
+    union,
     without,
 )
 from services.recovery.core.steps.command import StepResult
@@ -87,6 +88,23 @@ def sources_above(snapshot: TopologySnapshot, key: InstanceKey) -> tuple[Instanc
                 sources[source] = None
                 waiting.append(source)
     return tuple(sources)
+
+
+def as_read_bottom_up(cluster: Cluster, *replicas: InstanceKey) -> Cluster:
+    """Return a cluster as if the sources of some replicas had been read after them; only for the dry run of a move.
+
+    Discovery reads servers in any order, so under writes a replica may seem to be ahead of its source. Unless discovery
+    has found errant transactions on it, its source has what it has. The move itself reads the servers in order.
+    """
+    for key in [key for replica in replicas for key in (replica, *sources_above(cluster.snapshot, replica))]:
+        replica = instance_of(cluster.snapshot, key)
+        if len(replica.sources) != 1 or replica.errant_gtid_set:
+            continue
+        source = instance_of(cluster.snapshot, replica.sources[0])
+        written, applied = executed(source), executed(replica)
+        if written is not None and applied is not None and replica.flavor is source.flavor:
+            cluster = cluster.with_readings([replace(source, executed_gtid_set=str(union(written, applied)))])
+    return cluster
 
 
 def as_direct_replica(descendant: Instance, failed: InstanceKey) -> Instance:
