@@ -116,7 +116,8 @@ class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
         if request.cancel:
             progress = await self._verifier.cancel(request.cluster, _owner(given))
         elif "begin_time" in given:
-            progress = await self._verifier.follow(request.cluster, given["begin_time"], _wait(request).total_seconds())
+            wait_s = _wait(request).total_seconds()
+            progress = await self._verifier.follow(request.cluster, _owner(given), given["begin_time"], wait_s)
         else:
             progress = await self._verifier.begin(request.cluster, tables, _owner(given))
         verifications = map(verification_to_proto, progress.verifications)

@@ -73,6 +73,12 @@ class VerifyProgress:
         return any(verification.is_running for verification in self.verifications)
 
 
+class _Request(NamedTuple):
+    target: str
+    tables: tuple[str, ...]
+    owner: str
+
+
 class _Poll(NamedTuple):
     """A client's wait for the data comparisons begun since `begin_time`; it expires at monotonic time `expire_s`."""
 
@@ -92,17 +98,18 @@ class Verifier:
         self._open_comparer = open_comparer
         self._runs: dict[str, _Run] = {}
         self._requested = asyncio.Event()
-        self._polls: dict[tuple[str, tuple[str, ...], str], _Poll] = {}
-        """The row comparisons that clients are still polling, by the target, tables and owner of the request."""
+        self._polls: dict[_Request, _Poll] = {}
+        """The row comparisons that clients are still polling."""
 
     async def begin(self, target: str, tables: tuple[str, ...], owner: str) -> VerifyProgress:
         """Start comparing `tables` on a replica, or on all replicas of a cluster (`target`), with the primary.
 
         If the requester `owner` is still polling an identical request, return the progress of that request instead.
         """
-        request, now = (target, tables, owner), utc_now()
+        request, now = _Request(target, tables, owner), utc_now()
         self._polls = {key: poll for key, poll in self._polls.items() if poll.expire_s > monotonic_s()}
-        progress = await self.follow(target, self._polls[request].begin_time, 0) if request in self._polls else None
+        poll = self._polls.get(request)
+        progress = await self.follow(target, owner, poll.begin_time, 0) if poll else None
         if progress is None or {verification.tables for verification in progress.verifications} != {tables}:
             progress = await self._change(target, partial(rules.requested, tables=tables, owner=owner, now=now))
             progress = replace(progress, started=any(new.begin_time == now for new in progress.verifications))
@@ -116,14 +123,15 @@ class Verifier:
             running = (verification for verification in _of(replicas, known) if verification.is_running)
             return [rules.ended(verification, utc_now(), f"{owner} has cancelled it") for verification in running]
 
-        self._end_polls(target)
+        self._end_polls(target, owner)
         return await self._change(target, cancelled)
 
-    def _end_polls(self, target: str) -> None:
-        self._polls = {request: poll for request, poll in self._polls.items() if request[0] != target}
+    def _end_polls(self, target: str, owner: str) -> None:
+        """Let the next request of `owner` begin a new comparison. Other callers have yet to fetch the result."""
+        self._polls = {key: poll for key, poll in self._polls.items() if (key.target, key.owner) != (target, owner)}
 
-    async def follow(self, target: str, begin_time: datetime, wait_s: float) -> VerifyProgress:
-        """Wait up to `wait_s` for data comparisons with the primary to end, and return their progress.
+    async def follow(self, target: str, owner: str, begin_time: datetime, wait_s: float) -> VerifyProgress:
+        """Wait up to `wait_s` for data comparisons with the primary to end, and return their progress to `owner`.
 
         Only those of `target`, a replica or a cluster, that began at or after `begin_time` count.
         """
@@ -135,7 +143,7 @@ class Verifier:
             run = self._runs.get(cluster.cluster_id)
             progress = VerifyProgress(own, cluster.cluster_id, run.waits_for if run else "")
             if not progress.is_running:
-                self._end_polls(target)
+                self._end_polls(target, owner)
             if monotonic_s() >= deadline_s or not progress.is_running:
                 return progress
             await asyncio.sleep(_AGAIN_S)
