@@ -306,7 +306,8 @@ class MysqlComparer:
             if definition is None:
                 raise _Incomparable(_MEANWHILE)
             if volatile_tables({table: definition.engine}):
-                raise _Incomparable("a restart empties a MEMORY table")
+                result = TableResult(str(table), False, "a restart empties a MEMORY table", transient_rows=True)
+                return dict.fromkeys(pairs, Chunk(result=result))
             if not (definition.engine and stores_rows(definition.engine)):
                 return dict.fromkeys(pairs, Chunk())
             groups = defaultdict[Definition, dict[InstanceKey, _Pair]](dict)

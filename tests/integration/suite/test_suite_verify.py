@@ -26,6 +26,7 @@ from lab.nodes.operator import Operator, named_shop, suite_of
 from lab.nodes.suite import SuiteNode
 from lab.replication import change_unlogged, executed_gtids
 from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.values import CONFIG_VARIABLE
 from services.shared.topology.server import Flavor
 from tests.support.recovery.lab_world import rows
 
@@ -202,8 +203,51 @@ async def test_skip_counts_before_any_comparison(lab: Lab, tmp_path: Path, flavo
         assert (await rows(b), await with_drift(node)) == ([1, 2, 3, 4], [a.endpoint])
 
 
-def store_below(directory: Path) -> Path:
-    return next(directory.rglob("consensus.db"))
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_old_skip_that_was_repaired_prevents_no_failover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    p, a = fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
+    await p.execute("CREATE TABLE app.cache (id INT PRIMARY KEY) ENGINE MEMORY")
+    await skip_by_sql(p, a)
+    await change_unlogged(a, "INSERT INTO app.writes (id) VALUES (2)")
+    async with suite_of(fleet, tmp_path) as suite:
+        operator, node = await named_shop(suite, fleet), suite.node(1)
+        await make_strict(operator, node)
+        await p.execute("DROP TABLE app.cache")
+        await operator.run("policy set shop --no-verify-drift --reason test")
+
+        async def assert_no_drift_after(command: str) -> None:
+            await operator.run(command, within_s=60)
+            await suite.caught_up()
+            assert not await with_drift(node), command
+
+        await assert_no_drift_after("switchover shop --to {a}")
+        await assert_no_drift_after("switchover shop --to {p}")
+        if flavor is Flavor.MYSQL:  # It reads its error log again.
+            await a.restart()
+            await a.execute("START REPLICA")
+            await suite.caught_up()
+            await make_strict(operator, node)
+        await a.execute("STOP REPLICA SQL_THREAD")  # As a backup does.
+        await p.execute("INSERT INTO app.writes (id) VALUES (3)")
+        await suite.caught_up()
+        p.kill()
+        await operator.await_roles("shop", {"p": "deposed", "a": "primary"})
+        await suite.caught_up()
+        assert (await rows(a), await with_drift(node)) == ([1, 2, 3], [])
+
+
+async def restore_from_backup(node: SuiteNode, directory: Path) -> None:
+    """Back up a running node, destroy it with its stores, and restore these as documented. It is not started."""
+    data_dir, archive = directory / "suite/nodes" / node.name, str(directory / "backup.tar")
+    (file := directory / "etc/primacy.toml").parent.mkdir()
+    file.write_text(f'data_dir = "{data_dir}"\n')
+    run = partial(primacy, "node", environment={**os.environ, CONFIG_VARIABLE: str(file)})
+    assert (done := await run("backup", archive)).code == 0, done
+    node.kill()
+    for store in data_dir.glob("*.db*"):
+        store.unlink()
+    await run_program(["tar", "--extract", "--file", archive, "--directory", "/"])
+    assert (done := await run("force-new-group", "--i-accept-loss")).code == 0, done
 
 
 @pytest.mark.parametrize("dies_first", [False, True], ids=["published", "primary dies first"])
@@ -219,9 +263,7 @@ async def test_drift_outlasts_a_restore_of_the_group(
         await change_unlogged(a, "DELETE FROM app.writes WHERE id = 2")
         await operator.run("verify", code=5, within_s=120)
 
-        node.kill()
-        store = f"sqlite:///{store_below(tmp_path)}"
-        assert (await primacy("node", "force-new-group", "--store", store, "--i-accept-loss")).code == 0
+        await restore_from_backup(node, tmp_path)
         if dies_first:
             p.kill()
         node.start()
@@ -236,6 +278,40 @@ async def test_drift_outlasts_a_restore_of_the_group(
             p.kill()
         await operator.await_roles("shop", {"p": "deposed", "a": "replica", "b": "primary"})
         assert (await rows(b), await with_drift(node)) == ([1, 2], [a.endpoint])
+
+
+@pytest.mark.parametrize("flavor", FLAVORS)
+async def test_start_of_a_server_is_advised_before_work_on_the_last_replica(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    p, a, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
+    await p.execute("INSERT INTO app.writes (id) VALUES " + ", ".join(f"({number})" for number in range(1, 20)))
+    async with suite_of(fleet, tmp_path) as suite:
+        operator, node = await named_shop(suite, fleet), suite.node(1)
+
+        async def advises_start(server: LabInstance) -> bool:
+            output = " ".join((await operator.run("status shop", code=None)).split())
+            assert f"To do: start mysqld at {server.endpoint}" in output, output
+            return True
+
+        async def await_advice(server: LabInstance) -> None:
+            await suite.caught_up()
+            await eventually(partial(advises_start, server), within=20, retry_on=AssertionError)
+
+        await make_strict(operator, node)
+        await change_unlogged(b, "DELETE FROM app.writes WHERE id = 1")
+        await operator.run("verify", code=5, within_s=120)
+        p.kill()
+        await operator.await_roles("shop", {"p": "deposed", "a": "primary", "b": "replica"})
+        await await_advice(p)  # Not the repair of one row.
+
+        await change_unlogged(b, "DELETE FROM app.writes")
+        output = await operator.run("verify {b}", code=5, within_s=120)
+        assert f"To do: start mysqld at {p.endpoint}" in output
+        await await_advice(p)  # Not a rebuild.
+
+        a.kill()
+        await await_advice(a)  # Not the end of the cooldown, after which the failover would be refused.
 
 
 async def repair_rows(primary: LabInstance, replica: LabInstance, directory: Path, *arguments: str) -> None:
@@ -298,7 +374,12 @@ async def test_replica_from_a_default_dump_is_repaired_as_advised(lab: Lab, tmp_
             starts.append(response.started)
             return bool(response.verifications[0].state == Verification.STATE_EQUAL)
 
+        with a.connect() as connection:
+            connection.query("LOCK TABLES shop.pages WRITE")  # The comparison runs until both callers have joined it.
+            await poll()
+            await stub.Verify(other := VerifyRequest(owner="other"), timeout=60)
         await eventually(poll, within=60)
+        assert not (await stub.Verify(other, timeout=60)).started, "each caller gets the result"
         await poll()
         assert starts == [True, *[False] * (len(starts) - 2), True]
 

@@ -11,10 +11,12 @@ from services.recovery.core.decision import verification
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.decision.declarations import why_drift_returns
 from services.recovery.core.model import advised
+from services.recovery.core.servers.inventory import listed
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
     ByHand,
+    Cost,
     Request,
     WaitUntil,
 )
@@ -112,12 +114,23 @@ def end_of_drift(cluster: Cluster, member: Member) -> Advice:
             return NO_ADVICE
         tables = ", ".join(result.table for result in different)
         repair = f"save the differing rows of {tables} on {member.key}, and overwrite them ({_HOW_TO_REPAIR})"
-        return Advice.of(ByHand(repair), _comparison(cluster, member))
+        return Advice.of(ByHand(repair, cost=Cost.TIME), _comparison(cluster, member))
     if last is None or last.problem or last.drift != member.record.drift or (last.tables and not last.results):
         return Advice.of(_comparison(cluster, member))
-    return NO_ADVICE  # Some tables cannot be compared.
+    return _of_uncompared(cluster, member)
+
+
+def _of_uncompared(cluster: Cluster, member: Member) -> Advice:
+    """Return how drift ends that remains only because some tables could not be compared; none if they are not known."""
+    if not (tables := verification.drift_tables(cluster, member)):
+        return NO_ADVICE
+    check = f"compare {listed(tables)} on {member.key} with the primary by other means; all other tables are equal"
+    again = Advice.of(_comparison(cluster, member), when="these tables can be compared now")
+    return Advice.of(ByHand(check, cost=Cost.TIME), advised.confirm_data(member.key)) | again
 
 
 def _comparison(cluster: Cluster, member: Member) -> Request:
-    request = advised.verify(member.key, verification.drift_tables(cluster, member) or ())
+    last = verification.recorded(cluster).get(member.record.endpoint)
+    has_failed = last is not None and last.tables and last.problem  # One of them may be dropped or ignored by now.
+    request = advised.verify(member.key, () if has_failed else verification.drift_tables(cluster, member) or ())
     return request.that("compares its rows, and ends the drift if they are equal")

@@ -94,7 +94,10 @@ def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFind
 
 
 def without_refused_bypass(known: DecisionInput, action: Action, advice: Advice) -> Advice:
-    """Return the advice of a closed gate, without the request that bypasses it if its dry run is refused."""
+    """Return the advice of a closed gate, without the request that bypasses it if its dry run is refused.
+
+    Opening the gate does not help a failover that would be refused, so the return of its primary then comes first.
+    """
     bypass = request_for(action.finding)
     if bypass is None or action.kind is None or known.dry_run(action.kind, action.server, action.target).successor:
         return advice
@@ -102,7 +105,8 @@ def without_refused_bypass(known: DecisionInput, action: Action, advice: Advice)
     def is_bypass(step: AdviceStep) -> bool:
         return isinstance(step, Request) and step.command == bypass.command
 
-    return Advice(tuple(option for option in advice.options if not any(map(is_bypass, option.steps))))
+    start = outage.revival(known, action.server) if action.kind.counts_as_promotion else NO_ADVICE
+    return start | Advice(tuple(option for option in advice.options if not any(map(is_bypass, option.steps))))
 
 
 def of_dry_run(situation: Situation, plan: Plan) -> Advice:
@@ -131,7 +135,7 @@ def _of_drift_everywhere(cluster: Cluster, plan: Plan) -> Advice:
         return NO_ADVICE
     starts = [dry_runs.start_with_data(member) for member in cluster.others if member.state is State.SILENT]
     repair = next(filter(None, (end_of_drift(cluster, member) for member in drifted)), NO_ADVICE)
-    rebuild = by_hand(f"back up {drifted[0].key}, and rebuild it")
+    rebuild = Advice.of(ByHand(f"back up {drifted[0].key}, and rebuild it", cost=Cost.DATA))
     return (Advice.of(*starts) if starts else NO_ADVICE) | (repair or rebuild)
 
 

@@ -149,11 +149,17 @@ def _is_wanted(
         last = None
     if policy.verify_interval and (last is None or now - last.begin_time >= policy.verify_interval):
         return True
-    if last is not None and last.state is VerificationState.INCOMPLETE and now - (last.end_time or now) >= _DAY:
+    if last is not None and _has_gaps(last) and now - (last.end_time or now) >= _DAY:
         last = None  # A table that was being altered can be compared now.
     has_new_drift = handling_of(member.drift).is_alarm and (last is None or last.drift != member.drift)
     is_in_doubt = has_new_drift or _has_new_conflict(server, last)
     return is_in_doubt and policy.verify_drift and _DIFFERENT_ROWS not in member.drift
+
+
+def _has_gaps(verification: Verification) -> bool:
+    """Return whether a finished comparison has left out a table that a later one might compare."""
+    is_incomplete = verification.state is VerificationState.INCOMPLETE
+    return is_incomplete and not all(result.transient_rows for result in verification.results)
 
 
 def _conflict(server: Instance | None) -> str:
@@ -362,11 +368,12 @@ def ended(verification: Verification, now: datetime, problem: str = "") -> Verif
 def _unresolved(verification: Verification, *, is_complete: bool) -> tuple[str, ...] | None:
     """Return the tables that may still differ between replica and primary after a row comparison; None = any may.
 
-    `is_complete` is whether the comparison has run to its end.
+    `is_complete` is whether the comparison has run to its end. MEMORY tables do not count: they can never be compared,
+    and no durability covers their rows.
     """
-    listed = {result.table for result in verification.results}
-    if len(listed) < verification.different_table_count + verification.uncompared_table_count:
+    if len(verification.results) < verification.different_table_count + verification.uncompared_table_count:
         return None
+    listed = {result.table for result in verification.results if not result.transient_rows}
     if not verification.drift_located:
         return tuple(sorted(listed)) if is_complete and not verification.tables else None
     tables = {result.table for result in verification.results if result.differs}

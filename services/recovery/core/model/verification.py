@@ -39,6 +39,7 @@ class TableResult:
     differs: bool
     reason: str
     keys: tuple[str, ...] = ()
+    transient_rows: bool = False
 
 
 @dataclass(frozen=True, slots=True)

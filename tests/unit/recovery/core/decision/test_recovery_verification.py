@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from services.recovery.core.advice.divergence import end_of_drift
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.decision import verification as rules
 from services.recovery.core.model.planned_work import PlannedWork
@@ -29,6 +30,7 @@ CLEAN = record_of(UP, A, B)
 IN_DOUBT = with_facts(CLEAN, A, drift=(SKIPPED,))
 DIFFERS, UNCOMPARED = TableResult("d.t", True, "rows differ", ("id=1",)), TableResult("d.t", False, "no key")
 OTHER = replace(DIFFERS, table="d.u")
+MEMORY = replace(UNCOMPARED, transient_rows=True)
 
 
 def cluster_with(record: ClusterRecord, *servers: Instance, last: Verification | None = None) -> Cluster:
@@ -53,6 +55,7 @@ def drift_after(cluster: Cluster, *verifications: Verification) -> dict[str, tup
         pytest.param(rules.ended(running(), NOW), {"a": ()}, id="equal"),
         pytest.param(rules.ended(running(tables=("t",)), NOW), {}, id="narrowed"),
         pytest.param(rules.ended(running(results=(UNCOMPARED,)), NOW), {}, id="a table is not compared"),
+        pytest.param(rules.ended(running(results=(MEMORY,)), NOW), {"a": ()}, id="only a MEMORY table is not"),
         pytest.param(rules.ended(running(), NOW, "cancelled"), {}, id="cancelled"),
         pytest.param(running(results=(DIFFERS,)), {"a": (SKIPPED, DIFFERENT)}, id="a difference counts at once"),
     ],
@@ -84,6 +87,19 @@ def test_drift_ends_where_it_was_found(before: ClusterRecord, steps: Any, ends: 
         drift = next(iter(update.notes), cluster.others[0].record).drift
         cluster = cluster_with(with_facts(CLEAN, A, drift=drift), last=update.planned_work.verifications[0])
     assert (not cluster.others[0].record.drift) is ends
+
+
+def test_drift_in_a_table_that_cannot_be_compared_needs_no_rebuild() -> None:
+    cluster = cluster_with(IN_DOUBT, last=rules.ended(running(results=(UNCOMPARED,)), NOW))
+    check, confirmation = end_of_drift(cluster, cluster.others[0]).steps
+    assert check.text.startswith("compare d.t on a:3306")
+    assert "--same-data" in confirmation.text
+
+
+def test_all_tables_are_advised_once_the_different_one_is_dropped() -> None:
+    narrowed = running(tables=("d.t",), drift_located=True, drift_tables=("d.t",))
+    cluster = cluster_with(IN_DOUBT, last=rules.ended(narrowed, NOW, "no table matches d.t"))
+    assert end_of_drift(cluster, cluster.others[0]).text.startswith("`primacy verify a:3306`")
 
 
 def test_long_keys_are_fewer_but_whole() -> None:
