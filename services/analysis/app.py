@@ -22,7 +22,7 @@ from services.analysis.core.description import Explanation, is_listed, place_of,
 from services.analysis.core.evidence import PeerVotes, ProbeRequests
 from services.analysis.core.kinds import Notice, Severity
 from services.analysis.core.model import AnalysisLimits, FindingChanges, PeerMessage, Reported, VoteChanges
-from services.analysis.core.registry import EndedRecovery
+from services.analysis.core.registry import JournalChanges
 from services.analysis.ports import Health, TopologySource
 from services.shared.registry.client import RegistryClient
 from services.shared.registry.items import Registry
@@ -136,8 +136,8 @@ class AnalysisApp:
         """Log the loss of consensus; known entries stay in use, because recovery checks the registry before it acts."""
         self._note_unavailable("consensus", problem)
 
-    async def _take_recoveries(self, recoveries: Sequence[EndedRecovery], first: bool) -> None:
-        self._analyst.take_recoveries(recoveries)
+    async def _take_recoveries(self, changes: JournalChanges, first: bool) -> None:
+        self._analyst.take_recoveries(changes)
         self._note_available("journal")
 
     async def _lose_recoveries(self, problem: str) -> None:

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping
 from contextlib import aclosing
 from datetime import timedelta
 from typing import Final
@@ -20,7 +20,7 @@ from primacy.recovery.v1 import recovery_pb2
 from services.analysis.convert import event_from_proto, peer_message_from_proto
 from services.analysis.core.analyst import TopologyEvent
 from services.analysis.core.model import PeerMessage
-from services.analysis.core.registry import Consequences, EndedRecovery, RivalLoss
+from services.analysis.core.registry import Consequences, EndedRecovery, JournalChanges, RivalLoss
 from services.shared.mapping import time_from_proto
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.rpc.grpc_client import follow
@@ -108,11 +108,11 @@ class JournalClient:
         self._name = f"the journal at {endpoint}"
         self._silence = longest_silence
 
-    async def watch(self) -> AsyncGenerator[Sequence[EndedRecovery], None]:
+    async def watch(self) -> AsyncGenerator[JournalChanges, None]:
         call = self._stub.WatchRecords(journal_pb2.WatchRecordsRequest(only_closed=True))
         async with aclosing(follow(call, self._name, self._silence)) as messages:
             async for message in messages:
-                yield tuple(ended_in(message.changed))
+                yield JournalChanges(tuple(ended_in(message.changed)), tuple(message.removed_recovery_ids))
 
 
 def ended_in(records: Iterable[journal_pb2.RecoveryRecord]) -> Iterator[EndedRecovery]:

@@ -36,7 +36,7 @@ from services.analysis.core.model import (
 )
 from services.analysis.core.notices import Reviewer, reported_notices
 from services.analysis.core.registry import (
-    EndedRecovery,
+    JournalChanges,
     RegistryView,
     limits_under,
     limits_with_durability,
@@ -218,8 +218,8 @@ class Analyst:
             self._memory.note_pseudo_gtid(memory.instance, present=memory.pseudo_gtid)
         return self._judge(touched, now)
 
-    def take_recoveries(self, recoveries: Sequence[EndedRecovery]) -> None:
-        self._reviewer.take_recoveries(recoveries)
+    def take_recoveries(self, changes: JournalChanges) -> None:
+        self._reviewer.take_recoveries(changes)
 
     @property
     def clusters_due(self) -> int:

@@ -25,7 +25,7 @@ from services.analysis.core.evidence import PeerVotes
 from services.analysis.core.kinds import NOTICES, Notice, consequence_of
 from services.analysis.core.model import AnalysisLimits, Finding, Reported, Votes
 from services.analysis.core.progress import Progress, advance
-from services.analysis.core.registry import EndedRecovery, RegistryView
+from services.analysis.core.registry import EndedRecovery, JournalChanges, RegistryView
 from services.analysis.core.replica import in_downtime
 from services.analysis.core.view import ClusterContext, ClusterView, TopologyView
 from services.shared.registry.observers import Observer
@@ -210,8 +210,12 @@ class Reviewer:
         conditions = self._conditions.get(finding.cluster_id)
         return conditions is not None and conditions.is_due_to_backup(finding)
 
-    def take_recoveries(self, recoveries: Iterable[EndedRecovery]) -> None:
-        for recovery in recoveries:
+    def take_recoveries(self, changes: JournalChanges) -> None:
+        for recovery_id in changes.removed_ids:
+            for cluster_id, recoveries in self._recoveries.items():
+                if recoveries.pop(recovery_id, None) is not None:
+                    self._due[cluster_id] = True
+        for recovery in changes.ended:
             self._recoveries.setdefault(recovery.cluster_id, {})[recovery.recovery_id] = recovery
             self._due[recovery.cluster_id] = True
 

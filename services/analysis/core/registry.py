@@ -159,3 +159,11 @@ class EndedRecovery:
     exported: bool = False
     rivals: tuple[RivalLoss, ...] = ()
     successor_server_uuid: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class JournalChanges:
+    """The ended recoveries that are new or changed, and the IDs of the old ones that the journal has deleted."""
+
+    ended: tuple[EndedRecovery, ...]
+    removed_ids: tuple[str, ...]

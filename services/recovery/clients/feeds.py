@@ -226,6 +226,7 @@ class Feeds:
             self._changed()
 
     def _take_records(self, message: journal_pb2.WatchRecordsResponse, first: bool) -> None:
+        self._node_state.remove_records(message.removed_recovery_ids)
         if first or message.changed:
             self._node_state.change_records(_readable(message.changed), first=first)
             self._changed()

@@ -338,6 +338,19 @@ class NodeState:
         for record in records:
             self.note_record(record, stored=first)
 
+    def remove_records(self, recovery_ids: Iterable[str]) -> None:
+        """Drop the records that the journal has deleted; it keeps only the newest ones. Unknown IDs are ignored."""
+        for recovery_id in recovery_ids:
+            if (record := self.records.pop(recovery_id, None)) is None:
+                continue
+            self._open.discard(recovery_id)
+            self._versions[record.recovery.cluster_id] += 1
+            # An earlier state of the record may have named other servers, such as a candidate that was replaced.
+            for name in [name for name, about in self._about.items() if recovery_id in about]:
+                del self._about[name][recovery_id]
+                if not self._about[name]:
+                    del self._about[name]
+
     def note_record(self, record: JournalRecord, *, stored: bool = False) -> None:
         """Store the journal record of a recovery in this node's state, unless a newer version of it is known.
 

@@ -92,6 +92,18 @@ def test_first_message_of_a_stream_says_everything() -> None:
     assert (node_state.findings, node_state.records) == ({}, {})
 
 
+def test_record_that_the_journal_has_deleted_is_dropped_for_each_server_that_it_ever_named() -> None:
+    node_state, first = NodeState(), record(8)
+    kept = replace(first, recovery=replace(first.recovery, recovery_id="r-2"))
+    node_state.note_record(replace(first, recovery=replace(first.recovery, successor=key("candidate"))))
+    node_state.change_records([record(9, is_open=False), kept], first=False)
+
+    node_state.remove_records(["unreadable", "r-1"])
+
+    assert list(node_state.records) == ["r-2"]
+    assert node_state.records_about(CLUSTER, key("candidate")) == (kept,)
+
+
 def test_ended_findings_are_forgotten() -> None:
     node_state = NodeState()
     finding = Finding(CLUSTER, "shop", P, FindingKind.DEAD_PRIMARY, actionable=True)
