@@ -39,14 +39,14 @@ def haproxy_program(source: PackageSource = SOURCE) -> tuple[str, ...]:
 class HaProxy:
     """One HAProxy; an async context manager that kills it and removes its files in the end."""
 
-    def __init__(self, configuration: str, parent: Path, source: PackageSource = SOURCE) -> None:
-        """Take its configuration; keep its files below a folder."""
+    def __init__(self, configuration: str, parent: Path, source: PackageSource = SOURCE, *, lua: str = "") -> None:
+        """Take its configuration and its script, by default that of this version; keep its files below a folder."""
         self._source = source
         self._run = RunDirectory(parent)
         self._socket = self._run.path / "s"
         self._file = self._run.path / "haproxy.cfg"
         self._file.write_text(f"global\n    stats socket {self._socket}\n{configuration}", encoding="utf-8")
-        (self._run.path / SCRIPT).write_text(script(), encoding="utf-8")
+        (self._run.path / SCRIPT).write_text(lua or script(), encoding="utf-8")
         self._processes: list[ServerProcess] = []
 
     async def __aenter__(self) -> Self:
@@ -130,13 +130,19 @@ class Crowd:
 
 
 class RoutedWriter:
-    """An application that writes without pause to one address, behind which a proxy chooses the server.
+    """An application that writes continuously to one address, behind which a proxy chooses the server.
 
     A context manager: it writes from entering to leaving.
     """
 
     def __init__(
-        self, endpoint: str, account: Account, tls: ssl.SSLContext | None, *, first_id: int = 1_000_000_000
+        self,
+        endpoint: str,
+        account: Account,
+        tls: ssl.SSLContext | None,
+        *,
+        first_id: int = 1_000_000_000,
+        pause_s: float = _PAUSE_S,
     ) -> None:
         """Write to `endpoint`, `host:port`, into `app.writes`."""
         host, _, port = endpoint.rpartition(":")
@@ -153,6 +159,7 @@ class RoutedWriter:
             "read_timeout": 2,
             "write_timeout": 2,
         }
+        self._pause_s = pause_s
         self._ids = itertools.count(first_id)
         self.acknowledged: list[tuple[int, int]] = []
         """Monotonic clock in nanoseconds, and the port of the server that accepted the write."""
@@ -180,7 +187,7 @@ class RoutedWriter:
         return (writes[last + 1][0] - writes[last][0]) / 1e6 if last + 1 < len(writes) else None
 
     def _run(self) -> None:
-        while not self._ending.wait(_PAUSE_S):
+        while not self._ending.wait(self._pause_s):
             with contextlib.suppress(pymysql.err.MySQLError):
                 self._write_until_it_fails()
 
@@ -189,6 +196,6 @@ class RoutedWriter:
         with connection, connection.cursor() as cursor:
             cursor.execute("SELECT @@port")
             ((port,),) = cursor.fetchall()
-            while not self._ending.wait(_PAUSE_S):
+            while not self._ending.wait(self._pause_s):
                 cursor.execute("INSERT INTO app.writes (id, writer) VALUES (%s, 'routed')", (next(self._ids),))
                 self.acknowledged.append((time.monotonic_ns(), port))

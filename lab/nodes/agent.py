@@ -39,12 +39,17 @@ def require_capabilities() -> None:
 
 
 class Agent:
-    """One agent, with its files in a directory."""
+    """One agent, with its files in a directory.
+
+    Attributes:
+        checkout: The code that its next process runs, as of `ForkedProcess`.
+    """
 
     def __init__(self, directory: Path, settings: Mapping[str, Any], *, namespace: str = "") -> None:
         """Write its `agent.toml`; `namespace` is the file of its network namespace."""
         directory.mkdir(parents=True, exist_ok=True)
         self.directory = directory
+        self.checkout = REPOSITORY
         self._namespace = namespace
         self._process: ForkedProcess | ServerProcess | None = None
         (directory / "agent.toml").write_text(tomlkit.dumps({"data_dir": str(directory), **settings}))
@@ -74,13 +79,17 @@ class Agent:
         if not self.running:
             file, path = str(self.directory / "agent.toml"), f"{self.directory}/bin:{os.defpath}"
             if interpreter:
-                variables = (f"{FILE_VARIABLE}={file}", f"PATH={path}", f"PYTHONPATH={REPOSITORY}")
+                variables = (f"{FILE_VARIABLE}={file}", f"PATH={path}", f"PYTHONPATH={self.checkout}")
                 command = ("env", *variables, *interpreter, "-m", "services.agent")
                 self._process = ServerProcess(command, directory=self.directory)
             else:
                 variables_by_name = {FILE_VARIABLE: file, "PATH": path}
                 self._process = ForkedProcess(
-                    "services.agent", variables_by_name, self.directory, namespace=self._namespace
+                    "services.agent",
+                    variables_by_name,
+                    self.directory,
+                    namespace=self._namespace,
+                    checkout=self.checkout,
                 )
 
     async def before_start(self, port: int) -> str:
@@ -99,6 +108,7 @@ class Agent:
                 arguments=arguments,
                 streams=streams,
                 namespace=self._namespace,
+                checkout=self.checkout,
             )
             await asyncio.to_thread(process.wait, 30)
             return os.pread(output.fileno(), 1 << 16, 0).decode().strip()
@@ -143,12 +153,18 @@ async def reports(suite: Suite) -> list[dict[str, AgentReport]]:
 
 @contextlib.asynccontextmanager
 async def agent_of(
-    suite: Suite, directory: Path, *servers: LabInstance, interpreter: Sequence[str] = (), **of_servers: str
+    suite: Suite,
+    directory: Path,
+    *servers: LabInstance,
+    interpreter: Sequence[str] = (),
+    checkout: Path | str = REPOSITORY,
+    **of_servers: str,
 ) -> AsyncIterator[Agent]:
     """Run an agent for some servers, from the moment when all nodes have its reports."""
     require_capabilities()
     nodes, ports = [str(node.node) for node in suite.nodes], [server.port for server in servers]
     agent = Agent(directory, loopback_settings(directory, nodes, ports, **of_servers))
+    agent.checkout = Path(checkout)
 
     async def is_known() -> bool:
         return all(

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from lab.nodes.forked import ForkedProcess
+from lab.nodes.forked import REPOSITORY, ForkedProcess
 
 
 @dataclass(frozen=True)
@@ -28,8 +28,9 @@ async def primacy(
     given: str = "",
     namespace: str = "",
     within_s: float = 30.0,
+    checkout: Path = REPOSITORY,
 ) -> Done:
-    """Run `primacy` to its end; `given` is its standard input, `namespace` as of `ForkedProcess`."""
+    """Run `primacy` to its end; `given` is its standard input, `namespace` and `checkout` as of `ForkedProcess`."""
     with tempfile.TemporaryFile() as source, tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
         os.pwrite(source.fileno(), given.encode(), 0)
         process = ForkedProcess(
@@ -38,6 +39,7 @@ async def primacy(
             Path(),
             arguments=arguments,
             namespace=namespace,
+            checkout=checkout,
             streams=(source.fileno(), out.fileno(), err.fileno()),
         )
         try:

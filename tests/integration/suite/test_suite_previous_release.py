@@ -1,23 +1,30 @@
-"""A rolling upgrade from the code of the previous release, under writes."""
+"""A rolling upgrade from the code of the previous release, under writes, with its agent and its HAProxy files."""
 
 from __future__ import annotations
 
 import json
 import re
+import tempfile
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Final
 
 import grpc
 import pytest
+from primacy.recovery.v1 import recovery_pb2
 
 from benchmarks.checkouts import checkout_of
 from lab import Flavor, Fleet, Lab, LabInstance
 from lab.errors import MissingPrerequisite
 from lab.eventually import eventually
+from lab.haproxy import HaProxy, RoutedWriter
+from lab.nodes.agent import agent_of, reports
 from lab.nodes.command_line import primacy
 from lab.nodes.consensus_group import STEADY
 from lab.nodes.forked import REPOSITORY
 from lab.nodes.suite import Suite, SuiteNode
+from lab.ports import ports_in_a_row
 from lab.replication import execute_unlogged
 from lab.writer import Writer
 from services.shared.group_version import MAX_GROUP_VERSION
@@ -37,10 +44,38 @@ def previous() -> Path:
         raise MissingPrerequisite(f"{missing}: run `git fetch --unshallow`") from None
 
 
-async def run(node: SuiteNode, command: str) -> str:
-    done = await primacy(*command.split(), "--nodes", str(node.node), "--timeout", "60s", within_s=_WITHIN_S)
+async def run(node: SuiteNode, command: str, checkout: Path = REPOSITORY) -> str:
+    done = await primacy(
+        *command.split(), "--nodes", str(node.node), "--timeout", "60s", within_s=_WITHIN_S, checkout=checkout
+    )
     assert done.code == 0, done
     return done.out
+
+
+@asynccontextmanager
+async def routed_writer(node: SuiteNode, fleet: Fleet, checkout: Path) -> AsyncIterator[RoutedWriter]:
+    """Run an application behind an HAProxy whose files the command line of a checkout has generated."""
+    port = ports_in_a_row(3)
+    options = f"--listen 127.0.0.1:{port} --relay-port {port + 2} --state-file routes --user="
+    configuration = await run(node, f"router haproxy shop {options}", checkout)
+    script = await primacy("router", "haproxy-script", within_s=_WITHIN_S, checkout=checkout)
+    assert script.code == 0, script
+    with tempfile.TemporaryDirectory(prefix="primacy-lab-") as directory:  # `tmp_path` is too long for a socket.
+        async with HaProxy(configuration, Path(directory), lua=script.out) as proxy:
+            with RoutedWriter(f"127.0.0.1:{port}", fleet.credentials.app, fleet.primary.tls, pause_s=0.1) as writer:
+                await eventually(writer.servers, within=_WITHIN_S, message=lambda: proxy.log)
+                yield writer
+
+
+async def await_route(routed: RoutedWriter, primary: LabInstance) -> None:
+    await eventually(lambda: routed.servers()[-1] == primary.port, within=_WITHIN_S, message=routed.servers)
+
+
+async def await_agent(suite: Suite, server: LabInstance, *, silent: bool = False) -> None:
+    async def is_reported() -> bool:
+        return all(known[server.endpoint].silent is silent for known in await reports(suite))
+
+    await eventually(is_reported, within=_WITHIN_S, retry_on=(KeyError, grpc.aio.AioRpcError), message=suite.logs)
 
 
 async def await_agreement(suite: Suite, group_version: int) -> None:
@@ -64,7 +99,7 @@ async def install(suite: Suite, node: SuiteNode, checkout: Path) -> None:
 
 
 async def fail_over(suite: Suite, fleet: Fleet, writer: Writer, leader: SuiteNode) -> LabInstance:
-    """Kill the primary while a node leads, and return the new primary."""
+    """Kill the primary while a node leads, assert that its agent has fenced it, and return the new primary."""
 
     async def leads() -> bool:
         await primacy("node", "transfer", leader.name, "--nodes", str(leader.node), within_s=_WITHIN_S)
@@ -78,10 +113,14 @@ async def fail_over(suite: Suite, fleet: Fleet, writer: Writer, leader: SuiteNod
     (failed,) = await leader.primaries()
     await eventually(lambda: writer.endpoint == failed, within=_WITHIN_S)
     await run(leader, "acknowledge --all --reason test")
+    await await_agent(suite, servers[failed])
     servers[failed].kill()
     await eventually(lambda: writer.endpoint != failed, within=_WITHIN_S, message=suite.logs)
     await eventually(has_ended, within=_WITHIN_S, message=suite.logs)
     assert await suite.leader() is leader
+    steps = (step for recovery in await leader.recoveries() for step in recovery.steps if step.instance == failed)
+    fences = [step for step in steps if step.kind == recovery_pb2.STEP_KIND_FENCE]
+    assert any("fenced by its agent" in fence.outcome for fence in fences), fences
     return servers[str(writer.endpoint)]
 
 
@@ -121,16 +160,21 @@ async def test_nodes_are_upgraded_one_by_one(lab: Lab, tmp_path: Path, previous:
         await run(first, f"server downtime begin {fleet['c'].endpoint} --for 1h --reason test")
         past = {recovery.recovery_id for recovery in await first.recoveries()}
 
-        with Writer(tuple(fleet), first_id=10, pause_s=0.1, answer_timeout_s=5) as writer:
+        async with AsyncExitStack() as stack:
+            agent = await stack.enter_async_context(agent_of(suite, tmp_path / "agent", *fleet, checkout=previous))
+            routed = await stack.enter_async_context(routed_writer(first, fleet, previous))
+            writer = stack.enter_context(Writer(tuple(fleet), first_id=10, pause_s=0.1, answer_timeout_s=5))
+
             await install(suite, first, REPOSITORY)
             await run(first, f"server downtime end {fleet['c'].endpoint}")
-            await fail_over(suite, fleet, writer, leader=third)
+            await await_route(routed, await fail_over(suite, fleet, writer, leader=third))
             refusal = await primacy(*_NEW_FEATURE.split(), "--nodes", str(first.node), within_s=_WITHIN_S)
             assert "finish the upgrade first" in refusal.err, refusal
             await await_agreement(suite, old_version)
 
             await install(suite, second, REPOSITORY)
             primary = await fail_over(suite, fleet, writer, leader=second)
+            await await_route(routed, primary)
             await await_agreement(suite, old_version)
 
             await install(suite, second, previous)  # This also waits until it has read every recovery.
@@ -142,6 +186,17 @@ async def test_nodes_are_upgraded_one_by_one(lab: Lab, tmp_path: Path, previous:
             await run(first, "node raise-version")
             await await_agreement(suite, MAX_GROUP_VERSION)
             await run(first, _NEW_FEATURE)
+
+            # Agents and routers are upgraded last, so they must also work with the new group version.
+            (primary,) = (server for server in fleet if server.running and server not in (primary, drifted))
+            await run(first, f"switchover shop --to {primary.endpoint}")
+            await await_route(routed, primary)
+
+            agent.kill()
+            await await_agent(suite, primary, silent=True)
+            agent.checkout = REPOSITORY
+            agent.start()
+            await await_agent(suite, primary)
 
         assert await writer.lost_ids(primary) == ()
         assert "17s" in await run(third, "policy list --output json")
