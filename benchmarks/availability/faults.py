@@ -62,7 +62,7 @@ async def blip(cluster: Cluster) -> AsyncIterator[None]:
 
 async def starved_nodes(cluster: Cluster) -> AsyncIterator[None]:
     nodes = cluster.sites.nodes
-    with cpu_quota([pid for node in nodes for pid in node.pids], cores=0.02 * len(nodes)):
+    with cpu_quota([pid for node in nodes for pid in node.pids.values()], cores=0.02 * len(nodes)):
         await asyncio.sleep(12)
     await asyncio.sleep(_AFTERMATH_S)
     yield

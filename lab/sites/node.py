@@ -65,9 +65,9 @@ class Node:
         return f"the node in {self.site}"
 
     @property
-    def pids(self) -> list[int]:
-        """The process ids of the services that run."""
-        return [process.pid for process in self._processes.values() if process.running]
+    def pids(self) -> dict[str, int]:
+        """The process id of each service that runs."""
+        return {service: process.pid for service, process in self._processes.items() if process.running}
 
     def start(self) -> None:
         """Start the services that do not run."""

@@ -248,8 +248,9 @@ class Server:
         if self.mariadb:
             names = {"gtid_binlog_state": "gtid_binlog_state", "gtid_slave_pos": "gtid_binlog_pos"}
         async with donor.session("FLUSH TABLES WITH READ LOCK"):
-            rows = await donor.rows()
+            rows = await donor.sql("SELECT id, writer FROM app.writes")
             positions = [f"SET GLOBAL {name} = '{await donor.variable(origin)}'" for name, origin in names.items()]
+        values = ",".join(f"({row['id']},'{row['writer']}')" for row in rows)
         await self.sql(
             "STOP REPLICA",
             "RESET REPLICA ALL",
@@ -259,7 +260,7 @@ class Server:
             "SET SESSION TRANSACTION READ WRITE",
             "SET SESSION sql_log_bin = 0",
             "TRUNCATE TABLE app.writes",
-            *([f"INSERT INTO app.writes (id) VALUES {','.join(f'({row})' for row in rows)}"] if rows else ()),
+            *([f"INSERT INTO app.writes (id, writer) VALUES {values}"] if rows else ()),
             *(f"ALTER USER {account.user} IDENTIFIED BY '{account.password}'" for account in accounts),
             "RESET MASTER" if self.mariadb else "RESET BINARY LOGS AND GTIDS",
             *positions,

@@ -1,7 +1,8 @@
 """Random faults on real servers, round after round.
 
 `python -m tests.faults --minutes M` goes on for so long, `--rounds N` for so many rounds; `--replay SEED` or
-`--replay FIRST-LAST` repeats rounds on a new cluster. Ends with 1 if anything is wrong.
+`--replay FIRST-LAST` repeats rounds on a new cluster. `--soak` keeps the named clusters for the whole time, side by
+side, and checks them for linearizability. Ends with 1 if anything is wrong.
 """
 
 from __future__ import annotations
@@ -14,16 +15,24 @@ import os
 import signal
 import sys
 import time
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from lab.errors import MissingPrerequisite
-from lab.sites import require_privileges
+from lab.sites import Layout, require_privileges
 from tests.faults.campaign import run_rounds
-from tests.faults.outcome import Outcome, summary
-from tests.faults.plan import series
+from tests.faults.outcome import Outcome, soak_summary, summary
+from tests.faults.plan import SOAK_LAYOUTS, Plan, draw_soak, series
 
 _ENDLESS: Final = 100_000
+
+
+def _clusters(options: argparse.Namespace) -> Iterator[tuple[Layout, Iterable[Plan]]]:
+    seeds, agents = range(options.seed, options.seed + options.rounds), bool(options.agents)
+    if options.soak:
+        return ((SOAK_LAYOUTS[name], (draw_soak(seed, agents=agents) for seed in seeds)) for name in options.soak)
+    return series(seeds, agents=agents)
 
 
 async def _run(options: argparse.Namespace, outcomes: list[Outcome]) -> None:
@@ -33,7 +42,7 @@ async def _run(options: argparse.Namespace, outcomes: list[Outcome]) -> None:
     loop.add_signal_handler(signal.SIGTERM, task.cancel)
     loop.set_default_executor(ThreadPoolExecutor(8 * options.jobs))
     deadline = time.monotonic() + options.minutes * 60
-    clusters = series(range(options.seed, options.seed + options.rounds), agents=bool(options.agents))
+    clusters = _clusters(options)
 
     async def work() -> None:
         for layout, plans in clusters:
@@ -58,7 +67,9 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--jobs", type=int, default=1, help="clusters side by side")
     parser.add_argument("--agents", type=int, default=1, help="0: no round has agents")
     parser.add_argument("--replay", default="", help="seed of a round to repeat, or FIRST-LAST")
+    parser.add_argument("--soak", nargs="+", choices=SOAK_LAYOUTS, default=(), help="clusters of a soak test")
     options = parser.parse_args()
+    options.jobs = len(options.soak) or options.jobs
     if options.replay:
         first, _, last = options.replay.partition("-")
         options.seed, options.rounds = int(first), int(last or first) - int(first) + 1
@@ -82,6 +93,9 @@ def main() -> int:
     except (KeyboardInterrupt, asyncio.CancelledError):
         return 130
     finally:
+        for name in options.soak:
+            if rounds := [outcome for outcome in outcomes if outcome.layout.name == name]:
+                print(soak_summary(rounds))
         print(summary(outcomes, time.monotonic() - start))
     return 1 if any(outcome.failed for outcome in outcomes) else 0
 

@@ -4,21 +4,25 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import random
 import time
 import traceback
-from collections import deque
 from collections.abc import AsyncGenerator, Iterable
 from typing import Final
 
+from lab.eventually import eventually
 from lab.sites import CLUSTER, Layout, Sites, deploy
 from tests.faults.checker import Checker, History
 from tests.faults.nemesis import Nemesis
 from tests.faults.outcome import Outcome
 from tests.faults.plan import Action, Plan, Policy
+from tests.faults.register import Register
 from tests.faults.repair import restore, run_remedies
+from tests.faults.resources import measure
 
 _BRIEF_S: Final = 2.0
+_READY_S: Final = 60.0
 
 
 async def run_rounds(
@@ -30,25 +34,44 @@ async def run_rounds(
         patience: Factor for all time limits.
         keep_logs: Copy the logs of failed rounds to a temporary directory.
     """
-    remaining = deque(plans)
-    while remaining:
+    remaining = iter(plans)
+    for first in remaining:
         async with deploy(layout) as sites:
             await sites.require("setting set brake.recoveries 0 --reason faults")
             await _set_policy(sites, Policy.DEFAULT)
             history = History()
-            while remaining:
-                outcome = Outcome(layout, remaining.popleft())
+            for plan in itertools.chain([first], remaining):
+                outcome = Outcome(layout, plan)
+                run = _run_round_with_register if plan.linearizable else _run_round
                 try:
-                    await _run_round(sites, Checker(sites, history, outcome, await sites.primary(), patience))
+                    await run(sites, Checker(sites, history, outcome, await sites.primary(), patience))
                 except Exception:  # noqa: BLE001  The round fails, and the campaign continues.
                     outcome.error, outcome.abandoned = traceback.format_exc(), True
                 outcome.duration_s = time.time() - outcome.start_time
                 outcome.acknowledged_count = len(sites.ledger.since(outcome.start_time))
+                outcome.usage = measure(sites.nodes)
                 if outcome.failed and keep_logs:
                     outcome.note(f"logs: {sites.copy_logs(f'faults-{outcome.plan.seed}')}")
                 yield outcome
                 if outcome.abandoned:
                     break
+
+
+async def _run_round_with_register(sites: Sites, checker: Checker) -> None:
+    register = Register(sites)
+
+    async def await_write() -> None:
+        since_ns = time.monotonic_ns()
+        await eventually(lambda: register.was_written_since(since_ns), within=_READY_S, message="a register write")
+
+    if sites.layout.fleet_policy:  # Its durability protects no write until primacy has configured the servers.
+        await checker.persists(checker.why_not_healthy, _READY_S, judged=False)
+    async with register.clients():
+        await await_write()
+        await _run_round(sites, checker)
+        if not checker.outcome.abandoned:
+            await await_write()  # Only a later operation reveals a loss.
+    await checker.check_linearizable(register.history)
 
 
 async def _run_round(sites: Sites, checker: Checker) -> None:

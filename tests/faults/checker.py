@@ -8,8 +8,10 @@ import dataclasses
 import json
 import math
 import os
+import tempfile
 import time
 from collections.abc import Awaitable, Callable, Collection
+from pathlib import Path
 from typing import Final
 
 from google.protobuf import json_format
@@ -23,6 +25,8 @@ from lab.sites.node import Api, NodeUnavailable, verdict_word
 from services.shared.mysql.gtid import parse_gtid_set
 from tests.faults.claims import Promotion, Violation, judge_loss, table_differences
 from tests.faults.outcome import Outcome
+from tests.faults.plan import Action, Fault
+from tests.faults.register import Operation, is_linearizable, stale_reads
 
 EVIDENCE_S: Final = 12.0
 """How long a claim may be out of date: two probes at the default interval, and a margin."""
@@ -284,6 +288,20 @@ class Checker:
         )
         if count > self._announced_limit:
             self.outcome.violate(Violation.UNANNOUNCED_LOSS, f"{count} lost, {self._announced_limit} announced")
+
+    async def check_linearizable(self, history: list[Operation]) -> None:
+        """No write is lost, and a register is linearizable, except for stale reads in a site that is cut off."""
+        outcome = self.outcome
+        if outcome.lost_count:
+            outcome.violate(Violation.LOSS_BEYOND_POLICY, f"{outcome.lost_count} acknowledged writes are missing")
+        is_cut_off = outcome.plan.fault == Fault(Action.CUT_SITE)
+        stale = stale_reads(history, self.first_primary.endpoint) if is_cut_off else {}
+        outcome.operation_count, outcome.stale_read_s = len(history), max(stale.values(), default=0)
+        judged = [operation for operation in history if operation not in stale]
+        drawing = Path(tempfile.gettempdir(), f"primacy-history-{outcome.layout.name}-{outcome.plan.seed}.html")
+        if not await asyncio.to_thread(is_linearizable, judged, drawing):
+            outcome.violate(Violation.NOT_LINEARIZABLE, f"Porcupine rejects the history: see {drawing}")
+        outcome.checked.add("linearizable")
 
     def check_rescue(self, *, was_healthy: bool) -> None:
         """A primary whose process alone has failed loses no write if its host has an agent."""

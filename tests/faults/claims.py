@@ -35,6 +35,8 @@ class Violation(enum.StrEnum):
     NEEDLESS_FAILOVER = enum.auto()
     POLICY_IGNORED = enum.auto()
     NOT_SETTLED = enum.auto()
+    LOSS_BEYOND_POLICY = enum.auto()
+    NOT_LINEARIZABLE = enum.auto()
 
     # Only the simulator knows enough to judge these.
     SECOND_WRITER_ENABLED = enum.auto()
@@ -46,7 +48,6 @@ class Violation(enum.StrEnum):
     NOT_REOPENED = enum.auto()
     NO_COMMITS = enum.auto()
     NOT_REJOINED = enum.auto()
-    LOSS_BEYOND_POLICY = enum.auto()
     NOT_DURABLE = enum.auto()
     DIVERGED_REPLICA = enum.auto()
     STALE_LEADER = enum.auto()

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from lab.sites import Layout
 from tests.faults.claims import Violation
 from tests.faults.plan import Plan
+from tests.faults.resources import Usage, table
 
 
 @dataclass
@@ -20,6 +21,9 @@ class Outcome:
         checked: The claims that primacy made in this round and that were checked.
         error: Why the round could not be completed; empty = it was.
         abandoned: The cluster could not be repaired; the next round gets a new one.
+        operation_count: The length of the register's history.
+        stale_read_s: For how long a primary that was cut off has served reads after its successor's first write.
+        usage: The resources of each service at the end of the round.
     """
 
     layout: Layout
@@ -34,6 +38,9 @@ class Outcome:
     promotion_count: int = 0
     error: str = ""
     abandoned: bool = False
+    operation_count: int = 0
+    stale_read_s: float = 0.0
+    usage: dict[str, Usage] = field(default_factory=dict)
 
     def note(self, event: str) -> None:
         self.timeline.append((time.time(), event))
@@ -56,6 +63,18 @@ class Outcome:
     def report(self) -> str:
         events = (f"  {moment - self.start_time:6.1f} s  {event}" for moment, event in sorted(self.timeline))
         return "\n".join((self.headline, *events, self.error)).rstrip()
+
+
+def soak_summary(outcomes: Sequence[Outcome]) -> str:
+    """Return the figures of the rounds on one layout, and the resources of the services over time."""
+    start_time = outcomes[0].start_time
+    samples = [(outcome.start_time + outcome.duration_s - start_time, outcome.usage) for outcome in outcomes]
+    return (
+        f"{outcomes[0].layout.name}: {sum(outcome.operation_count for outcome in outcomes)} register operations; "
+        f"stale reads in {sum(outcome.stale_read_s > 0 for outcome in outcomes)} rounds, "
+        f"for at most {max(outcome.stale_read_s for outcome in outcomes):.1f} s\n"
+        f"resident MB, threads and descriptors, the highest of any node:\n{table(samples)}"
+    )
 
 
 def summary(outcomes: Sequence[Outcome], duration_s: float) -> str:

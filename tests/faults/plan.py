@@ -38,6 +38,18 @@ LAYOUTS: Final = (
     Layout("mariadb-pair", _PAIR, _MARIADB, option_file=OptionFile.ALL_WRITABLE),
 )
 
+_SOAKED: Final = (
+    Layout("three", fleet_policy=_MANAGED),
+    Layout("pair", _PAIR, fleet_policy="--durability strict --degrade-after 5s --rebuild-automatically"),
+    Layout("async"),
+)
+SOAK_LAYOUTS: Final = {
+    name: replace(layout, name=name, flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, stock_channels=True)
+    for flavor, layout in itertools.product(Flavor, _SOAKED)
+    for name in [f"{flavor.value}-{layout.name}"]
+}
+"""The clusters of the soak test. The asynchronous ones are the control: they lose writes, and must fail."""
+
 
 class Policy(enum.Enum):
     """Options of `primacy policy set`."""
@@ -184,6 +196,7 @@ class Plan:
         lasting: The faults stay until primacy had time to react, so that their end cannot hide a missing failover.
         repair: An operator repairs the cluster afterwards; otherwise only if it accepts no writes.
         in_rescue: Follows as soon as the agent of the primary has fenced it.
+        linearizable: No write may be lost, and the history of a register must be linearizable.
     """
 
     seed: int
@@ -196,6 +209,7 @@ class Plan:
     repair: bool = True
     agents: Agents = Agents.NONE
     in_rescue: Fault | None = None
+    linearizable: bool = False
 
     def __str__(self) -> str:
         faults = " + ".join(map(str, (*self.background, self.fault, *self.overlaps)))
@@ -338,6 +352,17 @@ _OVERLAPS: Final = (
 _OF_AGENTS: Final = (Fault(Action.KILL_AGENT), Fault(Action.HANG_AGENT), Fault(Action.ISOLATE_AGENT))
 _IN_RESCUE: Final = (*_OF_AGENTS, *_OF_AGENTS, Fault(Action.KILL_NODE), Fault(Action.KILL, secondary=True))
 _ALWAYS_SHORT: Final = (Action.BLIP, Action.POWER_CUT, Action.READ_LOCK, Action.FILL_CONNECTIONS)
+_SOAK_MAIN: Final = {
+    Fault(Action.CUT_SITE): 4,
+    Fault(Action.CUT_SITE, secondary=True): 2,
+    Fault(Action.KILL): 2,
+    Fault(Action.KILL, secondary=True): 1,
+    Fault(Action.HANG): 1,
+    Fault(Action.VANISH): 1,
+    Fault(Action.SWITCHOVER, secondary=True): 2,
+}
+_SOAK_OVERLAPS: Final = (Fault(Action.ISOLATE_NODE), Fault(Action.HANG_SERVICE), Fault(Action.KILL))
+"""No service is killed, because a restart would hide the growth of its memory."""
 BEYOND_SEMI_SYNC_TIMEOUT_S: Final = 12.0
 
 
@@ -361,6 +386,19 @@ def draw(seed: int) -> Plan:
         hold_s=hold_s,
         lasting=lasting,
         repair=chance.random() < 0.85,
+    )
+
+
+def draw_soak(seed: int, *, agents: bool) -> Plan:
+    """Return the round of a seed in the soak test; about half of the faults outlast a pair's `--degrade-after`."""
+    chance = random.Random(f"soak {seed}")
+    return Plan(
+        seed,
+        weighted(chance, _SOAK_MAIN),
+        overlaps=tuple(chance.sample(_SOAK_OVERLAPS, weighted(chance, {0: 3, 1: 1}))),
+        hold_s=chance.uniform(1, 12),
+        agents=chance.choice((Agents.NONE, Agents.ALL)) if agents else Agents.NONE,
+        linearizable=True,
     )
 
 

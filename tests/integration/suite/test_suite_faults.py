@@ -13,7 +13,8 @@ from lab.eventually import eventually
 from lab.sites import CLUSTER, SQL_ERRORS, Layout, SemiSync, Server, Sites, deploy, subnet
 from lab.sites.node import Api, NodeUnavailable
 from tests.faults.campaign import run_rounds
-from tests.faults.plan import Action, Fault, Plan
+from tests.faults.claims import Violation
+from tests.faults.plan import SOAK_LAYOUTS, Action, Fault, Plan
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(400)]
 
@@ -37,6 +38,13 @@ async def test_claims_hold_through_consecutive_failovers() -> None:
         assert not outcome.failed, outcome.report
         assert not outcome.abandoned, outcome.report
         assert outcome.promotion_count, outcome.report
+
+
+@pytest.mark.parametrize("flavor", [Flavor.MARIADB])
+async def test_soak_rejects_an_asynchronous_cluster_that_loses_writes(flavor: Flavor) -> None:
+    plans = [Plan(0, Fault(Action.CUT_SITE), repair=False, linearizable=True)]
+    (outcome,) = [outcome async for outcome in run_rounds(SOAK_LAYOUTS[f"{flavor.value}-async"], plans, patience=5)]
+    assert set(outcome.violations) == {Violation.NOT_LINEARIZABLE, Violation.LOSS_BEYOND_POLICY}, outcome.report
 
 
 async def test_no_loss_is_not_claimed_while_the_old_primary_can_acknowledge() -> None:
