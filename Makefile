@@ -8,7 +8,7 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks charts diagrams simulate transcripts simulate-raft mutants guard-mutants rule-mutants simulator-mutants consensus-mutants mutant-seeds chaos faults fuzz search release-data release clean
+.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks charts diagrams simulate transcripts simulate-raft mutants guard-mutants rule-mutants simulator-mutants consensus-mutants mutant-seeds chaos faults soak fuzz search release-check release-data release clean
 
 UV_VERSION := 0.13.8
 API_LINTER_VERSION := 2.1.0
@@ -41,16 +41,17 @@ SCRATCH = $(or $(TMPDIR),$(shell test "$$(df -k --output=avail /dev/shm 2>/dev/n
   && echo /dev/shm || echo /tmp))
 # With a fixed seed of hashes, sets have the same order in every run.
 PYTEST = PYTHONHASHSEED=0 $(BIN)/pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
-VERSIONS ?= mysql-8.0 mysql-8.4 mysql-9.6 mysql-9.7 mariadb-10.11 mariadb-11.8
+ALL_VERSIONS := mysql-8.0 mysql-8.4 mysql-9.6 mysql-9.7 mariadb-10.11 mariadb-11.8
+VERSIONS ?= $(ALL_VERSIONS)
 
 # Each title, and its targets. The text of a target is the comment after its name.
 HELP := "Try it: demo playground examples" \
   "Develop: setup format lint lint-api breaking docs site clean" \
   "Test: test test-unit test-full test-versions test-compose test-install test-helm lab stores" \
-  "Search for faults: simulate transcripts faults mutants mutant-seeds search" \
+  "Search for faults: simulate transcripts faults soak mutants mutant-seeds search" \
   "Search for faults in consensus alone: simulate-raft chaos fuzz" \
   "Measure and draw: bench benchmarks charts diagrams console-picture demo-picture" \
-  "Release: protos packages release-data release"
+  "Release: protos packages release-check release-data release"
 
 help:
 	@for group in $(HELP); do echo "$${group%%:*}"; for target in $${group#*:}; do \
@@ -230,6 +231,12 @@ faults: setup default-lab ## Random faults in three sites, as root: make faults 
 	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.faults --minutes $(MINUTES) --seed $(SEED) --jobs $(JOBS) $(if $(ROUNDS),--rounds $(ROUNDS)) \
 	  $(if $(REPLAY),--replay $(REPLAY)) $(if $(AGENT),--agents $(AGENT))
 
+soak: MINUTES = 60
+soak: CLUSTERS = mysql-three mariadb-pair
+soak: setup default-lab ## Check clusters under faults for linearizability, and print the services' memory; as root, needs Go [MINUTES=60] [CLUSTERS="mysql-pair mariadb-three"] [SEED=1] [AGENT=0], or REPLAY=17
+	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.faults --soak $(CLUSTERS) --minutes $(MINUTES) --seed $(SEED) \
+	  $(if $(REPLAY),--replay $(REPLAY)) $(if $(AGENT),--agents $(AGENT))
+
 fuzz: MINUTES = 10
 fuzz: setup ## Attack a group's ports: make fuzz MINUTES=10
 	@$(PYTHON) -m tests.consensus.fuzz --minutes $(MINUTES)
@@ -267,6 +274,13 @@ test-helm: setup default-lab ## Run the Helm chart under kubelets through a roll
 # Fails unless the changelog has an open section for the version $(1): the data of a published release never changes.
 require-unreleased = grep -qxF "\#\# $(1) (unreleased)" CHANGELOG.md || { echo "CHANGELOG.md has no section '$(1) (unreleased)'" >&2; exit 1; }
 
+RELEASE_CHECK = $(PYTHON) -m tests.ci.release .cache/release/$(VERSION).jsonl --versions $(ALL_VERSIONS) \
+  --targets lint lint-api site test test-full mutants examples pools test-install test-compose test-helm soak
+
+release-check: setup ## Run all that a release needs and has not passed yet: make release-check VERSION=1.0.0 [STAGES="test-helm mysql-8.0"]
+	@$(call require-unreleased,$(VERSION))
+	@$(RELEASE_CHECK) $(if $(STAGES),--only $(STAGES))
+
 release-data: override VERSION = $(shell $(UV) version --short --frozen)
 release-data: setup default-lab ## Keep the stores and the protos of this version as test data for later versions; `make release` does that
 	@$(call require-unreleased,$(VERSION))
@@ -274,15 +288,18 @@ release-data: setup default-lab ## Keep the stores and the protos of this versio
 	@mkdir -p $(CONTRACTS) && $(BIN)/buf build protos --exclude-source-info --output $(CONTRACTS)/$(VERSION).binpb.gz
 	@echo "wrote $(CONTRACTS)/$(VERSION).binpb.gz"
 
-release: setup breaking ## Make a release: make release VERSION=1.0.0 (test data, changelog, commit, tag, packages in dist/)
+release: setup breaking ## Make a release after release-check: make release VERSION=1.0.0 (test data, changelog, commit, tag, packages in dist/)
 	@[[ "$(VERSION)" =~ ^[0-9]+\.[0-9]+\.[0-9]+$$ ]] || { echo "VERSION=1.2.3" >&2; exit 2; }
 	@test -z "$$(git status --porcelain)" || { echo "commit your changes first" >&2; exit 1; }
 	@$(call require-unreleased,$(VERSION))
+	@mkdir -p build && $(RELEASE_CHECK) --only > build/release-check.txt || { cat build/release-check.txt; \
+	  echo "this commit has not passed all checks: run make release-check VERSION=$(VERSION)" >&2; exit 1; }
 	@$(UV) version --quiet --frozen $(VERSION) && $(UV) version --quiet --frozen --project clients/python $(VERSION) && $(UV) lock --quiet
 	@sed -i "s/^version: .*/version: $(VERSION)/" deploy/helm/Chart.yaml
 	@$(MAKE) --no-print-directory release-data
 	@sed -i "s/^## $(VERSION) (unreleased)$$/## $(VERSION) ($$(date -u +%F))/" CHANGELOG.md
-	@git add --all && git commit --quiet --message "Release $(VERSION)" && git tag --annotate "v$(VERSION)" --message "primacy $(VERSION)"
+	@git add --all && git commit --quiet --message "Release $(VERSION)"
+	@git tag --annotate "v$(VERSION)" --message "primacy $(VERSION)" --message "$$(cat build/release-check.txt)"
 	@git rev-parse HEAD > tests/testdata/stores/$(VERSION)/commit
 	@git add --all && git commit --quiet --message "Record the commit of $(VERSION) for the upgrade test"
 	@rm -rf dist && $(MAKE) --silent packages

@@ -41,7 +41,7 @@ _DEBIAN: Final = {
     ),
 }
 _PRODUCT: Final = {Flavor.MYSQL: "MySQL", Flavor.MARIADB: "MariaDB"}
-_DEFAULT: Final = {Flavor.MYSQL: "8.4", Flavor.MARIADB: "10.11"}
+DEFAULT_VERSIONS: Final = {Flavor.MYSQL: "8.4", Flavor.MARIADB: "10.11"}
 _PINNED: Final = {"5.7": "5.7.20", "8.0": "8.0.33", "8.4": "8.4.2", "9.6": "9.6.0"}
 _CHOICE: Final = {Flavor.MYSQL: "PRIMACY_LAB_MYSQL", Flavor.MARIADB: "PRIMACY_LAB_MARIADB"}
 """Environment variables that name another default version: `PRIMACY_LAB_MYSQL=8.0 make test`."""
@@ -91,7 +91,7 @@ class Distribution:
 
 def default_version(flavor: Flavor) -> str:
     """Return the series or version of tests that name none."""
-    return os.environ.get(_CHOICE[flavor]) or _DEFAULT[flavor]
+    return os.environ.get(_CHOICE[flavor]) or DEFAULT_VERSIONS[flavor]
 
 
 def find_distribution(flavor: Flavor, version: str = "", progress: Progress = lambda line: None) -> Distribution:

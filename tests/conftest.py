@@ -36,8 +36,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 @pytest.hookimpl(tryfirst=True)  # Before `-m` selects by markers.
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Mark unit tests as quick; put them last and the transcripts first: no process ends with a long file."""
+    if config.option.markexpr in (flavor.value for flavor in Flavor):
+        # `make test-versions` would repeat the variants of the other flavour on its default version.
+        items[:] = (item for item in items if _flavor_of(item) in (None, Flavor(config.option.markexpr)))
     unit_tests = {item for item in items if item.nodeid.startswith("tests/unit/")}
     for item in unit_tests:
         if not item.get_closest_marker("slow"):
@@ -47,9 +50,13 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark the MariaDB variant of a test on real servers, so that `make test-versions` runs it on each version."""
-    parameters = item.callspec.params if hasattr(item, "callspec") else {}
-    if parameters.get("flavor") is Flavor.MARIADB and item.get_closest_marker("mysql"):
+    if _flavor_of(item) is Flavor.MARIADB and item.get_closest_marker("mysql"):
         item.add_marker(pytest.mark.mariadb)
+
+
+def _flavor_of(item: pytest.Item) -> Flavor | None:
+    flavor = item.callspec.params.get("flavor") if hasattr(item, "callspec") else None
+    return flavor if isinstance(flavor, Flavor) else None
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
