@@ -12,12 +12,13 @@ import grpc
 import pytest
 from primacy.analysis.v1 import analysis_pb2 as pb
 from primacy.consensus.v1 import journal_pb2, registry_pb2
+from primacy.recovery.v1 import recovery_pb2
 
 from lab.eventually import eventually
 from services.shared.mapping import time_to_proto
 from services.shared.topology.convert import key_to_proto
 from tests.integration.analysis.conftest import Analysis, FakeDiscovery
-from tests.unit.analysis.builders import PRIMARY, State, a_primary, a_replica, a_topology, at
+from tests.unit.analysis.builders import CLUSTER, PRIMARY, State, a_primary, a_replica, a_topology, at
 
 _WATCH_REGISTRY = "primacy.consensus.v1.RegistryService"
 _WATCH_RECORDS = "primacy.consensus.v1.JournalService"
@@ -159,3 +160,29 @@ async def dead_primary(analysis: Analysis) -> pb.Finding:
     """Return the finding about the primary; later there is another one, because no server accepts writes."""
     (found,) = [each for each in await findings(analysis) if each.kind == pb.FINDING_KIND_DEAD_PRIMARY]
     return found
+
+
+async def test_loss_is_no_longer_reported_when_the_journal_has_deleted_its_recovery(
+    discovery: FakeDiscovery, registry: FakeRegistry, tmp_path: Path
+) -> None:
+    """An operator could not acknowledge it any more."""
+    discovery.snapshot, discovery.probing = a_topology(*HEALTHY), True
+    failover = recovery_pb2.Recovery(
+        kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY,
+        state=recovery_pb2.Recovery.STATE_SUCCEEDED,
+        instance="former:3306",
+        loss=recovery_pb2.Loss(gtid_set="aaaaaaaa-0000-0000-0000-00000000000f:1"),
+    )
+    record = journal_pb2.RecoveryRecord(
+        recovery_id="1", cluster_id=CLUSTER.cluster_id, data=failover.SerializeToString()
+    )
+    async with running(tmp_path, discovery, CONSENSUS_ENDPOINT=f"127.0.0.1:{registry.port}") as analysis:
+
+        async def reports_loss(*, expected: bool) -> bool:
+            kinds = {finding.kind for finding in await findings(analysis)}
+            return (pb.FINDING_KIND_TRANSACTIONS_LOST in kinds) is expected
+
+        registry.records.put_nowait(journal_pb2.WatchRecordsResponse(changed=[record]))
+        await eventually(lambda: reports_loss(expected=True), within=30, retry_on=grpc.aio.AioRpcError)
+        registry.records.put_nowait(journal_pb2.WatchRecordsResponse(removed_recovery_ids=["1"]))
+        await eventually(lambda: reports_loss(expected=False), within=30)
