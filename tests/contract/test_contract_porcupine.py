@@ -28,6 +28,11 @@ def read(second: int, value: int, server: str = "old") -> Operation:
         pytest.param([write(1, 0, 1, responds=False), write(2, 0, 2)], True, id="unknown write has failed"),
         pytest.param([write(1, 0, 1, responds=False), read(2, 0), read(3, 1)], True, id="unknown write commits late"),
         pytest.param([write(1, 0, 1, responds=False), read(2, 1), read(3, 0)], False, id="visible write is lost"),
+        pytest.param(
+            [write(1, 0, 1, responds=False), write(2, 0, 2), write(3, 1, 3, responds=False)],
+            True,
+            id="unknown write proves no value",
+        ),
         pytest.param([write(1, 0, 1), write(2, 0, 2)], False, id="acknowledged write is lost"),
         pytest.param([write(1, 0, 1), read(2, 0)], False, id="stale read"),
     ],

@@ -130,7 +130,7 @@ def is_linearizable(history: Sequence[Operation], drawing: Path) -> bool:
     if shutil.which("go") is None:
         raise MissingPrerequisite("Porcupine needs Go")
     # A write without a response has taken effect if a client has seen its value. Otherwise it can count as failed.
-    seen = {operation.before for operation in history}
+    seen = {operation.before for operation in history if operation.return_ns != NO_RESPONSE}
     effective = [operation for operation in history if operation.return_ns != NO_RESPONSE or operation.after in seen]
     result = subprocess.run(
         ("go", "run", ".", drawing),

@@ -105,8 +105,9 @@ async def fail_over(suite: Suite, fleet: Fleet, writer: Writer, leader: SuiteNod
         await primacy("node", "transfer", leader.name, "--nodes", str(leader.node), within_s=_WITHIN_S)
         return await suite.leader() is leader
 
-    async def has_ended() -> bool:
-        return all(recovery.HasField("end_time") for recovery in await leader.recoveries())
+    async def ended() -> list[recovery_pb2.Recovery]:
+        recoveries = await leader.recoveries()
+        return recoveries if all(recovery.HasField("end_time") for recovery in recoveries) else []
 
     await eventually(leads, within=_WITHIN_S, message=suite.logs)
     servers = {server.endpoint: server for server in fleet}
@@ -116,9 +117,9 @@ async def fail_over(suite: Suite, fleet: Fleet, writer: Writer, leader: SuiteNod
     await await_agent(suite, servers[failed])
     servers[failed].kill()
     await eventually(lambda: writer.endpoint != failed, within=_WITHIN_S, message=suite.logs)
-    await eventually(has_ended, within=_WITHIN_S, message=suite.logs)
+    recoveries = await eventually(ended, within=_WITHIN_S, retry_on=grpc.aio.AioRpcError, message=suite.logs)
     assert await suite.leader() is leader
-    steps = (step for recovery in await leader.recoveries() for step in recovery.steps if step.instance == failed)
+    steps = (step for recovery in recoveries for step in recovery.steps if step.instance == failed)
     fences = [step for step in steps if step.kind == recovery_pb2.STEP_KIND_FENCE]
     assert any("fenced by its agent" in fence.outcome for fence in fences), fences
     return servers[str(writer.endpoint)]
