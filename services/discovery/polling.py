@@ -510,7 +510,7 @@ class Poller:
 
     def _absorb(self, result: ProbeResult, *, asked: bool = False) -> None:
         """Apply a result; `asked`: the instance does not respond at its other endpoints either."""
-        key, result = result.key, self._as_confirmed(self._merger.with_main_endpoints(result))
+        key, result = result.key, self._as_confirmed(self._merger.normalized(result))
         if not self.is_followed(key):  # Forgotten during the probe or its wait for a slot.
             if self._prober is not None:
                 self._prober.forget(key)
@@ -578,7 +578,7 @@ class Poller:
             self._absorb(failed, asked=True)
             return
         self._note_outcome(failed)
-        answer = self._merger.with_main_endpoints(answer)
+        answer = self._merger.normalized(answer)
         self._publisher.publish(self._merger.apply_elsewhere(failed.key, answer), urgent=True)
 
     def _refuse_unexpected(self, probed: Instance, result: ProbeResult) -> bool:

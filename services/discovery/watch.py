@@ -151,7 +151,7 @@ class Watch:
         changes = Gathered()
         for result in sorted(results, key=lambda result: result.finished_ns):
             try:
-                changes.add(self._topology.apply_kept(self._merger.with_main_endpoints(result)))
+                changes.add(self._topology.apply_kept(self._merger.normalized(result)))
             except Exception:  # One unexpected result must not stop the probes of all other instances.
                 log.exception("discovery.result_failed", extra={"instance": str(result.key)})
         self._publisher.publish(changes.delta(), urgent=False)

@@ -29,14 +29,12 @@ from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.mysql.own_writes import continued_write_time
 from services.shared.mysql.read_only import REFUSALS_KEPT_S
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
-from services.shared.replication.upstreams import with_upstreams
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import ServerSettings, WaitCause
 from services.shared.topology.snapshot import TopologySnapshot
-from services.shared.topology.sources import with_sources
 from services.shared.topology.value import altered
 from tests.simulation.copies import Witness, copy_data
 from tests.simulation.model import rows, statements
@@ -66,6 +64,7 @@ _FIELDS: Final = (
     "tx_read_only",
     "uptime",
     "process",
+    "binlog_gtid_position",
     "mariadb_gtid_state",
     "channels",
 )
@@ -336,7 +335,7 @@ class ModelSession(port.Session):
         idle_times = {channel.endpoint: channel.idle_time for channel in known.channels}
         channels = tuple(altered(channel, idle_time=idle_times.get(channel.endpoint)) for channel in reading.channels)
         reading = altered(reading, channels=channels, read_only_write_time=continued_write_time(known, reading, now))
-        return with_upstreams(with_sources(altered(reading, upstreams=()), self.servers()), self.servers())
+        return self.normalized(reading)
 
     def read_settings(self, instance: Instance) -> Instance:
         if instance.channels and not self.dialect.mariadb:

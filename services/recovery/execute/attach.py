@@ -27,7 +27,7 @@ from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import disable_wait
 from services.recovery.execute.channels import has_executed, rejoin_remedy, thread_errors
 from services.recovery.execute.interpreter import await_replicating, copied_channel
-from services.recovery.execute.privileged_clients import release_as_replica
+from services.recovery.execute.privileged_clients import release_as_replica, resume_after_foreign_writes
 from services.recovery.execute.relay_log import is_damaged
 from services.recovery.execute.repoint import connection_result, set_replica_side
 from services.recovery.execute.upstream import remove_upstreams
@@ -49,7 +49,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
     if state.read_only is not True:
         return work.failed("it is writable")
     work.send_all((EndRescue(),))  # It may have been lost during a rescue.
-    state = remove_upstreams(work, state)
+    as_found, state = state, remove_upstreams(work, state)
     disable_wait(work)
     set_replica_side(work)
     operations = planned = tuple(
@@ -69,7 +69,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
                 work.send_all((change.keeping(state),), (start,))
             else:
                 _create_channel(work, state, change, start)
-            kept_out = _start(work, (start,))
+            kept_out = _resume(work, as_found, start)
         except StepFailed as failed:
             if not is_damaged(failed):
                 raise
@@ -78,7 +78,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
             change, start = sequences.new_channel(state, source), StartReplica(channel="")
             operations = (*reset, change, start)
             _create_channel(work, state, change, start, reset)
-            kept_out = _start(work, (start,))
+            kept_out = _resume(work, as_found, start)
     channel = await_replicating(work, source, work.limits.connect_wait, _start)
     result = connection_result(work, source, channel)
     if result.done and (problem := _why_not_applying(work, state, source)):
@@ -128,6 +128,14 @@ def _create_channel(
         change = ChangeSource(replace(change.config, sql_delay=delay))
     work.send_all(reset, (change, start))
     work.send_all((change,), (start,), account.password)
+
+
+def _resume(work: Work[AttachCommand], server: Instance, start: Operation) -> str:
+    """Start a channel after all that its server has; return an addition to the outcome."""
+    # A copy has its own position, and a hook may have left the binary log of the old data.
+    if work.command.was_primary and work.command.recovery.kind is not RecoveryKind.REBUILD:
+        resume_after_foreign_writes(work, server)
+    return _start(work, (start,))
 
 
 def _start(work: AnyWork, start: Operations) -> str:

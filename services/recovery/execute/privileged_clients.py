@@ -18,12 +18,21 @@ from contextlib import suppress
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.model.operations import Operations, RefuseAllWrites, SetReadLock, StartReplica, Threads
+from services.recovery.core.model.operations import (
+    Operations,
+    RefuseAllWrites,
+    SetReadLock,
+    SetReplicaPosition,
+    StartReplica,
+    Threads,
+)
 from services.recovery.core.model.step import StepState
 from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork, StepFailed, is_applying, keep_read_lock
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, StatementFailed
+from services.shared.mysql.foreign_writes import foreign_writes
+from services.shared.topology.instance import Instance
 from services.shared.topology.value import altered
 
 WATCH: Final = timedelta(milliseconds=500)
@@ -87,6 +96,31 @@ def release_as_replica(work: AnyWork, start: Operations = ()) -> str:
         return ""
     evidence = f"{clients[0]} could write here" if known else f"{', '.join(clients)} still writes here"
     return f"; {evidence}, and the server is {how_read_only(work.session.unbound_accounts())}"
+
+
+def resume_after_foreign_writes(work: AnyWork, before: Instance) -> None:
+    """Keep the stopped channel of a former primary from applying its foreign writes again, or raise `StillWritten`.
+
+    The position is stored in a table, so the global read lock is released for that one statement.
+
+    Args:
+        before: The server at the start of this step, with its upstreams.
+    """
+    if not foreign_writes(before) or not foreign_writes(server := work.read()) or is_applying(server):
+        return
+    bound = work.limits.block_wait
+    work.send(SetReadLock(True), bound)
+    _require_bound(work, ())
+    work.admit(bound)  # It lets this session write, and ends the one that keeps the lock of a fence.
+    _lock_out(work)
+    work.send(SetReadLock(False), bound)
+    try:
+        work.send(SetReplicaPosition(server.executed_gtid_set), bound)
+    finally:
+        work.send(SetReadLock(True), bound)
+    if work.read().binlog_gtid_position != server.binlog_gtid_position:
+        keep_read_lock(work)
+        raise NotLocked(f"{_UNNAMED} has just written here: point that client at the primary, then rebuild the server")
 
 
 def _require_bound(work: AnyWork, start: Operations) -> None:

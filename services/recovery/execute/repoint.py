@@ -24,7 +24,12 @@ from services.recovery.execute.applier import MIN_LONG_BACKLOG, await_position, 
 from services.recovery.execute.channels import receives, thread_errors, when_applied
 from services.recovery.execute.client_drain import close_sessions
 from services.recovery.execute.interpreter import Starter, await_replicating, interpret
-from services.recovery.execute.privileged_clients import NotLocked, lock_out_on_failure, release_as_replica
+from services.recovery.execute.privileged_clients import (
+    NotLocked,
+    lock_out_on_failure,
+    release_as_replica,
+    resume_after_foreign_writes,
+)
 from services.recovery.execute.session import Ahead
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import (
@@ -338,10 +343,11 @@ def _place(work: Work[RepointCommand]) -> None:
 def _follow_and_unblock(work: Work[RepointCommand]) -> StepResult:
     """Start replication from the new primary on the old one, with its configured channel."""
     successor, start = work.command.successor, work.command.step.operations_of(StartReplica)
-    channel = channel_from(work.read(), successor)
+    channel = channel_from(state := work.read(), successor)
     if channel is None:
         keep_read_lock(work)
         return work.failed(f"its channel from {successor} no longer exists", start)
+    resume_after_foreign_writes(work, state)
     kept_out = release_as_replica(work, start)
     result = lock_out_on_failure(work, lambda: await_connected(work, successor, channel, release_as_replica))
     return replace(result, outcome=f"{result.outcome}{kept_out}")
@@ -349,4 +355,5 @@ def _follow_and_unblock(work: Work[RepointCommand]) -> StepResult:
 
 def _unblock(work: AnyWork, outcome: str) -> StepResult:
     """Release the lock on an old primary whose replication is started by others; return a successful result."""
+    resume_after_foreign_writes(work, work.read())
     return work.done(f"{outcome}{release_as_replica(work)}")

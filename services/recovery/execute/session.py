@@ -37,11 +37,15 @@ from services.recovery.execute.waiting import NoAnswer, RetryPolicy, is_transien
 from services.shared.mysql.auth_plugins import AuthPlugin
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import MysqlError, ServerTimeout, StatementFailed
+from services.shared.mysql.foreign_writes import with_foreign_writes
+from services.shared.replication.upstreams import with_upstreams
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import WaitCause
 from services.shared.topology.snapshot import TopologySnapshot
+from services.shared.topology.sources import with_sources
+from services.shared.topology.value import altered
 
 log = logging.getLogger(__name__)
 
@@ -282,6 +286,12 @@ class Session(ABC):
             raise NoAnswer.after(error) from None  # A refused login must not look like a refused statement.
 
     # Changes.
+
+    def normalized(self, reading: Instance) -> Instance:
+        """Return a reading with the main endpoints of its sources, separate upstreams, and its whole GTID position."""
+        servers = self.servers()
+        reading = with_upstreams(with_sources(altered(reading, upstreams=()), servers), servers)
+        return with_foreign_writes(reading, (servers.at(reading.key) or reading).role)
 
     def send(
         self,

@@ -111,8 +111,6 @@ async def test_replica_is_rebuilt_under_writes_and_is_then_the_donor_of_a_blank_
                 f"add {blank.endpoint} --cluster {p.endpoint} {login}",
             ):
                 assert (result := await run(suite, line)).code == 0, result.out + result.err
-                # Until the primary writes there itself, `gtid_current_pos` and its backups lack this domain.
-                await p.execute("SET gtid_domain_id = 3", "FLUSH QUERY CACHE")
                 await suite.caught_up()
                 await eventually(lambda: are_replicas_ready(suite, p), within=90)
         (copy,) = (

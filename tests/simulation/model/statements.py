@@ -52,6 +52,10 @@ async def apply(session: Session, operation: op.Operation) -> None:
             for client in list(server.sessions):
                 if (client.id, client.activity) in sessions and not client.is_executing:
                     client.kill()
+        case op.SetReplicaPosition(position=position):
+            for logged in server.data.logged_position.values():
+                if logged.mariadb_gtid in position.split(","):
+                    server.data.note_replicated(logged)
         case op.AdmitWrites():
             _admit(session)
         case op.SetReadLock(held=True):

@@ -10,6 +10,7 @@ from datetime import datetime
 from services.discovery.core.model import Delta, ProbeFailure, ProbeResult
 from services.discovery.core.topology.feed import Gathered
 from services.discovery.core.topology.topology import Topology
+from services.shared.mysql.foreign_writes import with_foreign_writes
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -24,20 +25,21 @@ class ResultMerger:
         self._seeds = frozenset(seeds)
         self._endpoints = topology.endpoints
 
-    def with_main_endpoints(self, result: ProbeResult) -> ProbeResult:
-        """Return a probe result in which each replication source has its main address, instead of an alias or a VIP.
-
-        Channels from sources outside the cluster are moved to the field `upstreams`.
-        """
-        if isinstance(result.outcome, ProbeFailure) or not result.outcome.channels:
+    def normalized(self, result: ProbeResult) -> ProbeResult:
+        """Return a result with the main endpoints of its sources, separate upstreams, and its whole GTID position."""
+        if isinstance(outcome := result.outcome, ProbeFailure):
             return result
-        outcome = self._topology.with_upstreams(self._endpoints.with_sources(result.outcome))
+        if outcome.channels:
+            outcome = self._topology.with_upstreams(self._endpoints.with_sources(outcome))
+        if outcome.mariadb_gtid_state is not None:
+            known = self._topology.instances.get(self._endpoints.known_as(result.key), outcome)
+            outcome = with_foreign_writes(outcome, known.role)
         return result if outcome is result.outcome else replace(result, outcome=outcome)
 
     def apply(self, result: ProbeResult) -> Delta:
         """Apply a probe result to the topology, and return the changes; an unknown endpoint becomes known.
 
-        The caller must first normalize the source endpoints in the result with `with_main_endpoints`.
+        The result must be `normalized`.
         """
         key, outcome = result.key, result.outcome
         if isinstance(outcome, ProbeFailure):

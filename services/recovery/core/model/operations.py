@@ -731,6 +731,15 @@ class RequestPublicKey(Operation, frozen=True, tag="RequestPublicKey"):
         return (change_channel(dialect, self.channel, f"GET_{dialect.source_word}_PUBLIC_KEY = 1"),)
 
 
+class SetReplicaPosition(Operation, frozen=True, tag="SetReplicaPosition"):
+    """MariaDB: sets the GTIDs after which its stopped channels resume. Never part of a plan, so never stored."""
+
+    position: str
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (f"SET GLOBAL gtid_slave_pos = {literal(self.position)}",)
+
+
 class ResetReplica(Operation, frozen=True, tag="ResetReplica"):
     """Removes a stopped channel with its account and its settings."""
 

@@ -20,6 +20,7 @@ from services.recovery.core.model.operations import StartReplica, StopReplica, d
 from services.shared.mysql.change_source import change_channel
 from services.shared.mysql.dialect import literal
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, written_as_replica
+from services.shared.mysql.foreign_writes import foreign_writes
 from services.shared.mysql.gtid import (
     GtidFormatError,
     GtidSet,
@@ -278,7 +279,12 @@ def unapplied(replica: Instance, source: InstanceKey) -> GtidSet | None:
     """Return the transactions that a replica received but did not apply; None = not known, or no GTIDs."""
     has, done = received(replica, source), executed(replica)
     state, channel, own = replica.mariadb_gtid_state, channel_from(replica, source), [replica.server_id]
-    if state and channel and isinstance(done, MariadbGtidSet) and done != (replicated := done.without_servers(own)):
+    if (
+        state
+        and channel
+        and isinstance(done, MariadbGtidSet)
+        and (done != (replicated := done.without_servers(own)) or foreign_writes(replica))
+    ):
         # Local writes advance the position of a MariaDB server, whatever its applier has done.
         relayed = parsed(replica.flavor, channel.received_gtid_set)
         if isinstance(relayed, MariadbGtidSet):

@@ -71,13 +71,11 @@ from services.shared.mysql.replication_status import (
     with_status_settings,
 )
 from services.shared.mysql.results import Row
-from services.shared.replication.upstreams import with_upstreams
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import Reading
 from services.shared.topology.server import Flavor, MariadbGtidState, SemiSync, ServerSettings, WaitCause
-from services.shared.topology.sources import with_sources
 from services.shared.topology.value import altered
 from services.shared.wording import first_few
 
@@ -90,7 +88,7 @@ _MARIADB: Final = (
     "SELECT @@GLOBAL.gtid_current_pos AS executed, @@GLOBAL.read_only AS read_only,"
     " @@GLOBAL.gtid_slave_pos AS replica_position, @@GLOBAL.gtid_binlog_state AS binlog_state,"
     " NULL AS super_read_only, NULL AS server_uuid, @@GLOBAL.server_id AS server_id, @@GLOBAL.version AS version,"
-    " '' AS gtid_mode"
+    " @@GLOBAL.gtid_binlog_pos AS binlog_position, '' AS gtid_mode"
 )
 
 
@@ -157,6 +155,7 @@ def _read_server(session: SqlSession, known: Instance) -> Instance:
         version=str(row["version"]),
         gtid_mode=str(row["gtid_mode"]),
         executed_gtid_set="".join(str(row["executed"] or "").split()),
+        binlog_gtid_position=str(row.get("binlog_position") or ""),
         purged_gtid_set="".join(str(row.get("purged", known.purged_gtid_set) or "").split()),
         read_only=read_only,
         super_read_only=super_read_only,
@@ -176,8 +175,7 @@ def _read_server(session: SqlSession, known: Instance) -> Instance:
         state,
         read_only_write_time=continued_write_time(known, state, now),
     )
-    servers = session.servers()
-    return with_upstreams(with_sources(replace(state, upstreams=()), servers), servers)
+    return session.normalized(state)
 
 
 def read_settings(session: SqlSession, instance: Instance) -> Instance:

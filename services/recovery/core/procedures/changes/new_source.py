@@ -41,6 +41,7 @@ from services.recovery.core.procedures.repoint import (
 )
 from services.recovery.core.steps.change import change_step
 from services.shared.mysql.change_source import LATER
+from services.shared.mysql.foreign_writes import foreign_writes
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import DETACHED, InstanceKey
@@ -277,6 +278,12 @@ def plan_co_primary(context: ChangeContext) -> ChangePlan:
     channel = context.channel_of(replica)
     primary = context.answering(channel.source)
     _check(context, replica, primary, channel)
+    if foreign := foreign_writes(primary):
+        raise Refused(
+            ChangeRefusal.POSITION_UNKNOWN,
+            f"{primary.key} has written {foreign} under another server_id, and would apply that again; "
+            "run SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos there",
+        )
     user = context.details.replication_user
     if not user:
         raise Refused(

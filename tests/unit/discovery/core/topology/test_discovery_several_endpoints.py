@@ -68,7 +68,7 @@ def take(merging: ResultMerger, seen: Iterable[Instance], at_s: float = 0) -> No
         when = at_s + number / 2
         assert each.uptime is not None
         now = altered(each, gtid_read_time=at(when), uptime=each.uptime + timedelta(seconds=round(when)))
-        merging.apply(merging.with_main_endpoints(result(now, at_s=when)))
+        merging.apply(merging.normalized(result(now, at_s=when)))
 
 
 FLEET = (read("p"), read("vip", of="p"), read("r", "p"), read("s", "vip"))

@@ -1,0 +1,113 @@
+"""Promotions after `mariadb-binlog | mariadb` on the primary."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from primacy.recovery.v1 import recovery_pb2 as pb
+
+from lab import Flavor, Fleet, Lab, LabInstance
+from lab.dump import client_program, run_program
+from lab.eventually import eventually
+from services.recovery.core.model.recovery import RecoveryOptions
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind
+from services.shared.topology.convert import key_from_proto
+from tests.integration.suite.test_suite_rebuild import has_rows, is_healthy, managed, newest, run
+from tests.support.recovery.lab_world import LabWorld, insert, key_of, new_recovery, rows, told
+
+pytestmark = pytest.mark.mariadb
+
+
+@pytest.fixture
+async def world(lab: Lab) -> AsyncIterator[LabWorld]:
+    world = await LabWorld.of(
+        await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB, options=["--skip-gtid-strict-mode"])
+    )
+    for number in (1, 2):
+        await insert(world.fleet.primary, number)
+    await world.fleet.caught_up()
+    yield world
+    world.executor.stop()
+
+
+async def log_of_another_server(lab: Lab, gtid: str) -> bytes:
+    """Return the output of `mariadb-binlog` for a transaction that adds 100 to each row, as often as it is applied."""
+    (other,) = await lab.deploy("other", flavor=Flavor.MARIADB)
+    settings = "SET gtid_domain_id = {}, server_id = {}, gtid_seq_no = {}".format(*gtid.split("-"))
+    await other.execute(
+        "RESET MASTER", "SET binlog_format = STATEMENT", settings, "UPDATE app.writes SET id = id + 100"
+    )
+    (end,) = await other.query("SHOW MASTER STATUS")
+    program = await asyncio.to_thread(client_program, other, "mariadb-binlog")
+    return await run_program([*program, "--read-from-remote-server", end["File"]])
+
+
+async def replay(server: LabInstance, log: bytes) -> None:
+    program = await asyncio.to_thread(client_program, server, "mariadb")
+    await run_program([*program, "--init-command=SET binlog_format = STATEMENT"], log)
+
+
+async def assert_applied_once(fleet: Fleet, primary: LabInstance) -> None:
+    await insert(primary, 3)
+
+    async def are_equal() -> bool:
+        assert [await rows(server) for server in fleet] == [[3, 101, 102]] * 3
+        return True
+
+    await eventually(are_equal, within=20)
+
+
+@pytest.mark.parametrize("gtid", ["0-99-500", "7-99-5", "0-99-1"])
+async def test_switchover_neither_loses_nor_repeats_a_replay(lab: Lab, world: LabWorld, gtid: str) -> None:
+    p, r1, _ = world.fleet
+    log = await log_of_another_server(lab, gtid)
+    world.before[StepKind.BLOCK] = lambda: replay(p, log)
+    finished = await world.switch_over(RecoveryOptions(key_of(r1)))
+    assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+    await assert_applied_once(world.fleet, r1)
+
+
+async def test_failover_states_a_replay_that_no_replica_has_as_lost(lab: Lab, world: LabWorld) -> None:
+    p, *replicas = world.fleet
+    for replica in replicas:
+        await replica.execute("STOP SLAVE IO_THREAD")
+    await replay(p, await log_of_another_server(lab, "7-99-1"))
+    await world.look()
+    p.kill()
+    for replica in replicas:
+        await replica.execute("START SLAVE IO_THREAD")
+    await world.look()
+    failover = await world.recover()
+    assert failover.loss is not None, told(failover)
+    assert failover.loss.gtid_set == "7-99-1"
+    await p.start()
+    await world.look()
+    rejoin = await world.execute(replace(new_recovery(key_of(p), 7, RecoveryKind.REJOIN), successor=failover.successor))
+    assert rejoin.state is RecoveryState.FAILED, told(rejoin)
+    assert "7-99-1" in rejoin.error
+
+
+@pytest.mark.timeout(300)
+async def test_cluster_stays_healthy_through_a_switchover_and_a_failover_after_replays(
+    lab: Lab, tmp_path: Path
+) -> None:
+    p, r1, r2 = fleet = await lab.deploy("p -> r1 r2", flavor=Flavor.MARIADB, options=["--gtid-strict-mode"])
+    async with managed(fleet, tmp_path) as suite:
+        await replay(p, await log_of_another_server(lab, "7-99-5"))
+        await suite.caught_up()
+        await eventually(lambda: is_healthy(suite), within=60)
+        assert (result := await run(suite, f"switchover {p.endpoint} --to {r1.endpoint}")).code == 0, (
+            result.out + result.err
+        )
+        await r1.execute("SET server_id = 99", "INSERT INTO app.writes (id) VALUES (102)")
+        await eventually(lambda: has_rows(r2, 101, 102), within=20)
+        await suite.caught_up()
+        r1.kill()
+        failover = await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)
+        await r1.start()
+        await newest(suite, pb.RECOVERY_KIND_REJOIN)
+        await assert_applied_once(fleet, p if key_from_proto(failover.successor) == key_of(p) else r2)
