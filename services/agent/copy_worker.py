@@ -183,6 +183,7 @@ def _use_ordinary_limits() -> None:
 
 def main(setup: str) -> NoReturn:
     _use_ordinary_limits()
+    os.umask(0o077)  # The folders of databases are private, as the server creates them.
     worker = CopyWorker(*msgspec.json.decode(setup, type=tuple[ServerSettings, Process]))
     try:
         for line in sys.stdin:

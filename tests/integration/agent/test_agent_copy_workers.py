@@ -90,6 +90,7 @@ async def test_server_does_not_start_until_an_interrupted_swap_is_complete(lab: 
         unfinished.query("INSERT INTO app.writes (id) VALUES (2)")
         async with side_of(p) as donor, side_of(r) as recipient:
             await recipient.receive_from(donor, user="copier", password="secret")
+            assert not [path for path in DataDirectory(r.data).workspace.rglob("*") if path.stat().st_mode & 0o007]
             with pytest.raises(Refused, match="out of sequence"):
                 await recipient.order(swap={})
             await recipient.complete(finish={"position": ["0-2-9", "3-7-1"], "history": ["0-1-5"]})
