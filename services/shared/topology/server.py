@@ -8,9 +8,13 @@ from __future__ import annotations
 import enum
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import Final
 
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import Value
+
+FLUSHING_AT_COMMIT: Final = (1, 3)
+"""The durable values of `innodb_flush_log_at_trx_commit`. MariaDB's 3 flushes once more than 1."""
 
 
 class Flavor(enum.Enum):

@@ -17,6 +17,7 @@ from services.analysis.core.checks.variables import (
     wrong_variable,
 )
 from services.shared.mysql.inspection import LOG_FILTER_OPTIONS, LOG_FILTERS, VARIABLES
+from services.shared.topology.server import FLUSHING_AT_COMMIT
 
 _DAY_S: Final = 86_400
 
@@ -122,7 +123,7 @@ BINARY_LOG_RULES: Final = (
         "flush-log-at-commit",
         Impact.SLOWS,
         "after a crash of the host, it may lack committed transactions that its replicas have",
-        Wanted(("innodb_flush_log_at_trx_commit",), is_number(lambda value: value == 1), "1"),
+        Wanted(("innodb_flush_log_at_trx_commit",), is_number(lambda value: value in FLUSHING_AT_COMMIT), "1"),
     ),
     Problem(
         "binlog-expiry",

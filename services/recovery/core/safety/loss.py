@@ -65,7 +65,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, has_run_for, match_readings, start_time, started_after
 from services.shared.topology.role import Role
-from services.shared.topology.server import Flavor
+from services.shared.topology.server import FLUSHING_AT_COMMIT, Flavor
 
 _MAX_TIMEOUT: Final = timedelta(days=365)
 """A cap on the semi-sync timeout: some servers accept values that would overflow a date."""
@@ -429,7 +429,8 @@ def why_crash_may_lose(recovery: Recovery, server: Instance) -> str:
 
 def flushes_each_commit(server: Instance) -> bool:
     """Return whether a server is known to keep every acknowledged transaction through a crash of its host."""
-    return server.settings is not None and (server.settings.sync_binlog, server.settings.flush_log_at_commit) == (1, 1)
+    settings = server.settings
+    return settings is not None and settings.sync_binlog == 1 and settings.flush_log_at_commit in FLUSHING_AT_COMMIT
 
 
 def _accounted(replica: Instance, holding: Held, failed: Instance, now: datetime) -> bool:

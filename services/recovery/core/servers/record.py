@@ -14,6 +14,7 @@ from services.shared.topology.channel import Upstream
 from services.shared.topology.drift import Cause, Drift, handling_of, merged
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
+from services.shared.topology.server import FLUSHING_AT_COMMIT
 from services.shared.topology.snapshot import TopologySnapshot
 
 MAX_POSITION: Final = 16_000
@@ -51,8 +52,8 @@ class SavedFlushing:
 
     @property
     def syncs_commits(self) -> bool:
-        """Whether commits wait for the disk. MariaDB's `innodb_flush_log_at_trx_commit = 3` is stricter than 1."""
-        return self.sync_binlog > 0 or self.flush_log in (1, 3)
+        """Whether commits wait for the disk."""
+        return self.sync_binlog > 0 or self.flush_log in FLUSHING_AT_COMMIT
 
 
 @dataclass(frozen=True, slots=True)

@@ -127,7 +127,7 @@ def test_mariadb_positions_are_compared_by_who_wrote_them() -> None:
 
 
 def test_plan_says_what_a_restart_may_have_lost() -> None:
-    durable = ServerSettings(sync_binlog=1, flush_log_at_commit=1)
+    durable = ServerSettings(sync_binlog=1, flush_log_at_commit=3)
     asked: dict[str, Any] = {"kind": RecoveryKind.RESTARTED_PRIMARY, "failed": key("a")}
     assert planned(replace(RESTARTED, settings=durable), **asked).loss.state is LossState.PROVEN_NONE
     assert planned(RESTARTED, **asked).loss.state is LossState.UNKNOWN
