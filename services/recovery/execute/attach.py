@@ -39,6 +39,7 @@ from services.shared.topology.channel import ChannelSettings, ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
+_MAX_LOGIN_OF_COPY: Final = timedelta(seconds=30)
 _TRIAL: Final = timedelta(seconds=5)
 """How long an applier with a backlog is watched."""
 
@@ -79,7 +80,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
             operations = (*reset, change, start)
             _create_channel(work, state, change, start, reset)
             kept_out = _resume(work, as_found, start)
-    channel = await_replicating(work, source, work.limits.connect_wait, _start)
+    channel = _await_connection(work, source)
     result = connection_result(work, source, channel)
     if result.done and (problem := _why_not_applying(work, state, source)):
         result = work.failed(problem)
@@ -88,6 +89,18 @@ def attach(work: Work[AttachCommand]) -> StepResult:
     if not result.done and work.command.recovery.kind is RecoveryKind.REJOIN:
         return replace(result, error=f"{result.error}; {rejoin_remedy(state.key, channel)}")
     return replace(result, outcome=f"{result.outcome}{kept_out}")
+
+
+def _await_connection(work: Work[AttachCommand], source: InstanceKey) -> ReplicationChannel | None:
+    """Return the started channel. A copy gets more time for a slow login, because a failure means a further copy."""
+    channel = None
+    for _ in polls(_MAX_LOGIN_OF_COPY):
+        channel = await_replicating(work, source, work.limits.connect_wait, _start)
+        is_logging_in = channel is not None and channel.io_state is ThreadState.CONNECTING and not channel.io_errno
+        if not is_logging_in or work.command.recovery.kind is not RecoveryKind.REBUILD:
+            break
+        work.guard.wait_on()
+    return channel
 
 
 def _fits(planned: Operations, state: Instance) -> bool:

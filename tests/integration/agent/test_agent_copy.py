@@ -148,8 +148,10 @@ async def test_server_keeps_its_data_and_rejoins_after_a_killed_agent_and_a_fail
         assert await is_cleaned_up(r2)
 
 
-async def test_new_leader_repeats_a_copy(lab: Lab, tmp_path: Path) -> None:
+async def test_new_leader_repeats_a_copy_and_waits_for_its_slow_login(lab: Lab, tmp_path: Path) -> None:
     p, r = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+    slow_login = f"DO SLEEP(IF(USER() LIKE ''{fleet.credentials.replication.user}@%'', 4, 0))"
+    await p.execute(f"SET GLOBAL init_connect = '{slow_login}'")
     async with managed(fleet, tmp_path) as (suite, _):
         async with held_copy(suite, r, p):
             suite.node(1).kill()
