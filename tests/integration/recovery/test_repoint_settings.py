@@ -14,13 +14,13 @@ from lab.eventually import eventually
 from services.ctl.certificates import Authority
 from services.recovery.core.model.operations import StopReplica
 from services.recovery.core.model.recovery import RecoveryOptions
-from services.recovery.core.model.step import RecoveryState, StepState
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
 from services.recovery.core.servers.positions import executed
 from services.recovery.core.steps.repoint import BacklogResult, RepointCommand, repoint_step
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.server import Flavor
 from tests.support.recovery.fakes import FakeLease
-from tests.support.recovery.lab_world import PATIENT, LabWorld, executor_for, key_of, snapshot_of, told
+from tests.support.recovery.lab_world import PATIENT, LabWorld, executor_for, key_of, new_recovery, snapshot_of, told
 from tests.support.recovery.topologies import RECOVERY
 
 MYSQL_TABLES = (
@@ -186,7 +186,7 @@ async def test_frozen_replica_keeps_its_applier_and_its_settings(lab: Lab) -> No
         for flavor, version in ((Flavor.MARIADB, "10.11"), (Flavor.MARIADB, "11.8"), (Flavor.MYSQL, ""))
     ],
 )
-async def test_switchover_keeps_the_tls_options_of_new_and_repointed_channels(
+async def test_switchover_and_rejoin_keep_the_tls_options_of_new_and_repointed_channels(
     lab: Lab, flavor: Flavor, version: str, tmp_path: Path
 ) -> None:
     files = Authority.create(tmp_path).issue("elsewhere", ("elsewhere",), timedelta(days=365), None)
@@ -201,9 +201,17 @@ async def test_switchover_keeps_the_tls_options_of_new_and_repointed_channels(
     before, world = await shown(r2), await LabWorld.of(fleet)
     try:
         finished = await world.switch_over(RecoveryOptions(key_of(r1)))
+        assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+        demoted = await shown(p)
+        await p.execute("STOP REPLICA", "RESET REPLICA ALL")
+        await p.shutdown()
+        await p.start()
+        await world.look()
+        finished = await world.execute(replace(new_recovery(key_of(p), 7, RecoveryKind.REJOIN), successor=key_of(r1)))
+        assert finished.state is RecoveryState.SUCCEEDED, told(finished)
     finally:
         world.executor.stop()
-    assert finished.state is RecoveryState.SUCCEEDED, told(finished)
     assert await shown(r2) == before
-    for created, copied in zip(await shown(p), before, strict=True):  # An old primary starts at its own position.
-        assert created | {"Using_Gtid": ""} == copied | {"Using_Gtid": ""}
+    for channel in (demoted, await shown(p)):
+        for created, copied in zip(channel, before, strict=True):  # An old primary starts at its own position.
+            assert created | {"Using_Gtid": ""} == copied | {"Using_Gtid": ""}
