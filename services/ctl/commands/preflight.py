@@ -25,7 +25,15 @@ from services.shared.runtime.clock import monotonic_s
 _BREAKS, _NOTE = analysis_pb2.ADVICE_SEVERITY_CRITICAL, analysis_pb2.ADVICE_SEVERITY_NOTE
 _PENDING_S, _POLL_S = 10.0, 0.5
 _LISTED_BY_ANALYSIS: Final = ("no-ready-replica", "server-certificate-expires", "server-certificate-expired")
-_NOTES: Final = ("policy", "downtime", "no-replica", "drain-overdue", "disk-nearly-full", "events-stopped")
+_NOTES: Final = (
+    "policy",
+    "downtime",
+    "no-replica",
+    "drain-overdue",
+    "disk-nearly-full",
+    "events-stopped",
+    "hook-check-failed",
+)
 """The causes of `FailoverReady` that an operator has chosen, or despite which a failover would work."""
 
 PreflightSession = CommandSession[analysis_pb2.PreflightResponse]

@@ -203,7 +203,9 @@ def _status(condition: Condition) -> Cell:
 
 
 def _rebuild_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:
-    return [line(warn("a rebuild would fail"), f": {cluster.rebuild_obstacle}")] if cluster.rebuild_obstacle else []
+    if not cluster.rebuild_obstacle or any(cluster.rebuild_obstacle in sentence for sentence in cluster.story.why):
+        return []
+    return [line(warn("a rebuild would fail"), f": {cluster.rebuild_obstacle}")]
 
 
 def _agents_lines(cluster: health_pb2.ClusterHealth, *, full: bool) -> list[Line]:

@@ -406,6 +406,7 @@ class HealthMonitor:
             *shared.refusals,
             *(readiness.overdue_drains(published.planned_work, now) if published else ()),
             *readiness.fence_problems(policy, shared.nodes_without_fencing_hook),
+            *readiness.rebuild_hook_problems(self._hook_failures.get(cluster_id, "")),
         )
         cached = None
         if primary and len(members) > 1 and not is_group_member(primary) and state.ready and shared.blindness is None:

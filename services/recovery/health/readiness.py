@@ -263,6 +263,12 @@ def gate_problems(blocked: Iterable[BlockedFinding], gates: Iterable[Closed]) ->
         yield not_ready(gate.blocker.value.replace("_", "-"), gate.reason, gate.advice)
 
 
+def rebuild_hook_problems(check_failure: str) -> Iterator[Condition]:
+    if check_failure:
+        advice = "correct what the check reports; it runs again each minute"
+        yield not_ready("hook-check-failed", f"a rebuild would fail: {check_failure}", advice)
+
+
 def fence_problems(policy: Policy, nodes_without_hook: Sequence[str]) -> Iterator[Condition]:
     if policy.fence_required and nodes_without_hook:
         evidence = f"policy requires a fence, but there is no fencing hook on {', '.join(nodes_without_hook)}"

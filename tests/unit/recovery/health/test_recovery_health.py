@@ -375,9 +375,18 @@ async def test_status_warns_of_the_disk_of_another_node() -> None:
 
 
 @pytest.mark.parametrize("other_count", [0, 1, 50])
-async def test_status_shows_a_failed_check_of_the_rebuild_hook(other_count: int) -> None:
+async def test_status_shows_an_obstacle_to_a_rebuild(other_count: int) -> None:
+    scene = Scene()
+    scene.view = replace(scene.view, rebuild_refusals={CLUSTER: "no plugin"})
+    await scene.verdict()
+    others = (pb.ClusterHealth(name=f"a{number}", verdict=pb.VERDICT_HEALTHY) for number in range(other_count))
+    assert "a rebuild would fail: no plugin" in status_text(scene.monitor, *others)
+
+
+async def test_failed_check_of_the_rebuild_hook_is_a_warning() -> None:
     scene = Scene()
     scene.monitor = HealthMonitor(scene.node.app, lambda: scene.view, lambda: scene.now, {CLUSTER: "no SSH key"})
     await scene.verdict()
-    others = (pb.ClusterHealth(name=f"a{number}", verdict=pb.VERDICT_HEALTHY) for number in range(other_count))
-    assert "a rebuild would fail: no SSH key" in status_text(scene.monitor, *others)
+    await scene.verdict(after_s=5)
+    assert (text := status_text(scene.monitor)).startswith("WARNING")
+    assert text.count("no SSH key") == 1, text
