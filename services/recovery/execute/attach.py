@@ -96,8 +96,8 @@ def _await_connection(work: Work[AttachCommand], source: InstanceKey) -> Replica
     channel = None
     for _ in polls(_MAX_LOGIN_OF_COPY):
         channel = await_replicating(work, source, work.limits.connect_wait, _start)
-        is_logging_in = channel is not None and channel.io_state is ThreadState.CONNECTING and not channel.io_errno
-        if not is_logging_in or work.command.recovery.kind is not RecoveryKind.REBUILD:
+        has_result = channel is None or channel.io_errno or channel.io_state in (ThreadState.ON, ThreadState.OFF)
+        if has_result or work.command.recovery.kind is not RecoveryKind.REBUILD:
             break
         work.guard.wait_on()
     return channel

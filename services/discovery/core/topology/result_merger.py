@@ -26,7 +26,11 @@ class ResultMerger:
         self._endpoints = topology.endpoints
 
     def normalized(self, result: ProbeResult) -> ProbeResult:
-        """Return a result with the main endpoints of its sources, separate upstreams, and its whole GTID position."""
+        """Return a probe result in which each replication source has its main address, instead of an alias or a VIP.
+
+        Channels from sources outside the cluster are moved to the field `upstreams`. The GTID position of a MariaDB
+        primary includes its writes under other server IDs.
+        """
         if isinstance(outcome := result.outcome, ProbeFailure):
             return result
         if outcome.channels:
