@@ -401,7 +401,8 @@ class Declarations:
         After an interruption, the caller must repeat the request.
 
         Raises:
-            ObserveOnly, ChangeRefused: The channel could not be removed; the record was not changed.
+            ObserveOnly, ChangeRefused, DeclarationRefused: The policy forbids changes, the replication channel could
+                not be removed, or the standby is unknown or cannot be detached. It is then still recorded as a standby.
         """
 
         async def detach() -> Outcome:

@@ -132,9 +132,10 @@ async def fence_by_hooks(
 ) -> StepResult:
     """Call fencing hooks in order until one succeeds, because a failed primary could not be made read-only.
 
-    A fencing hook is a program, a service or a URL that turns off the power, closes a port, or removes the server from
-    a proxy, and reports success. Hooks are given only if policy requires that a former primary is fenced before another
-    server is promoted.
+    Return a successful step result if a hook has succeeded, and otherwise `failed`, the result of the earlier fencing
+    attempt, with the hooks' errors added. A fencing hook is a program, a service or a URL that turns off the power,
+    closes a port, or removes the server from a proxy, and reports success. Hooks are given only if policy requires that
+    a former primary is fenced before another server is promoted.
     """
     refusals = [failed.error or failed.outcome]
     for hook in hooks:

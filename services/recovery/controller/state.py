@@ -416,7 +416,10 @@ class NodeState:
         return self.cluster_of(name) if holder is None else holder.cluster_id
 
     def change_primaries(self, primaries: Iterable[ClusterRecord], *, first: bool) -> None:
-        """Store updated cluster records, ignoring outdated ones; with `first`, also drop the clusters not listed."""
+        """Store updated cluster records, ignoring outdated ones, and drop clusters that an operator has forgotten.
+
+        `first` marks the complete list at the start of a stream; clusters that it lacks are dropped too.
+        """
         primaries = tuple(primaries)
         if first:
             self.synced.add("primaries")

@@ -181,7 +181,7 @@ def _changed_sources(old: Instance, new: Instance) -> tuple[HistoryKind, str]:
 
 
 def stable_part(instance: Instance) -> Instance:
-    """Return an instance without values that change continuously; identity, role, location and sources stay."""
+    """Return a server's state for the history: identity, `read_only`, location and sources, but no positions or lag."""
     return Instance(
         instance.key,
         server_uuid=instance.server_uuid,

@@ -66,7 +66,8 @@ class ResultMerger:
         """Return whether an instance counts as dead even if another of its endpoints responds.
 
         This is the case if its main endpoint refuses connections, a replica has lost it, and no replica receives from
-        it over another endpoint. Otherwise, any server could pretend to be this instance and so prevent its failover.
+        it over another endpoint. Without this rule, any server could pretend to be this instance and so prevent its
+        failover.
 
         Args:
             error_number: The error of the last probe of its main endpoint.

@@ -179,7 +179,7 @@ class Wait:
 
     @property
     def is_refused_failover(self) -> bool:
-        """Whether a failover is due, and its dry run or its last attempt has found no replica to promote."""
+        """Whether a needed failover is blocked by the lack of a candidate, the policy, or a failed last attempt."""
         is_failover = self.action is not None and self.action.kind is not None and self.action.kind.counts_as_promotion
         refusals = BlockerKind.NO_PROMOTION_CANDIDATE, BlockerKind.POLICY, BlockerKind.LAST_ATTEMPT_FAILED
         return is_failover and self.blocked.blocker in refusals

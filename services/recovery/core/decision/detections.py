@@ -1,8 +1,9 @@
 """Tracks the calls of detection hooks: the operator's scripts that run when a failure is detected. Pure.
 
-Within one period, the hooks are called at most twice for a server: once for a problem that has no automatic recovery,
-and once for a problem that has one. The count starts again after a recovery that has solved the problem, or that an
-operator has acknowledged. A hook that has vetoed a recovery is called again with exponential backoff.
+Within the period given to `Detections` (an hour), the hooks are called at most twice for a server: once for a problem
+that has no automatic recovery, and once for a problem that has one. The count starts again after a recovery that has
+solved the problem, or that an operator has acknowledged. A hook that has vetoed a recovery is called again with
+exponential backoff.
 
 Every node tracks detections, but only the Raft leader calls hooks. A new leader assumes that its predecessor has called
 them for all but the most recent detections, and repeats those calls. So hooks are called at least once. A repeated call

@@ -184,7 +184,7 @@ def previous_reading(kept: Instance | None, before: Instance, moved: Instance) -
 
 
 def _has_waited_since(source: Instance, earlier: Instance) -> bool:
-    """Return whether all commits of a source since an earlier reading may still be waiting for an acknowledgement."""
+    """Return whether all of a source's commits since the probe `earlier` may still be waiting for semi-sync."""
     wait_start, earlier_time = _timeout_start(source), earlier.reading.last_seen_time
     return wait_start is not None and earlier_time is not None and wait_start - earlier_time <= _MERGED_READINGS
 

@@ -107,10 +107,11 @@ def lost_in_setback(record: MemberRecord | None, primary: Instance, holder: Inst
 
 
 def is_fed(replica: Instance, primary: Instance) -> bool:
-    """Return whether a replica is really connected to a primary, which may have restarted and lost transactions.
+    """Return whether a replica's IO thread is connected to the current mysqld process of a primary.
 
-    After a power cut, an IO thread reports its connection to the ended process until `replica_net_timeout`. Each start
-    of mysqld begins a new binary log file, so such a thread is recognized by its position in an older file.
+    After a power cut, an IO thread reports its dead connection until `replica_net_timeout`. Each start of mysqld begins
+    a new binary log file. So if the primary has lost transactions in a restart, a thread that reads another file than
+    the primary's current one does not count as connected.
     """
     written, read = primary.binlog_position, received_position(replica, primary.key)
     is_stale = primary.setback is not None and written is not None and read is not None and read.file != written.file
@@ -273,9 +274,10 @@ def _lacking_on_mariadb(target: Instance, holder: Instance, primary: Instance, s
 
 
 def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss) -> str:
-    """Return why an automatic failover waits for unreachable replicas that may have missing transactions; else empty.
+    """Return why an automatic failover waits for unreachable replicas that may be ahead of `candidate`; else empty.
 
-    The wait starts when the failover became possible: after a power cut, that is the start of the candidate.
+    It waits only if `candidate` is known to lack transactions, and at most for the policy's `replica_wait`. That time
+    counts from the primary's failure, or from the candidate's start if that is later, as after a power cut.
     """
     failure_time = situation.primary.reading.last_seen_time
     if not situation.automatic or not loss.gtid_set or failure_time is None:
