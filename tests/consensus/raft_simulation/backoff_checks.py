@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from services.consensus.core.raft.core import RaftCore
 from services.consensus.core.raft.model import MILLISECOND, CoreSettings, RaftRole
-from tests.unit.consensus.core_script import NewCore, Script
+from tests.unit.consensus.core.raft.core_script import NewCore, Script
 
 LAN = CoreSettings(1)
 SECOND = 1000 * MILLISECOND

@@ -14,7 +14,7 @@ from services.consensus.core.raft.model import (
     LogMark,
 )
 from tests.support.raft import group_of
-from tests.unit.consensus.core_script import NewCore
+from tests.unit.consensus.core.raft.core_script import NewCore
 
 MARK = LogMark(1, 1)
 

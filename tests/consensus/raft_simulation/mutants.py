@@ -24,8 +24,8 @@ from tests.consensus.raft_simulation.defect import Defect
 from tests.consensus.raft_simulation.defective_core import DefectiveCore, waits_for_disk
 from tests.consensus.raft_simulation.seed_runs import Plan, run_one
 from tests.consensus.raft_simulation.weights import Suite
-from tests.unit.consensus import core_script
-from tests.unit.consensus.core_script import NewCore, Script, parse, run_block
+from tests.unit.consensus.core.raft import core_script
+from tests.unit.consensus.core.raft.core_script import NewCore, Script, parse, run_block
 
 SCRIPTS = Path(core_script.__file__).parent / "core_scripts"
 FIRST_SEED = 1

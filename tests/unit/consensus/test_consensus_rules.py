@@ -13,19 +13,23 @@ RULES = re.findall(r"^\| ([A-Z]\d+) \|", (ROOT / "docs/reference/consensus-rules
 CITED = re.compile(r"\b([TCERLMAPFSNWI][1-9]\d?)\b")
 
 SHOWN_BY = {
-    "T4": "tests/unit/consensus/test_consensus_machine.py::test_machine_time_never_goes_back",
-    "R9": "tests/unit/consensus/test_consensus_store_writer.py::test_what_queued_meanwhile_is_the_next_transaction",
-    "M9": "tests/unit/consensus/test_consensus_peers.py::test_changed_endpoint_is_followed",
-    "A1": "tests/unit/consensus/test_consensus_machine.py::test_any_history_keeps_the_invariants",
-    "A2": "tests/unit/consensus/test_consensus_machine.py::test_write_under_a_token_that_is_not_the_newest_is_refused",
-    "A5": "tests/unit/consensus/test_consensus_machine.py::test_commands_survive_the_log",
-    "P2": "tests/unit/consensus/test_consensus_requests.py::test_one_entry_forgets_a_bounded_number",
-    "F11": "tests/unit/consensus/test_consensus_machine.py::test_write_under_a_token_that_is_not_the_newest_is_refused",
+    "T4": "tests/unit/consensus/core/state/test_consensus_machine.py::test_machine_time_never_goes_back",
+    "R9": "tests/unit/consensus/store/test_consensus_store_writer.py"
+    "::test_what_queued_meanwhile_is_the_next_transaction",
+    "M9": "tests/unit/consensus/transport/test_consensus_peers.py::test_changed_endpoint_is_followed",
+    "A1": "tests/unit/consensus/core/state/test_consensus_machine.py::test_any_history_keeps_the_invariants",
+    "A2": "tests/unit/consensus/core/state/test_consensus_machine.py"
+    "::test_write_under_a_token_that_is_not_the_newest_is_refused",
+    "A5": "tests/unit/consensus/core/state/test_consensus_machine.py::test_commands_survive_the_log",
+    "P2": "tests/unit/consensus/core/state/test_consensus_requests.py::test_one_entry_forgets_a_bounded_number",
+    "F11": "tests/unit/consensus/core/state/test_consensus_machine.py"
+    "::test_write_under_a_token_that_is_not_the_newest_is_refused",
     "F12": "tests/unit/recovery/core/engine/test_recovery_lease.py::test_statement_is_refused_when_the_lease_is",
     "S6": "tests/consensus/raft_simulation/test_raft_simulation.py"
     "::test_invariants_hold_under_faults_and_the_group_recovers",
-    "W2": "tests/unit/consensus/test_consensus_peers.py::test_newer_heartbeat_and_ack_replace_unsent_older_ones",
-    "W3": "tests/unit/consensus/test_consensus_peers.py::test_broken_stream_is_reported_and_opened_again",
+    "W2": "tests/unit/consensus/transport/test_consensus_peers.py"
+    "::test_newer_heartbeat_and_ack_replace_unsent_older_ones",
+    "W3": "tests/unit/consensus/transport/test_consensus_peers.py::test_broken_stream_is_reported_and_opened_again",
     "W4": "tests/consensus/raft_simulation/test_raft_simulation.py"
     "::test_invariants_hold_under_faults_and_the_group_recovers",
 }

@@ -11,7 +11,7 @@ from services.consensus.core.raft.core import RaftCore
 from services.consensus.core.raft.model import BootState, CoreSettings
 from tests.consensus.raft_simulation.defect import Defect
 from tests.consensus.raft_simulation.defective_core import DefectiveCore, waits_for_disk
-from tests.unit.consensus.core_script import Script, parse, run_block
+from tests.unit.consensus.core.raft.core_script import Script, parse, run_block
 
 SCRIPTS = Path(__file__).parent / "core_scripts"
 

@@ -27,7 +27,7 @@ clock is one for all members and moves only by `wait`, `idle` and `campaign`. Di
     timeoutnow A->B TERM / removed A->B TERM INDEX      put a leader's word on the wire that A did not give
     group_of [ID ...]           which configuration members go by
 
-Show expected output anew with `python -m tests.unit.consensus.core_script FILE ...`.
+Regenerate the expected output with `python -m tests.unit.consensus.core.raft.core_script FILE ...`.
 """
 
 from __future__ import annotations
