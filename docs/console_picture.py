@@ -9,8 +9,8 @@ from typing import Final
 
 from playwright.async_api import expect
 from primacy.analysis.v1.analysis_pb2 import Condition
-from primacy.consensus.v1 import journal_pb2
-from primacy.recovery.v1 import health_pb2, recovery_pb2
+from primacy.consensus.v1 import journal_pb2, registry_pb2
+from primacy.recovery.v1 import health_pb2, policy_pb2, recovery_pb2
 from primacy.topology.v1 import topology_pb2
 
 from lab.browser import chromium
@@ -85,6 +85,8 @@ async def draw() -> None:
     node.first["WatchHealth"] = lambda: _health(failed)
     node.first["WatchRecords"] = lambda: journal_pb2.WatchRecordsResponse(changed=[_failover(failed, successor)])
     node.answers["GetHealth"] = lambda _: _lag_history()
+    strict = registry_pb2.Policy(durability=registry_pb2.Policy.DURABILITY_STRICT)
+    node.answers["GetPolicy"] = lambda _: policy_pb2.GetPolicyResponse(effective=strict)
     async with node.behind_gateway() as port, chromium() as browser:
         page = await browser.new_page(viewport={"width": 1200, "height": 900}, device_scale_factor=1.5)
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")

@@ -407,6 +407,24 @@ async def test_phases_cover_the_time_from_the_failure_to_the_end(page: Page) -> 
         await expect(page.locator(".phases b")).to_have_text(["4.0 s", "1.0 s", "2.0 s", "3.0 s"])
 
 
+async def test_routers_are_listed_with_their_problems_and_fit_a_phone(page: Page) -> None:
+    node, health = ScriptedNode(cluster_named("shop", 1)), health_pb2.GetHealthResponse()
+    problem = "the router web2@10.0.0.8 has stopped following the nodes"
+    health.routers.add(name="web1@10.0.0.7", kind="HAProxy", site="fra")
+    health.routers.add(name="web2@10.0.0.8", kind="HAProxy", problem=problem)
+    node.answers["GetHealth"] = lambda request: health if request.with_routers else health_pb2.GetHealthResponse()
+    await page.set_viewport_size({"width": 375, "height": 700})
+    async with node.behind_gateway() as port:
+        await page.goto(f"http://127.0.0.1:{port}/#/group")
+        states = page.get_by_label("Routers").locator("td p")
+        await expect(states).to_have_text(["follows the nodes", problem])
+        box = await states.last.bounding_box()
+        assert box is not None
+        assert box["x"] + box["width"] <= 375, "the problem can be read without scrolling sideways"
+        assert await page.evaluate("document.documentElement.scrollWidth") == 375
+        await page.goto("about:blank")  # The page polls, and must not connect while the gateway stops.
+
+
 async def test_every_action_sends_requests_that_its_service_accepts(page: Page) -> None:
     node = _accepting(ScriptedNode(cluster_named("shop", 2)))
     async with node.behind_gateway() as port:

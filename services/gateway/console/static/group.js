@@ -84,8 +84,8 @@ const routerTable = (routers) => [
     ? h('p', { class: 'quiet' }, prose('No router follows the nodes. `primacy router join` sets up an HAProxy.'))
     : table(
         'Routers',
-        ['Router', 'Kind', 'Site', 'State'],
-        routers.map(({ name, kind, site, problem }) => [[mark(problem ? 'warning' : 'good', ''), ' ', name], kind, site, h('p', null, prose(problem) ?? 'follows the nodes')]),
+        ['Router', 'Kind', 'Site'],
+        routers.map(({ name, kind, site, problem }) => [[mark(problem ? 'warning' : 'good', ''), ' ', name, h('p', { class: 'quiet' }, prose(problem) ?? 'follows the nodes')], kind, site]),
       ),
 ];
 
