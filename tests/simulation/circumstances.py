@@ -24,6 +24,8 @@ class Moment(enum.Enum):
     FENCE = enum.auto()
     """The first that refuses writes on a writable server."""
     LATE_IN_FENCE = enum.auto()
+    DEMOTION = enum.auto()
+    """The one that gives the primary a channel, early in a switchover."""
     CLIENT_DRAIN = enum.auto()
     FREEZE = enum.auto()
     RESCUE = enum.auto()

@@ -223,6 +223,7 @@ class Nemesis:
                 (*_REFUSALS, op.SetSemiSync, op.Kill, op.KillSessions),
                 is_primary and not is_writable,
             ),
+            Moment.DEMOTION: ((op.ChangeSource,), is_primary),
             Moment.CLIENT_DRAIN: ((op.KillIdle,), True),
             Moment.FREEZE: ((op.StopReplica,), recovery.kind.begins_with_freeze),
             Moment.RESCUE: ((op.StartRescue,), True),

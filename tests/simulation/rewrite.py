@@ -17,11 +17,13 @@ from tests.simulation.transcript import DIRECTORY, Transcript, output_of, paths,
 def rewrite(path: Path) -> tuple[bool, list[str]]:
     """Store the present output of a transcript; return whether it has changed, and what a rewrite cannot mend."""
     transcript = Transcript.parse(before := path.read_text())
-    outcome = play(transcript.scenario)
+    outcome = transcript.play()
     path.write_text(after := str(replace(transcript, output=output_of(outcome))))
     known, violations = transcript.known_faults, outcome.violations
     problems = [f"{violation}: {evidence}" for violation, evidence in violations.items() if violation not in known]
     problems += (f"{violation} is gone; remove its `xfail`" for violation in known if violation not in violations)
+    if missed := transcript.missed_milestone(outcome):
+        problems.append(f"it no longer reaches `{missed}`; adjust its events")
     return after != before, problems
 
 

@@ -41,8 +41,9 @@ def case_of(number: int, path: Path) -> Any:
 def test_a_transcript_has_its_output_and_no_violation(path: Path) -> None:
     transcript = Transcript.parse(path.read_text())
 
-    outcome = play(transcript.scenario)
+    outcome = transcript.play()
 
+    assert not transcript.missed_milestone(outcome), outcome.report()
     assert outcome.violations.keys() == transcript.known_faults.keys(), outcome.report()
     expected, actual = transcript.output.splitlines(), output_of(outcome).splitlines()
     if changes := "\n".join(difflib.unified_diff(expected, actual, path.name, "now", lineterm="")):

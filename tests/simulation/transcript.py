@@ -4,6 +4,7 @@
     topology p@dc1 -> r1@dc2          a field of `Layout` or `Scenario`, unless it has its default
     day rare                          only safety and truth are judged; other faults appear in the output as `LIMIT`
     xfail two_writers: the reason     a violation that is a known fault of the product
+    reaches step=fence instance=p     a milestone: a part of a line of the verbose timeline, after the previous one
     after 1.5 s: kill hold_s=3        an `Event`: the pause before it, the action, `secondary`, and its other fields
     ----
     the outline of the round
@@ -27,7 +28,7 @@ from typing import Any, Final, TypeVar
 from lab.sites import Layout
 from tests.faults.claims import Violation
 from tests.faults.plan import Action, Fault
-from tests.simulation.rounds import Outcome
+from tests.simulation.rounds import Outcome, play
 from tests.simulation.scenario import Event, Scenario
 
 T = TypeVar("T", Scenario, Event)
@@ -56,18 +57,21 @@ class Transcript:
     Attributes:
         comment: Its first lines, without `#`.
         known_faults: The violations that the round has until the product is repaired, each with its cause.
+        milestones: What the round is about. A change of timing can remove that, which a rewrite must not accept.
     """
 
     scenario: Scenario
     comment: str = ""
     known_faults: Mapping[Violation, str] = field(default_factory=dict)
     output: str = ""
+    milestones: tuple[str, ...] = ()
 
     @classmethod
     def parse(cls, text: str) -> Transcript:
         """Return the transcript in a text; raise `KeyError` or `ValueError` for an unknown name or value."""
         head, _, output = text.partition(_RULE)
         comments, known_faults, events, values = [], {}, [], {"name": "transcript", "seed": "0"}
+        milestones = []
         for line in filter(None, head.splitlines()):
             word, _, rest = line.partition(" ")
             if word == "#":
@@ -75,6 +79,8 @@ class Transcript:
             elif word == "xfail":
                 violation, _, cause = rest.partition(": ")
                 known_faults[Violation(violation)] = cause
+            elif word == "reaches":
+                milestones.append(rest)
             elif word == "after":
                 events.append(_parse_event(rest))
             else:
@@ -82,7 +88,15 @@ class Transcript:
         of_layout = {name: values.pop(name) for name in typing.get_type_hints(Layout) if name in values}
         layout = Layout(**_parse_fields(Layout, of_layout))
         scenario = Scenario(layout=layout, events=tuple(events), **_parse_fields(Scenario, values))
-        return cls(scenario, "\n".join(comments), known_faults, output)
+        return cls(scenario, "\n".join(comments), known_faults, output, tuple(milestones))
+
+    def play(self) -> Outcome:
+        return play(self.scenario, verbose=bool(self.milestones))
+
+    def missed_milestone(self, outcome: Outcome) -> str:
+        """Return the first milestone that a round has not reached in order; empty if it has reached all."""
+        lines = (masked(text) for _, text in outcome.timeline)
+        return next((milestone for milestone in self.milestones if not any(milestone in line for line in lines)), "")
 
     def __str__(self) -> str:
         layout = self.scenario.layout
@@ -91,6 +105,7 @@ class Transcript:
         lines = [
             *(f"# {line}".rstrip() for line in self.comment.splitlines()),
             *(f"xfail {violation}: {cause}" for violation, cause in self.known_faults.items()),
+            *(f"reaches {milestone}" for milestone in self.milestones),
             *(f"{name} {value}".rstrip() for name, value in values.items()),
             "",
             *map(_format_event, self.scenario.events),
