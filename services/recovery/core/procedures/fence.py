@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from services.recovery.core.cluster.situation import unreadable
 from services.recovery.core.model.operations import SetReadOnly, dialect_of
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
 from services.recovery.core.procedures.rewind import check_rows, kill_for_rewind
@@ -50,6 +51,8 @@ def fence(run: Run) -> Procedure[FenceResult]:
 def fence_and_compare(run: Run) -> Procedure[None]:
     fenced = yield from fence(run)
     verified = yield from execute(verify_step(run.recovery.successor))
+    if verified.reading is None:  # Otherwise its older reading would count as a comparison, which is not repeated.
+        run.observe(unreadable(run.successor, verified.error))
     situation = run.situation()
     fenced = replace(fenced, reading=fenced.reading and situation.as_writer(fenced.reading))
     primary = verified.reading and situation.with_waiting_commits(verified.reading, run.subject)

@@ -411,6 +411,15 @@ def may_discard_those(member: Member, known: DecisionInput) -> bool:
     return policy.rejoin_automatically and policy.rebuild_unacknowledged and not known.primary.has_restarted
 
 
+def has_no_unread_replica(member: Member, known: DecisionInput) -> bool:
+    """Every replica of the member has been probed since primacy last changed that replica.
+
+    A replica may have received the member's errant transactions, whose classification ends with the member's rebuild.
+    """
+    unread = (other.instance for other in known.cluster.others if other.state is State.UNREAD)
+    return not any(replica is not None and member.key in replica.sources for replica in unread)
+
+
 def has_transient_stop(member: Member, _: DecisionInput) -> bool:
     """The member's replication stopped for a transient cause: a restart, a lock, or no connection attempts left."""
     return member.record.stop_cause in TRANSIENT_CAUSES

@@ -218,7 +218,7 @@ REPAIRS: Final = Table[Call](
     Rule(Row.ONLY_UNACKNOWLEDGED_WRITES,
          "With `--rebuild-unacknowledged`, which strict durability implies, a `diverged` or `copying` member is"
          " rebuilt if no client saw its errant transactions committed.",
-         UNUSABLE, RESPONDS, [it.has_only_unacknowledged, it.may_discard_those], do.rebuild),
+         UNUSABLE, RESPONDS, [it.has_only_unacknowledged, it.may_discard_those, it.has_no_unread_replica], do.rebuild),
     Rule(Row.NEEDS_REBUILD,
          "Any other `diverged` or `copying` member stays read-only, and primacy advises a rebuild.",
          UNUSABLE, RESPONDS, [it.is_read_only], do.advise_rebuild),
@@ -301,9 +301,9 @@ NOTES: Final = Table[Note](
          "A member cannot get or apply the binary log of the primary after a rejoin, so it is `diverged`.",
          LEFT + FENCED, RESPONDS, [it.cannot_apply], Role.DIVERGED),
     Rule(Row.RECEIVED_UNACKNOWLEDGED_WRITES,
-         "A `left` member received errant transactions from a former primary, and no client saw them committed. The"
-         " member becomes `diverged` too.",
-         LEFT, RESPONDS, [it.shares_unacknowledged], do.diverge_with_source),
+         "A member received errant transactions from a former primary, and no client saw them committed. The member"
+         " is `diverged` too, and the record keeps that proof for its rebuild.",
+         (Role.LEFT, Role.DIVERGED), RESPONDS, [it.shares_unacknowledged], do.diverge_with_source),
     Rule(Row.POWER_CUT_UNDOES_A_MOVE,
          "A MariaDB replica restarted without its channel, or with the just replaced primary as its source: a power"
          " cut can undo `CHANGE MASTER`. The replica becomes `left`.",

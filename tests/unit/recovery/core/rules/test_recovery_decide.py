@@ -975,6 +975,16 @@ def test_row_needs_each_of_its_conditions(row: Row, unless: str) -> None:
     assert row not in decision.rows
 
 
+def test_diverged_replica_gets_the_proof_of_its_source_before_a_rebuild_removes_it() -> None:
+    record = with_facts(SPREAD, B, role=Role.DIVERGED, errant=ExtraTransactions(unknown=f"{A.server_uuid}:1-5"))
+    servers = UP, BRANCHED, replace(FOLLOWER, executed_gtid_set=AHEAD)
+    known = node_with(*servers, record=record, rebuild_unacknowledged=True).app.decisions._known_about(CLUSTER)
+    unread = replace(known, cluster=replace(known.cluster, changed_times={B.key: NOW + timedelta(seconds=1)}))
+
+    assert Row.ONLY_UNACKNOWLEDGED_WRITES not in decide.decide(unread).rows
+    assert [(note.endpoint, note.has_unacknowledged_surplus) for note in decide.decide(known).notes] == [(B.key, True)]
+
+
 def test_rival_with_privileged_clients_is_fenced_without_a_comparison() -> None:
     fence = decided(UP, replace(BRANCHED, read_only_write_time=NOW), B, record=SWITCHED).procedure
     assert fence is not None
