@@ -84,13 +84,11 @@ def resumption(record: ClusterRecord, servers: Sequence[Instance]) -> Declaratio
     if any(server.server_uuid == record.server_uuid for server in writers):
         writers = [server for server in writers if server.server_uuid != record.partner]
     if len(writers) > 1:
-        other = next(server for server in writers if server.server_uuid != record.server_uuid)
-        raise DeclarationRefused(
-            f"{_names(writers)} take writes",
-            by_hand("leave only one server writable")
-            | Advice.of(advised.split(other.key))
-            | Advice.of(advised.adopt(other.key)),
-        )
+        advice = by_hand("leave only one server writable")
+        # A copy of the primary's disk has its UUID, so the record could not tell the two apart.
+        if other := next((server for server in writers if server.server_uuid != record.server_uuid), None):
+            advice |= Advice.of(advised.split(other.key)) | Advice.of(advised.adopt(other.key))
+        raise DeclarationRefused(f"{_names(writers)} take writes", advice)
     writer = writers[0] if writers else None
     if writer is None or writer.server_uuid == record.server_uuid:
         is_writable = writer is not None or any(server.takes_writes for server in servers)

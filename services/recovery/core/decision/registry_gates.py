@@ -109,7 +109,7 @@ def _count(text: str, clusters: int) -> int | None:
     if match is None:
         return None
     number = int(match[1])
-    return max(LEAST, clusters * number // 100) if match[2] else number
+    return max(LEAST, clusters * number // 100) if match[2] and number else number
 
 
 def _span(text: str) -> timedelta | None:

@@ -65,6 +65,11 @@ def test_resume_allows_a_second_writer_only_if_it_is_the_partner() -> None:
     assert resumption(replace(record(), partner=A.server_uuid), [WRITER, PROMOTED, B]).primary is None
 
 
+def test_resume_is_refused_beside_a_writable_copy_with_the_uuid_of_the_primary() -> None:
+    with pytest.raises(DeclarationRefused, match="p:3306 and copy:3306 take writes"):
+        resumption(record(), [WRITER, replace(WRITER, key=key("copy")), B])
+
+
 def test_adoption_lists_what_each_member_has_more_and_a_silent_primary_as_unknown() -> None:
     adopted = adoption(record(), [replace(WRITER, executed_gtid_set=gtids(103)), PROMOTED, replica("b", 101)], PROMOTED)
     assert adopted.abandoned == {P: f"{uuid(1)}:101-103", key("b"): f"{uuid(1)}:101"}

@@ -329,6 +329,7 @@ def test_failed_recoveries_of_one_cluster_do_not_pause_those_of_others() -> None
             {"brake.recoveries": "3", "brake.period": "2h"}, CircuitBreaker(3, timedelta(hours=2)), id="as set"
         ),
         pytest.param({"brake.recoveries": "0"}, CircuitBreaker(0, timedelta(minutes=10)), id="no brake"),
+        pytest.param({"brake.recoveries": "0%"}, CircuitBreaker(0, timedelta(minutes=10)), id="a share of zero"),
         pytest.param({"brake.recoveries": "many", "brake.period": "0s"}, CircuitBreaker(40), id="no values"),
     ],
 )
