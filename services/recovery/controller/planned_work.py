@@ -39,6 +39,7 @@ from services.recovery.core.procedures.planned_work.moves import (
     Switchover,
     Waiting,
 )
+from services.recovery.core.servers.inventory import restart_warning
 from services.recovery.core.servers.record import ClusterRecord, RecordUpdate
 from services.recovery.ports import AdminLogin, ClusterStore, JournalRefused, JournalUnavailable, Monitoring, Provision
 from services.shared.advice.advice import by_hand
@@ -192,7 +193,8 @@ class PlannedWorkRequests:
             place = await self._job_context(job)
             planned = roll.begin(place, terms)
             await self._require_writer(place, planned.work.roll.remaining if planned.work.roll else (), terms.drain)
-            progress.effects += roll.restart_warnings(await self._node.executor.uncloned_tables(place.primary))
+            warning = restart_warning(await self._node.executor.uncloned_tables(place.primary))
+            progress.effects += [f"warning: {warning}"] if warning else []
             if dry_run:
                 return Progress([*progress.effects, *planned.effects]), planned.work.roll
         progress = await self._advance([job], wait, progress)

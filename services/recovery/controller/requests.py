@@ -65,7 +65,7 @@ from services.recovery.core.procedures.reconcile import outranks_copy
 from services.recovery.core.procedures.refusals import refused
 from services.recovery.core.safety.durability import failover_warnings, why_unattainable
 from services.recovery.core.safety.loss import unbound_warning
-from services.recovery.core.servers.inventory import why_not_cloned
+from services.recovery.core.servers.inventory import restart_warning, why_not_cloned
 from services.recovery.core.servers.record import ClusterRecord
 from services.shared.registry.items import author
 from services.shared.registry.policy import Durability
@@ -125,7 +125,7 @@ class Requests:
         self._node.require_may_act()
         failed = self._state.snapshot.known_as(failed)
         epoch = self._require_epoch(str(failed), expected.epoch)
-        finding = self._recoverable(failed)
+        finding = await self._recoverable(failed)
         recovery = recovery_of_finding(self._node, finding, self._gates(finding), request_id, owner)
         return await self._start(replace(recovery, options=options), epoch)
 
@@ -358,6 +358,7 @@ class Requests:
                 tables = await self._node.executor.uncloned_tables(self._instance(step.source))
                 if reason := why_not_cloned(tables):
                     return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
+                return replace(plan, warning="; ".join(filter(None, (plan.warning, restart_warning(tables)))))
         return plan
 
     async def _plan_attachment(self, situation: Situation, target: InstanceKey | None) -> Plan:
@@ -412,7 +413,7 @@ class Requests:
         self._policies.require(recovery.cluster_id, recovery.failed)
         return await self._recoveries.request(replace(recovery, expected_epoch=epoch), wait_s=wait_s)
 
-    def _recoverable(self, failed: InstanceKey) -> Finding:
+    async def _recoverable(self, failed: InstanceKey) -> Finding:
         finding = self._state.findings.get(failed)
         if finding is not None:
             self._policies.require(finding.cluster_id, failed)
@@ -424,7 +425,7 @@ class Requests:
         record = self._state.open_record(finding.cluster_id)
         if record is not None and not record.recovery.kind.attaches:
             raise RecoveryOpen(finding.cluster_id, record.recovery.recovery_id)
-        planned = plan(replace(self._node.situation(failed), kind=finding.recovery))
+        _, planned = await self._confirmed_dry_run(replace(self._node.situation(failed), kind=finding.recovery))
         if planned.successor is None:
             reasons = {str(candidate.instance): candidate.reason for candidate in planned.candidates}
             raise NoPromotionCandidate(str(failed), planned.refusal_reason, reasons)
@@ -516,7 +517,8 @@ class Requests:
     async def _refresh(self, known: Instance, snapshot: TopologySnapshot | None = None) -> Situation:
         """Read the server `known` and the servers around it again, and return the input for planning its recovery."""
         snapshot = snapshot or self._policies.topology()
-        # The primary is read first: replicas may lack what it executes later, but must not seem to have more.
+        # A server to attach is read first, or it would seem to have transactions that its new source lacks. If `known`
+        # is the primary, its replicas may thus seem to be ahead; the dry run corrects that.
         primary = await self._node.executor.read(known)
         others = await asyncio.gather(*(self._node.executor.read(server) for server in _affected(snapshot, known)))
         primaries = (primary,) if primary.reading.last_check_valid else ()

@@ -393,10 +393,10 @@ async def changing_tables(primary: LabInstance) -> AsyncIterator[None]:
 
 @pytest.mark.mysql
 async def test_clone_is_refused_for_tables_that_it_would_leave_empty(tmp_path: Path) -> None:
-    engines = ("MyISAM", "CSV", "ARCHIVE", "MEMORY")
+    engines = ("MyISAM", "CSV", "ARCHIVE")
     async with Lab() as lab:
         (p, r) = fleet = await lab.deploy("p -> r")
-        for engine in (*engines, "BLACKHOLE"):
+        for engine in (*engines, "BLACKHOLE", "MEMORY"):
             table = f"app.in_{engine.lower()}"
             await p.execute(f"CREATE TABLE {table} (id INT NOT NULL) ENGINE={engine}", f"INSERT {table} VALUES (7)")
         async with managed(fleet, tmp_path) as suite:
@@ -406,6 +406,7 @@ async def test_clone_is_refused_for_tables_that_it_would_leave_empty(tmp_path: P
                 assert all(f"app.in_{engine.lower()} ({engine})" in refusal for engine in engines), refusal
                 assert "--rebuild-by-hook" in refusal
                 assert "blackhole" not in refusal
+                assert "in_memory" not in refusal
 
             async def is_announced() -> bool:
                 return "app.in_myisam" in await operator.run("status", code=None)
@@ -424,6 +425,11 @@ async def test_clone_is_refused_for_tables_that_it_would_leave_empty(tmp_path: P
                 await r.execute(*(f"ALTER TABLE app.in_{engine.lower()} ENGINE=InnoDB" for engine in engines))
                 await operator.await_roles("{r}", {"r": "primary", "p": "replica"})
             assert await p.query("SELECT id FROM app.in_myisam") == [{"id": 7}]
+
+            plan = " ".join((await operator.run("server rebuild {p} --plan")).split())
+            assert "empties the MEMORY tables app.in_memory" in plan
+            await r.execute("INSERT app.in_memory VALUES (8)")
+            assert await eventually(lambda: p.query("SELECT id FROM app.in_memory"), within=30) == [{"id": 8}]
 
 
 @pytest.mark.mariadb

@@ -28,6 +28,7 @@ from services.recovery.ports import (
     Executor,
     JournalUnavailable,
     RecoveryLease,
+    Refresh,
     SideEffectHandlers,
 )
 from services.shared.registry.policy import DEFAULT_POLICY, Mode, Policy
@@ -287,6 +288,7 @@ def recovery_node(
     audit: Audit = lambda stop: None,
     planning: Policy = DEFAULT_POLICY,
     side_effects: SideEffectHandlers = NO_SIDE_EFFECT_HANDLERS,
+    refresh: Refresh = lambda _: asyncio.sleep(0),
 ) -> RecoveryNode:
     """Return a node whose neighbours are fakes, except those that are given."""
     node: RecoveryNode = RecoveryNode(
@@ -306,6 +308,6 @@ def recovery_node(
             lambda *_: asyncio.sleep(0, "no agent connects"),
             lambda: Rewinds(RecoveryApp(node)),
         ),
-        lambda _: asyncio.sleep(0),
+        refresh,
     )
     return node

@@ -25,6 +25,8 @@ from services.shared.registry.items import Registry
 from services.shared.registry.policy import DEFAULT_POLICY, Mode, Policy
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.findings import FindingKind
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 from tests.support.recovery.executor import FakeExecutor
 from tests.support.recovery.fakes import FakeConsensus, FakeLease, recovery_node
 from tests.support.recovery.fleet import FakeFleet
@@ -77,6 +79,7 @@ class Node:
         self.lease = FakeLease(token)
         self.node_state = NodeState()
         self.stops: list[InterruptedStep] = []
+        self.answers_refresh = False
         if side_effect_handlers.call is NO_SIDE_EFFECT_HANDLERS.call:
             side_effect_handlers = replace(side_effect_handlers, call=self.fencers.call)
         self.app = RecoveryApp(
@@ -90,6 +93,7 @@ class Node:
                 audit=self.stops.append,
                 planning=planning,
                 side_effects=side_effect_handlers,
+                refresh=self._refresh,
             )
         )
         self.node_state.leadership = ConsensusLeader("node1", "n1:14053", local=True)
@@ -98,6 +102,13 @@ class Node:
         self.node_state.change_records((), first=True)
         self.node_state.change_primaries((), first=True)
         self.node_state.change_registry(Registry(), complete=True)
+
+    async def _refresh(self, endpoint: InstanceKey) -> Instance | None:
+        if not self.answers_refresh:
+            return None
+        self.probe()
+        self.app.consider()
+        return self.node_state.snapshot.at(endpoint)
 
     def find(self, finding: Finding = FINDING) -> None:
         """Let analysis report a finding, after a probe of its server."""

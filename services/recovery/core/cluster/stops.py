@@ -95,7 +95,9 @@ def stopped_by_operator(record: MemberRecord, replica: Instance, channel: Replic
         is_alone = channel.sql_state is ThreadState.ON and _is_receiver_stopped(channel)
         return Threads.IO if is_alone and record.role is Role.REPLICA else NO_THREADS
     applier = Threads.SQL if channel.runs_until or channel.sql_state is ThreadState.OFF else NO_THREADS
-    return applier | (Threads.IO if channel.io_state is ThreadState.OFF else NO_THREADS)
+    # A long outage of the source ends the IO thread, which must not turn a backup into an order.
+    has_given_up = record.stop_cause is StopCause.BACKUP and _has_used_up_attempts(channel)
+    return applier | (Threads.IO if channel.io_state is ThreadState.OFF and not has_given_up else NO_THREADS)
 
 
 def is_backup_stop(record: MemberRecord, channel: ReplicationChannel, stopped: Threads) -> bool:

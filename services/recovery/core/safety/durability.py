@@ -78,7 +78,8 @@ def why_unattainable(situation: Situation) -> str:
         return ""
     if (unsupported := why_unsupported(situation)) or not durability.is_strict:
         return unsupported
-    running = [server for server in situation.direct_replicas if server.reading.last_check_valid and server.replicating]
+    responding = (server for server in situation.direct_replicas if server.reading.last_check_valid)
+    running = [server for server in responding if server.replicating or acknowledges(server)]
     for replica in running:
         if by_position(replica, primary.key):
             return f"{replica.key} replicates without GTIDs, so no failover could be proven lossless"

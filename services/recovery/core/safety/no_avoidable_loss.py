@@ -301,7 +301,7 @@ def _may_have_more(replica: Instance, candidate: Instance, primary: InstanceKey,
     has, seen_time = received(replica, primary), replica.reading.last_seen_time
     if has and without(has, received(candidate, primary)):
         return True
-    return bool(seen_time and replica.replicating and failure_time - seen_time < _OLDEST_READING)
+    return bool(seen_time and is_receiving(replica) and failure_time - seen_time < _OLDEST_READING)
 
 
 def why_not_reconnect(instance: Instance, source: InstanceKey) -> str:

@@ -91,12 +91,23 @@ def volatile_tables(engines: Mapping[Table, str]) -> list[str]:
     return [str(table) for table, engine in sorted(engines.items()) if engine.upper() == _VOLATILE]
 
 
+def restart_warning(engines: Mapping[Table, str]) -> str:
+    """Return which of these tables a restart empties, as in a roll or after a clone; empty if there is none."""
+    if not (tables := volatile_tables(engines)):
+        return ""
+    return (
+        f"a restart empties the MEMORY tables {listed(tables)}, and a restarted replica stops if applications update"
+        " or delete one of their former rows; InnoDB avoids both"
+    )
+
+
 def why_not_cloned(engines: Mapping[Table, str]) -> str:
     """Return which tables a clone would leave empty, with the remedy; empty if there is none.
 
-    A table that is empty now counts too: it may get rows before the clone ends.
+    A table that is empty now counts too: it may get rows before the clone ends. A `MEMORY` table does not count: it is
+    as empty after any other physical copy, and after the crash that has made the copy necessary.
     """
-    cloned = {*_WITHOUT_OWN_ROWS, "INNODB"}
+    cloned = {*_WITHOUT_OWN_ROWS, _VOLATILE, "INNODB"}
     tables = [f"{table} ({engine})" for table, engine in sorted(engines.items()) if engine.upper() not in cloned]
     if not tables:
         return ""

@@ -68,6 +68,18 @@ async def test_plan_says_which_of_its_steps_are_not_sent() -> None:
         )
 
 
+@pytest.mark.parametrize("is_requested", [False, True])
+async def test_replica_is_read_again_before_its_old_error_prevents_a_failover(is_requested: bool) -> None:
+    fleet = FakeFleet(primary(), replica("a", sql_state=ThreadState.OFF, sql_errno=1062))
+    fleet.dead.add(P)
+    async with running(Node(fleet)) as node:
+        fleet.servers[key("a")], node.answers_refresh = replica("a"), True
+        node.find(replace(FINDING, downtimed=is_requested))
+        if is_requested:
+            await node.app.requests.start(P, REQUEST, RecoveryOptions(), "bob")
+        assert (await node.closed()).successor == key("a")
+
+
 async def test_policy_of_another_cluster_does_not_matter() -> None:
     async with running(Node(dead_primary())) as node:
         node.apply_registry(policy(Mode.OBSERVE, Scope("other")))

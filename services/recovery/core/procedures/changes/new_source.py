@@ -26,7 +26,7 @@ from services.recovery.core.model.operations import (
 )
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.changes.context import ChangeContext
-from services.recovery.core.procedures.changes.replication import acknowledges, was_running
+from services.recovery.core.procedures.changes.replication import was_running
 from services.recovery.core.procedures.repoint import (
     check_gtid,
     check_gtid_mode,
@@ -39,6 +39,7 @@ from services.recovery.core.procedures.repoint import (
     steps_by_gtid,
     steps_by_position,
 )
+from services.recovery.core.safety.durability import acknowledges
 from services.recovery.core.steps.change import change_step
 from services.shared.mysql.change_source import LATER
 from services.shared.mysql.foreign_writes import foreign_writes

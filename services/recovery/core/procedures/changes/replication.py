@@ -25,6 +25,7 @@ from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.repoint import check_gtid, check_gtid_mode, check_settings, source_step
 from services.recovery.core.procedures.upstream import password_renewal
+from services.recovery.core.safety.durability import acknowledges
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.servers.record import StopCause
 from services.recovery.core.steps.change import change_step, start_step, stop_step
@@ -292,11 +293,6 @@ def _replica_step(context: ChangeContext, instance: Instance, on: bool) -> Step:
     why = "acknowledge received transactions" if on else "stop acknowledging"
     there, back = (sequences.acknowledge(instance, value) for value in (on, not on))
     return replace(change_step(instance, why, *there), undo=back)
-
-
-def acknowledges(replica: Instance) -> bool:
-    """Return whether a replica is known to acknowledge now; unknown counts as no."""
-    return bool(replica.semi_sync.replica_enabled) and replica.reading.last_check_valid and replica.replicating
 
 
 def was_running(channel: ReplicationChannel) -> bool:

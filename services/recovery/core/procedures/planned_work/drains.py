@@ -216,7 +216,8 @@ def _shortage(place: JobContext, primary: Instance, leaving: Collection[Instance
     else:
         needed = 0 if durability is Durability.ASYNC else needed
         if primary.key != place.primary.key:  # The switchover decides which replicas acknowledge.
-            able = [replica for replica in replicas if replica.reading.last_check_valid and replica.replicating]
+            able = list(filter(situation.is_stopped_for_backup, able))  # These keep acknowledging.
+            able += [replica for replica in replicas if replica.reading.last_check_valid and replica.replicating]
         able = [replica for replica in able if not why_no_acknowledger(replica, primary, replicas, situation.cluster)]
     staying = sum(replica.key != primary.key and replica.key not in leaving for replica in able)
     if staying >= needed or _commits_alone(place, primary, leaving):

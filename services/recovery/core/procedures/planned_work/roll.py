@@ -8,7 +8,7 @@ not reported as successful is repeated. Functions raise `WorkRefused` with the r
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
@@ -19,8 +19,6 @@ from services.recovery.core.model.planned_work import Roll
 from services.recovery.core.procedures.planned_work import upgrades
 from services.recovery.core.procedures.planned_work.drains import DrainTerms, drain, plan_drain, undrain, unprotected
 from services.recovery.core.procedures.planned_work.moves import JobContext, Move, Store, Waiting
-from services.recovery.core.servers.inventory import Table, listed, volatile_tables
-from services.recovery.core.servers.record import StopCause
 from services.shared.registry.items import moment
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -150,16 +148,6 @@ def begin(place: JobContext, terms: RollTerms) -> Store:
     return Store(replace(place.work, roll=state), (*effects, *_failover_warnings(place)))
 
 
-def restart_warnings(engines: Mapping[Table, str]) -> list[str]:
-    """Return a warning if a restart empties some of these tables."""
-    if not (tables := volatile_tables(engines)):
-        return []
-    return [
-        f"warning: a restart empties the MEMORY tables {listed(tables)}, so their rows are gone after the roll."
-        " A restarted replica stops if applications update or delete one of these rows; InnoDB avoids both"
-    ]
-
-
 def _failover_warnings(place: JobContext) -> list[str]:
     """Warn if a primary that fails during the roll would not be replaced. Each restart prolongs a hold."""
     return [
@@ -189,9 +177,9 @@ def _require_health(place: JobContext) -> Waiting | None:
     for problem in problems:
         if not problem.pending:
             raise WorkRefused(f"no further server is drained, because {problem.evidence}; {problem.advice.text}")
-    for member in place.cluster.others:  # A backup raises no alarm, but a restart would end it.
-        if member.record.stop_cause is StopCause.BACKUP and member.reading and not member.reading.downtime:
-            evidence = f"the SQL thread of {member.key} is stopped, as for a backup"
+    for server in place.situation.servers:  # A backup raises no alarm, but a restart would end it.
+        if server.reading.last_check_valid and not server.downtime and place.situation.is_stopped_for_backup(server):
+            evidence = f"the SQL thread of {server.key} is stopped, as for a backup"
             raise WorkRefused(f"no further server is drained, because {evidence}; try again when that thread runs")
     if not place.conditions:
         return Waiting(f"{place.record.alias} has not been analysed yet")
