@@ -188,7 +188,10 @@ def _sources_of_tables(dialect: Dialect) -> Iterator[_Source]:
     actions = tuple(f"REPLACE({rule}, 'NO ACTION', 'RESTRICT')" for rule in ("UPDATE_RULE", "DELETE_RULE"))
     yield _Source("REFERENTIAL_CONSTRAINTS", "'foreign key'", "CONSTRAINT_SCHEMA", part="CONSTRAINT_NAME", code=actions)
     if dialect.has_check_constraints:
-        with_table = "information_schema.CHECK_CONSTRAINTS NATURAL JOIN information_schema.TABLE_CONSTRAINTS"
+        with_table = (  # DISTINCT materializes it. Otherwise MySQL reads all tables of a database for each constraint.
+            "information_schema.CHECK_CONSTRAINTS NATURAL JOIN (SELECT DISTINCT CONSTRAINT_SCHEMA, CONSTRAINT_NAME,"
+            " TABLE_NAME, ENFORCED FROM information_schema.TABLE_CONSTRAINTS WHERE CONSTRAINT_TYPE = 'CHECK') AS owners"
+        )
         yield _Source(
             "CHECK_CONSTRAINTS" if dialect.mariadb else with_table,
             "'check constraint'",
