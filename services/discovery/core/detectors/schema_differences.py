@@ -94,6 +94,8 @@ def schema_differences(originals: Objects, copies: Objects) -> Iterator[Shortfal
             lack, text = Lack.DEFINITION if is_part else Lack.OBJECT, f"it lacks the {name}"
         elif original is None:
             lack, text = Lack.DEFINITION if name.kind in _AFFECT_WRITES else Lack.NOTE, f"it has the additional {name}"
+        elif name.kind is Kind.VIEW and original.structure == copy.structure and not (original.code and copy.code):
+            continue  # Early releases of MySQL 8.0 hide the query even from an account with SHOW VIEW.
         elif original != copy._replace(position=original.position):
             lack, text = Lack.DEFINITION, f"its {name} has another definition"
         elif table not in shifted:

@@ -327,7 +327,9 @@ def _normalized(kind: Kind, code: str) -> str:
 
 
 def _digest(texts: Collection[str]) -> str:
-    return hashlib.blake2s(repr(sorted(filter(None, texts))).encode(), digest_size=8).hexdigest()
+    """Return a digest that ignores the order of the texts; empty if they all are."""
+    present = sorted(filter(None, texts))
+    return hashlib.blake2s(repr(present).encode(), digest_size=8).hexdigest() if present else ""
 
 
 def _gtid_set(position: Rows) -> str:
