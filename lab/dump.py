@@ -10,15 +10,15 @@ from typing import Final
 
 from lab.cache import cache_directory, made_once
 from lab.conda import install
+from lab.distribution import find_distribution
 from lab.errors import LabError
 from lab.instance import LabInstance
 from lab.packages import PackageSource, loaded, unpack
 from services.shared.topology.server import Flavor
 
 _MYSQL_CLIENTS: Final = "mysql-client=8.4.2"
-_MARIADB_CLIENTS: Final = PackageSource(
-    "MariaDB client 10.11", "bookworm", ("mariadb-client", "mariadb-backup"), "10.11."
-)
+_SUITES: Final = {"10.11": "bookworm", "11.8": "trixie"}
+_MARIADB_NAMES: Final = {"mysql": "mariadb", "mysqldump": "mariadb-dump"}
 _TOOLKIT: Final = PackageSource("Percona Toolkit 3", "bookworm", ("percona-toolkit",), "3.")
 _TIMEOUT_S: Final = 240
 
@@ -26,7 +26,11 @@ _TIMEOUT_S: Final = 240
 def find_client(flavor: Flavor, name: str) -> tuple[str, ...]:
     """Return the start of a command line of a client such as `mysqldump`. It may install it, and blocks."""
     if flavor is Flavor.MARIADB:
-        return loaded(_unpacked(_MARIADB_CLIENTS), Path("usr/bin") / name)
+        series = "{}.{}".format(*find_distribution(flavor).numbers)
+        source = PackageSource(
+            f"MariaDB client {series}", _SUITES[series], ("mariadb-client", "mariadb-backup"), series
+        )
+        return loaded(_unpacked(source), Path("usr/bin") / _MARIADB_NAMES.get(name, name))
     root = cache_directory() / _MYSQL_CLIENTS.replace("=", "-")
     with made_once(root) as scratch:
         if scratch:

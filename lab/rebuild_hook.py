@@ -23,11 +23,9 @@ from typing import Final
 
 from lab import Account, Flavor
 from lab.distribution import find_distribution
-from lab.packages import PackageSource, loaded
-from lab.stores import find_program
+from lab.dump import find_client
 
 _EXAMPLE: Final = Path(__file__).parents[1] / "examples/rebuild/mariadb-backup.sh"
-_SUITES: Final = {"10.11": "bookworm", "11.8": "trixie"}
 _SYSTEMCTL: Final = """case $1 in
 set-environment) echo "${2#MYSQLD_OPTS=}" >options ;;
 unset-environment) : >options ;;
@@ -73,12 +71,8 @@ async def rebuild_hook(listener: socket.socket, host_at: Callable[[str], Databas
 
 @cache
 def _programs() -> dict[str, str]:
-    distribution = find_distribution(Flavor.MARIADB)
-    series = "{}.{}".format(*distribution.numbers)
-    root = find_program(PackageSource(f"mariadb-backup {series}", _SUITES[series], ("mariadb-backup",), series))
-    *loader, directory = loaded(root, Path("usr/bin"))
-    tools = {name: shlex.join([*loader, f"{directory}/{name}"]) for name in ("mariadb", "mariadb-backup", "mbstream")}
-    return {**tools, "mariadbd": shlex.join(distribution.program)}
+    tools = {name: shlex.join(find_client(Flavor.MARIADB, name)) for name in ("mariadb", "mariadb-backup", "mbstream")}
+    return {**tools, "mariadbd": shlex.join(find_distribution(Flavor.MARIADB).program)}
 
 
 def install_programs(directory: Path) -> None:
