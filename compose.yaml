@@ -63,7 +63,7 @@ x-services:
   - &recovery
     command: ["python", "-m", "services.recovery"]
     healthcheck: {<<: *healthcheck, test: ["CMD", "bash", "-c", ": </dev/tcp/127.0.0.1/14053"]}
-    secrets: [mysql_password]
+    secrets: [mysql_password, reader_password]
   - &gateway
     command: ["python", "-m", "services.gateway"]
     healthcheck:

@@ -167,3 +167,10 @@ def test_files_that_containers_mount_are_there() -> None:
 def test_no_service_gets_a_password_in_its_environment() -> None:
     for service in SUITE["services"].values():
         assert not [name for name in environment(service) if name.endswith("PASSWORD")]
+
+
+def test_recovery_has_every_secret_of_the_settings() -> None:
+    """Otherwise `primacy status` warns of a missing file, and `up --wait` never sees a healthy cluster."""
+    named = re.findall(r"/run/secrets/(\w+)", (ROOT / "compose/primacy.toml").read_text(encoding="utf-8"))
+    for node in NODES:
+        assert set(SUITE["services"][f"{node}-recovery"]["secrets"]) == set(named)
