@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.model.operations import ExpectSource, SetChannelTimers, Wait, WaitForClients, channel_named
+from services.recovery.core.model.operations import (
+    ExpectSource,
+    SetChannelTimers,
+    SetSemiSync,
+    Wait,
+    WaitForClients,
+    channel_named,
+)
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.client_drain import drain_readers
@@ -17,8 +24,9 @@ from services.shared.mysql.errors import ConnectionLost, ServerTimeout
 def change(work: AnyWork) -> StepResult:
     """Run the operations of a step, or of its rollback, in order."""
     step, before = work.command.step, work.session.read_settings(work.read())
-    if step.operations_of(SetChannelTimers):  # That needs the guards of the relay log.
-        return configure(work)
+    restarts_wait = all(SetSemiSync(source=is_on) in step.operations for is_on in (False, True))
+    if restarts_wait or step.operations_of(SetChannelTimers):
+        return configure(work)  # It guards released commits and the relay log.
     for wait in step.operations_of(WaitForClients):
         return work.done(drain_readers(work, wait.timeout))
     for expected in step.operations_of(ExpectSource):

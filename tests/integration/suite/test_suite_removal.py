@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 from pathlib import Path
 
 import pytest
 
 from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
 from lab.nodes.operator import is_read_only, named_shop, suite_of
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
@@ -50,6 +52,22 @@ async def test_primary_needs_no_manager_after_the_commands_of_the_page(
     await write(p, 1)
     await restart(p)
     assert not await is_read_only(p)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+async def test_undo_completes_the_commits_that_wait_for_a_dead_replica(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    p, a = fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
+    waiting = "SELECT 1 FROM information_schema.processlist WHERE STATE LIKE '%semi-sync ACK%'"
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await operator.run(_STRICT, within_s=90)
+        a.kill()
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(write(p, 1))
+            await eventually(lambda: p.query(waiting), within=30)
+            assert f"undone on {p.endpoint}" in await operator.run("cluster forget shop --undo-settings")
 
 
 async def test_settings_are_kept_unless_asked_and_can_be_undone_by_sql(lab: Lab, tmp_path: Path) -> None:

@@ -50,9 +50,12 @@ def undoing(server: Instance, *, stays_read_only: bool) -> list[Operation]:
     if not server.reading.last_check_valid:
         return operations
     if _has_no_timeout(server):
-        # Commits that already wait would keep the old timeout. A read-only server's were never acknowledged.
-        is_blocked = server.writable and state.lacks_replicas
-        operations.append(SetSemiSync(source=False if is_blocked else None, timeout=STOCK_TIMEOUT))
+        operations.append(SetSemiSync(timeout=STOCK_TIMEOUT))
+        # Commits that already wait would keep the old timeout, and a dead replica may still count as connected. The
+        # waiting commits of a read-only server must never be acknowledged.
+        if server.writable and state.source_enabled:
+            operations.append(SetSemiSync(source=False))
+            operations += () if state.lacks_replicas else (SetSemiSync(source=True),)
     if names := _persisted(server).keys() & _OF_DURABILITY.union(() if stays_read_only else _READ_ONLY):
         operations.append(ResetPersisted(tuple(sorted(names))))
     return operations
