@@ -267,8 +267,6 @@ def _will_rejoin(known: DecisionInput, server: Instance) -> bool:
 def restart(known: DecisionInput, server: Instance) -> Advice:
     """Return how a replaced server that is down becomes a replica."""
     start, rejoin = Advice.of(StartServer.of(server, with_data=True)), advised.rejoin(server.key)
-    if server.allows_anonymous:
+    if server.allows_anonymous or _will_rejoin(known, server):
         return start
-    if _will_rejoin(known, server):
-        return start | Advice.of(rejoin, when="it does not rejoin by itself")
     return start.after(*_upgrade(known, server)).then(*_account(known, server, RecoveryKind.REJOIN), rejoin)
