@@ -62,7 +62,7 @@ async def routed_writer(node: SuiteNode, fleet: Fleet, checkout: Path) -> AsyncI
     assert script.code == 0, script
     with tempfile.TemporaryDirectory(prefix="primacy-lab-") as directory:  # `tmp_path` is too long for a socket.
         async with HaProxy(configuration, Path(directory), lua=script.out) as proxy:
-            with RoutedWriter(f"127.0.0.1:{port}", fleet.credentials.app, fleet.primary.tls, pause_s=0.1) as writer:
+            with RoutedWriter(f"127.0.0.1:{port}", fleet.credentials.app, fleet.primary.tls, pause_s=0.5) as writer:
                 await eventually(writer.servers, within=_WITHIN_S, message=lambda: proxy.log)
                 yield writer
 
