@@ -91,6 +91,46 @@ async def test_failover_states_a_replay_that_no_replica_has_as_lost(lab: Lab, wo
     assert "7-99-1" in rejoin.error
 
 
+@pytest.mark.parametrize("is_probed", [True, False], ids=["probed", "just before the crash"])
+async def test_failover_doubts_an_unapplied_replay_with_lower_sequence_numbers(
+    lab: Lab, world: LabWorld, is_probed: bool
+) -> None:
+    p, r1, r2 = world.fleet
+    await world.look()
+    with r1.connect() as report, r2.connect() as other_report:
+        for session in (report, other_report):
+            session.cursor().execute("LOCK TABLES app.writes READ")
+        await replay(p, await log_of_another_server(lab, "0-99-1"))
+
+        async def is_received() -> bool:
+            return bool((await r1.query("SHOW SLAVE STATUS"))[0]["Gtid_IO_Pos"] == "0-99-1")
+
+        await eventually(is_received, within=20)
+        if is_probed:
+            await world.look()
+        p.kill()
+        await world.look()
+        world.before[StepKind.PROMOTE] = lambda: asyncio.gather(
+            *(asyncio.to_thread(session.cursor().execute, "UNLOCK TABLES") for session in (report, other_report))
+        )
+        failover = await world.recover()
+    assert failover.loss is not None, told(failover)
+    assert "has logged 0-99-1 after a higher sequence number" in failover.loss.doubt, told(failover)
+
+
+async def test_switchover_loses_no_unapplied_replay_with_lower_sequence_numbers(lab: Lab, world: LabWorld) -> None:
+    p, r1, _ = world.fleet
+    log = await log_of_another_server(lab, "0-99-1")
+
+    async def replay_unapplied() -> None:
+        await r1.execute("STOP SLAVE SQL_THREAD")
+        await replay(p, log)
+
+    world.before[StepKind.BLOCK] = replay_unapplied
+    finished = await world.switch_over(RecoveryOptions(key_of(r1)))
+    assert await rows(p if finished.state is RecoveryState.FAILED else r1) == [101, 102], told(finished)
+
+
 @pytest.mark.timeout(300)
 async def test_cluster_stays_healthy_through_a_switchover_and_a_failover_after_replays(
     lab: Lab, tmp_path: Path
