@@ -10,6 +10,7 @@ has set its tables back, or an older dump was loaded. It then lacks those rows, 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 from services.shared.mysql.extra_transactions import newest_by_server
 from services.shared.topology.channel import ThreadState
@@ -66,6 +67,29 @@ def missing_out_of_order(primary: Instance, replicas: Sequence[Instance], succes
         is_foreign = writer not in members or written.get((domain, writer)) == number
         if is_lowered and is_foreign and applied.get((domain, writer), 0) < number:
             return f"{domain}-{writer}-{number}"
+    return ""
+
+
+def received_out_of_order(primary: Instance, replicas: Sequence[Instance], successor: Instance) -> str:
+    """Return a GTID that lies beyond a successor's place in the primary's log, but has a lower number; empty = none.
+
+    After a replay of the primary's own log, the server ID is the usual one, and only file positions show the order. The
+    successor must not have fetched transactions over another channel.
+    """
+    own = next((channel for channel in successor.channels if channel.source == primary.key), None)
+    if own is None or (state := successor.mariadb_gtid_state) is None or len(successor.channels) > 1:
+        return ""
+    places = [(own.executed_position, state.replica_position, own)] if own.io_state is ThreadState.OFF else []
+    channels = (channel for replica in replicas for channel in replica.channels if channel.source == primary.key)
+    places += ((own.read_position, own.received_gtid_set, channel) for channel in channels)
+    for position, gtids, later in places:
+        if position is None or later.read_position is None or not later.read_position.follows(position):
+            continue
+        with suppress(ValueError):  # Comparisons report a malformed position.
+            before = newest_by_server(gtids)
+            for (domain, writer), number in newest_by_server(later.received_gtid_set).items():
+                if number < before.get((domain, primary.server_id), 0):
+                    return f"{domain}-{writer}-{number}"
     return ""
 
 

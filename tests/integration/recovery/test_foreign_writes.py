@@ -91,19 +91,21 @@ async def test_failover_states_a_replay_that_no_replica_has_as_lost(lab: Lab, wo
     assert "7-99-1" in rejoin.error
 
 
+@pytest.mark.parametrize("is_own_log", [True, False], ids=["own log", "other log"])
 @pytest.mark.parametrize("is_probed", [True, False], ids=["probed", "just before the crash"])
 async def test_failover_doubts_an_unapplied_replay_with_lower_sequence_numbers(
-    lab: Lab, world: LabWorld, is_probed: bool
+    lab: Lab, world: LabWorld, is_probed: bool, is_own_log: bool
 ) -> None:
     p, r1, r2 = world.fleet
+    gtid = f"0-{await p.variable('server_id') if is_own_log else 99}-1"
     await world.look()
     with r1.connect() as report, r2.connect() as other_report:
         for session in (report, other_report):
             session.cursor().execute("LOCK TABLES app.writes READ")
-        await replay(p, await log_of_another_server(lab, "0-99-1"))
+        await replay(p, await log_of_another_server(lab, gtid))
 
         async def is_received() -> bool:
-            return bool((await r1.query("SHOW SLAVE STATUS"))[0]["Gtid_IO_Pos"] == "0-99-1")
+            return bool((await r1.query("SHOW SLAVE STATUS"))[0]["Gtid_IO_Pos"] == gtid)
 
         await eventually(is_received, within=20)
         if is_probed:
@@ -115,7 +117,7 @@ async def test_failover_doubts_an_unapplied_replay_with_lower_sequence_numbers(
         )
         failover = await world.recover()
     assert failover.loss is not None, told(failover)
-    assert "has logged 0-99-1 after a higher sequence number" in failover.loss.doubt, told(failover)
+    assert f"has logged {gtid} after a higher sequence number" in failover.loss.doubt, told(failover)
 
 
 async def test_switchover_loses_no_unapplied_replay_with_lower_sequence_numbers(lab: Lab, world: LabWorld) -> None:

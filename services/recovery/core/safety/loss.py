@@ -51,7 +51,7 @@ from services.shared.mysql.extra_transactions import (
     lost_own,
     without_writer,
 )
-from services.shared.mysql.foreign_writes import missing_out_of_order
+from services.shared.mysql.foreign_writes import missing_out_of_order, received_out_of_order
 from services.shared.mysql.gtid import GtidFormatError, GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import (
     NO_FALLBACK,
@@ -118,7 +118,9 @@ def _doubt(situation: Situation, successor: Instance) -> str:
     for key in sorted(situation.maybe_promoted - {successor.key}):
         if not instance_of(situation.snapshot, key).reading.last_check_valid:
             return f"{key} may have been writable for a moment"
-    if gtid := missing_out_of_order(situation.primary, situation.direct_replicas, successor):
+    servers = situation.primary, situation.direct_replicas, successor
+    was_rescued = situation.steps_on(successor, StepKind.RESCUE)
+    if gtid := missing_out_of_order(*servers) or ("" if was_rescued else received_out_of_order(*servers)):
         return f"{situation.failed} has logged {gtid} after a higher sequence number, and {successor.key} may lack it"
     cluster = situation.cluster
     return why_loss_hidden(cluster.drift_of(successor), successor.key) or _why_incomparable(cluster, situation.primary)
