@@ -49,6 +49,12 @@ class Backoff:
             self._decay_at = now + STABLE_NS
         return self._levels[self._level]
 
+    def note_lease(self, valid_until: int, now: int) -> None:
+        """Restart the stable period if the leader's lease would have lapsed by now with half of the present timers."""
+        settings = self._levels[self._level]
+        if settings is not self.configured and 0 < valid_until < now + settings.election_min // 2:
+            self._decay_at = now + STABLE_NS
+
     def decay(self, now: int) -> CoreSettings:
         """Forget one timeout for each stable period that has ended, and return the settings to use."""
         while self._level and now >= self._decay_at:

@@ -263,6 +263,7 @@ class Leader:
         if self.drifts:
             member.lease = self.lease_clock.end()
             return
+        member.backoff.note_lease(member.lease.valid_until, member.now)
         has_lapsed = 0 < member.lease.valid_until <= member.now
         member.lease = self.lease_clock.extend(self._promised_until(), member.now)
         member.promise_until = max(member.promise_until, member.lease.valid_until)

@@ -43,3 +43,13 @@ def test_only_voter_has_a_longer_lease_once_its_promise_is_durable() -> None:
     script = run(led_group(1), "disk 1 hold", *("wait 1000", "tick 1") * 2, "tick 1")
     short = script.seat(1).core.status().lease.valid_until
     assert run(script, "disk 1 release", "tick 1").seat(1).core.status().lease.valid_until > short
+
+
+def test_lease_does_not_lapse_during_a_long_overload() -> None:
+    links = " ".join(f"{sender}->{receiver}" for sender in MEMBERS for receiver in MEMBERS)
+    slow_step = ("wait 400", f"deliver {links}", "tick 1 2 3")
+    script = run(led_group(), *slow_step * 100)
+    leader = script.seat(leader_of(script)).core
+    before = leader.status().lease
+    run(script, *slow_step * 500)
+    assert leader.status().lease.seq == before.seq
