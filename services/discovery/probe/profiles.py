@@ -15,6 +15,7 @@ from services.discovery.core.probes.schema import (
     SchemaObjects,
     SchemaSummary,
     objects_of,
+    preparation,
     select_objects,
     select_summary,
     summary_of,
@@ -61,9 +62,14 @@ class MysqlProfiles:
         return await self._read_schema(server, read)
 
     async def _read_schema(self, server: Instance, read: Callable[[MysqlConnection, Dialect], T]) -> T | str | None:
+        def prepared(connection: MysqlConnection, dialect: Dialect) -> T:
+            for statement in preparation(dialect):
+                connection.query(statement)
+            return read(connection, dialect)
+
         connection = MysqlConnection(server.key, self._for_schemas)
         try:
-            return await asyncio.wrap_future(self._threads.submit(self._read, partial(_opened, connection), read))
+            return await asyncio.wrap_future(self._threads.submit(self._read, partial(_opened, connection), prepared))
         except asyncio.CancelledError:
             connection.abort()  # Otherwise its thread would delay the end of the process.
             raise

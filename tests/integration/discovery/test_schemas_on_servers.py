@@ -13,7 +13,7 @@ import pytest_asyncio
 from lab import Fleet, Lab
 from lab.accounts import Account
 from lab.dump import reload_from_dump
-from lab.replication import change_unlogged
+from lab.replication import change_unlogged, executed_gtids
 from services.discovery.core.detectors.shortfalls import ClusterComparison
 from services.discovery.probe.profiles import MysqlProfiles
 from services.discovery.schemas import ClusterSchemas
@@ -119,6 +119,21 @@ async def test_each_planted_difference_is_named(fleet: Fleet) -> None:
         {*_PLANTED.values(), (Lack.DEFINITION, f"check constraint {check} of s.parent")},
         "",
     )
+
+
+async def test_comparison_logs_no_truncate_of_a_memory_table_after_a_restart(fleet: Fleet) -> None:
+    await reload_everything(fleet)
+    primary, replica = fleet
+    table, view = "TABLE s.cache (id INT PRIMARY KEY) ENGINE=MEMORY", "VIEW s.cached AS SELECT id FROM s.cache"
+    await primary.execute(f"CREATE {table}", f"CREATE {view}")
+    await fleet.caught_up(within=60)
+    await change_unlogged(replica, "ALTER TABLE s.cache ADD extra INT")
+    await replica.restart()
+    before = await executed_gtids(replica)
+    assert await compared(fleet) == ({(Lack.DEFINITION, "column extra of s.cache")}, "")
+    assert await executed_gtids(replica) == before
+    await primary.execute("DROP VIEW s.cached", "DROP TABLE s.cache")
+    await fleet.caught_up(within=60)
 
 
 async def test_definer_must_exist_with_its_privileges(fleet: Fleet) -> None:

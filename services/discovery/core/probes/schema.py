@@ -11,7 +11,7 @@ import hashlib
 import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from typing import Final, NamedTuple
 
@@ -20,6 +20,7 @@ from services.shared.mysql.dialect import SYSTEM_DATABASES, Dialect
 from services.shared.mysql.privileges import Task, missing_privileges
 
 _BUCKET_COUNT: Final = 64
+_TABLE_ID: Final = "CRC32(CONCAT(TABLE_SCHEMA, '.', TABLE_NAME))"
 _MAX_BATCH_ROWS: Final = 10_000
 """The number of schema rows to fetch per statement: half of discovery's limit for one result set."""
 _BY_VERSION: Final = re.compile(
@@ -150,9 +151,35 @@ def _joined(*expressions: str, separator: str = "\\n") -> str:
     return f"CONCAT_WS('{separator}', {', '.join(texts)})"
 
 
+def preparation(dialect: Dialect) -> tuple[str, ...]:
+    """Return the statements that a session must run before those of `select_summary` or `select_objects`.
+
+    MariaDB opens a table to list its keys, and the tables of a view to list its columns. The first opening of a MEMORY
+    table after a start logs a TRUNCATE, which is an errant transaction on a replica. So the names to skip are stored in
+    variables: unlike a subquery, a condition on those is evaluated before a table is opened.
+    """
+    tables, views = f"IF(ENGINE = 'MEMORY', {_TABLE_ID}, NULL)", f"IF(TABLE_TYPE = 'VIEW', {_TABLE_ID}, NULL)"
+    select = (
+        f"SELECT @memory_tables := IFNULL(GROUP_CONCAT({tables}), '') AS memory_tables,"
+        f" @memory_views := IF(COUNT({tables}), IFNULL(GROUP_CONCAT({views}), ''), '') AS memory_views"
+        f" {_Source('TABLES', '').rows}"
+    )
+    return (select,) if dialect.mariadb else ()
+
+
+def _without_memory_tables(source: _Source) -> _Source:
+    """Return a source that opens no MEMORY table on MariaDB; see `preparation`."""
+    if source.table == "TABLES":
+        return source
+    skipped = "@memory_views" if source.table == "COLUMNS" else "@memory_tables"
+    table_id = _TABLE_ID.replace("TABLE_SCHEMA", source.database)
+    return replace(source, condition=f"{source.condition} AND NOT FIND_IN_SET({table_id}, {skipped})")
+
+
 def _sources(dialect: Dialect) -> Iterator[_Source]:
     yield _Source("SCHEMATA", "'database'", "SCHEMA_NAME", "''", structure=("DEFAULT_COLLATION_NAME",))
-    yield from _sources_of_tables(dialect)
+    of_tables = _sources_of_tables(dialect)
+    yield from map(_without_memory_tables, of_tables) if dialect.mariadb else of_tables
     yield from _sources_of_code()
     yield _Source("mysql.func", "'loadable function'", "''", "name")
     zones = "(SELECT 1 FROM mysql.time_zone_name LIMIT 1) AS zones"  # Without them, CONVERT_TZ returns NULL.
