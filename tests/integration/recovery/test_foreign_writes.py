@@ -153,3 +153,25 @@ async def test_cluster_stays_healthy_through_a_switchover_and_a_failover_after_r
         await r1.start()
         await newest(suite, pb.RECOVERY_KIND_REJOIN)
         await assert_applied_once(fleet, p if key_from_proto(failover.successor) == key_of(p) else r2)
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.xfail(strict=True, reason="a replay of the primary's own log hides the backlog of a lagging replica")
+async def test_failover_states_the_backlog_before_a_replay_of_the_own_log(lab: Lab, tmp_path: Path) -> None:
+    p, r = fleet = await lab.deploy(
+        "p -> r", flavor=Flavor.MARIADB, semi_sync=True, options=["--skip-gtid-strict-mode"]
+    )
+    async with managed(fleet, tmp_path) as suite:
+        await fleet.caught_up()
+        log = await log_of_another_server(lab, str(await p.variable("gtid_binlog_pos")))
+        with r.connect() as report:
+            report.cursor().execute("LOCK TABLES app.writes READ")
+            backlog = (f"INSERT INTO app.writes (id) VALUES ({1000 * number})" for number in range(1, 5000))
+            await p.execute(*backlog, timeout_s=120)
+            await replay(p, log)
+            await suite.caught_up()
+            acknowledged = await rows(p)
+            p.kill()
+            failover = await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)
+        missing_count = len(acknowledged) - len(await rows(r))
+        assert failover.loss.state != pb.Loss.STATE_PROVEN_NONE or missing_count == 0
