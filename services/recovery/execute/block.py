@@ -30,7 +30,7 @@ from services.recovery.execute.client_drain import (
 )
 from services.recovery.execute.fence import force_read_only
 from services.recovery.execute.privileged_clients import note_privileged_clients
-from services.recovery.execute.session import LOCK_WAIT_TIMEOUT, OpenWrite
+from services.recovery.execute.session import LOCK_WAIT_TIMEOUT, Ahead, OpenWrite
 from services.recovery.execute.work import AnyWork, Work
 from services.shared.mysql.errors import StatementFailed
 from services.shared.runtime.clock import monotonic_s
@@ -85,9 +85,16 @@ def block(work: Work[BlockCommand]) -> StepResult:
     else:
         closed = close_sessions(work) if work.command.step.operations_of(KillSessions) else 0
         outcome = f"read-only; application sessions closed: {closed + force_read_only(work, work.limits.block_wait)}"
-    position = work.read().executed_gtid_set
-    since = timedelta(seconds=monotonic_s() - began)
-    return BlockResult(work.number, StepState.DONE, "; ".join((*drained, outcome)), gtid_set=position, since=since)
+    if mariadb:
+        work.session.read_ahead(Ahead.SERVER, Ahead.END_OF_LOG)
+    return BlockResult(
+        work.number,
+        StepState.DONE,
+        "; ".join((*drained, outcome)),
+        gtid_set=work.read().executed_gtid_set,
+        end_of_log=work.session.end_of_log() if mariadb else None,
+        since=timedelta(seconds=monotonic_s() - began),
+    )
 
 
 def _block_every_account(work: AnyWork) -> None:

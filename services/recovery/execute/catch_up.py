@@ -85,15 +85,31 @@ def _catch_up_with_blocked(work: Work[CatchUpCommand], key: InstanceKey) -> Step
     except MysqlError as error:
         if error.endpoint != str(key):
             raise
-        return _catch_up_by_gtid(work)  # The connection failed after the block: the position at that time is known.
+        # The connection failed after the block: the position at that time is known.
+        return _with_whole_log(_while_writes_wait(work), _catch_up_by_gtid(work), work.command.end_of_log)
+
+
+def _fetches_from_mariadb_donor(work: Work[CatchUpCommand]) -> bool:
+    command = work.command
+    return work.session.dialect.mariadb and command.step.source != command.source and not command.keeps_up
 
 
 def _end_of_donor(work: Work[CatchUpCommand], donor: InstanceKey) -> BinlogPosition | None:
     """Return the end of the binary log of a MariaDB replica that the candidate fetches from; None = not known."""
-    if work.session.dialect.mariadb and donor != work.command.source and not work.command.keeps_up:
+    if _fetches_from_mariadb_donor(work):
         with suppress(MysqlError), work.adapter.session(donor) as session:
             return session.end_of_log()
     return None
+
+
+def _with_log_of_donor(work: Work[CatchUpCommand], result: StepResult, end: BinlogPosition | None) -> StepResult:
+    """Return the result of a fetch by GTID; a failure if the end of a MariaDB donor's log is still not known."""
+    donor = work.command.step.source
+    if not (result.done and donor and _fetches_from_mariadb_donor(work)):
+        return result
+    if (end := end or _end_of_donor(work, donor)) is None:
+        return work.failed(f"the end of the binary log of {donor} could not be read")
+    return _with_whole_log(work, result, end)
 
 
 def _with_whole_log(work: Work[CatchUpCommand], result: StepResult, end: BinlogPosition | None) -> StepResult:
@@ -119,14 +135,14 @@ def _catch_up_by_gtid(work: Work[CatchUpCommand]) -> StepResult:
     channel = channel_from(state, interim)
     if not missing(target, applied):
         result = with_gtid_set(work, f"it has all transactions of {interim}", state)
-        return _with_whole_log(work, result, _end_of_donor(work, interim) if channel else None)
+        return _with_log_of_donor(work, result, None) if channel else result
     if channel is None:
         release_read_lock(work)  # A change of the source would wait for a backup that holds it.
         work.send_all(work.planned(work.session.read_settings(state)))
     elif not channel.replicating:
         work.send_all(work.command.step.operations_of(StartReplica))
     end = _end_of_donor(work, interim)  # The login of the replica takes longer than this reading.
-    return _with_whole_log(work, await_applied(work, work.read(), target, interim), end)
+    return _with_log_of_donor(work, await_applied(work, work.read(), target, interim), end)
 
 
 def _while_writes_wait(work: Work[CatchUpCommand]) -> Work[CatchUpCommand]:

@@ -213,7 +213,27 @@ async def test_switchover_promotes_no_replica_with_a_backlog_before_a_replay_of_
     assert await is_writable(p)
 
 
-async def test_candidate_fetches_the_whole_log_of_a_donor_that_ends_in_a_replay(lab: Lab, world: LabWorld) -> None:
+async def test_switchover_waits_for_the_backlog_before_a_replay_if_the_blocked_primary_dies(
+    lab: Lab, world: LabWorld
+) -> None:
+    p, r1, _ = world.fleet
+    with r1.connect() as report:
+
+        async def hide() -> None:
+            report.cursor().execute("LOCK TABLES app.writes READ")
+            await hide_backlog(lab, p)
+
+        async def kill() -> None:
+            p.kill()
+
+        world.after[StepKind.DEMOTE], world.after[StepKind.BLOCK] = hide, kill
+        finished = await world.switch_over(RecoveryOptions(key_of(r1)))
+    assert "has changes left to apply" in finished.error, told(finished)
+    assert not await is_writable(r1)
+
+
+async def fail_after_replay_that_a_donor_has(lab: Lab, world: LabWorld) -> list[int]:
+    """Kill the primary while only r1 has a hidden backlog; return all rows."""
     p, r1, r2 = world.fleet
     await slow_down(r2)
     await r2.execute("STOP SLAVE IO_THREAD")
@@ -227,9 +247,27 @@ async def test_candidate_fetches_the_whole_log_of_a_donor_that_ends_in_a_replay(
     p.kill()
     await r2.execute("START SLAVE IO_THREAD")
     await world.look()
+    return acknowledged
+
+
+async def test_candidate_fetches_the_whole_log_of_a_donor_that_ends_in_a_replay(lab: Lab, world: LabWorld) -> None:
+    _, _, r2 = world.fleet
+    acknowledged = await fail_after_replay_that_a_donor_has(lab, world)
     failover = await world.execute(replace(new_recovery(world.fail(), 7), options=RecoveryOptions(key_of(r2))))
     assert failover.successor == key_of(r2), told(failover)
     assert await rows(r2) == acknowledged
+
+
+async def test_fetch_is_not_complete_while_the_end_of_the_log_of_the_donor_is_unknown(
+    lab: Lab, world: LabWorld
+) -> None:
+    _, r1, r2 = world.fleet
+    await fail_after_replay_that_a_donor_has(lab, world)
+    world.before[StepKind.CATCH_UP] = lambda: r1.execute("SET sql_log_bin = 0", "ALTER USER primacy ACCOUNT LOCK")
+    failover = await world.execute(replace(new_recovery(world.fail(), 7), options=RecoveryOptions(key_of(r2))))
+    fetch = failover.last_step(StepKind.CATCH_UP, key_of(r2))
+    assert fetch is not None, told(failover)
+    assert fetch.error == f"the end of the binary log of {key_of(r1)} could not be read", told(failover)
 
 
 @pytest.mark.parametrize("workers", [0, 4], ids=["one applier", "parallel"])

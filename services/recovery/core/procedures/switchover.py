@@ -162,7 +162,7 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
         block_time = None if blocked.since is None else run.now - blocked.since
 
         # 4. Wait until the target is exactly at the final position of the primary.
-        reached = yield from execute(CatchUpCommand(catch_up, target=blocked.gtid_set))
+        reached = yield from execute(CatchUpCommand(catch_up, target=blocked.gtid_set, end_of_log=blocked.end_of_log))
         if problem := reached.error or _why_not_equal(run, blocked, reached):
             raise Abort(f"{target.key} did not catch up with {primary.key}: {problem}")
         assert isinstance(reached, ApplierResult)

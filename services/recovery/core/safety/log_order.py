@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from itertools import permutations
 
 from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.model.step import StepKind
+from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.servers.positions import channel_from
 from services.shared.mysql.extra_transactions import newest_by_server
 from services.shared.mysql.foreign_writes import foreign_writes
@@ -52,11 +52,14 @@ def lowered_gtid(situation: Situation) -> str:
 def may_repeat_gtids(situation: Situation, successor: Instance) -> bool:
     """Return whether the failed primary's log continues after a successor's file position, with the same GTID position.
 
-    The rest is nearly always an incomplete transaction, or the start of another file. It could also be a replay.
+    The rest is nearly always an incomplete transaction, or the start of another file. It could also be a replay. So
+    could the rest of a donor's log that the successor has not fetched to its end.
     """
     primary, channel = situation.primary, channel_from(successor, situation.failed)
-    if primary.flavor is not Flavor.MARIADB or channel is None:
+    if primary.flavor is not Flavor.MARIADB:
         return False
+    if channel is None:
+        return any(fetch.state is StepState.FAILED for fetch in situation.steps_on(successor, StepKind.CATCH_UP))
     received = _received(situation)
     reached = next((one for one in received if one.replica.key == successor.key), None)
     if channel.sql_state is not ThreadState.ON or successor.key in situation.stuck:

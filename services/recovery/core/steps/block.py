@@ -18,6 +18,7 @@ from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.steps.command import Command, DryRun, StepResult
 from services.recovery.core.steps.fence import fence_operations
+from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 
 
@@ -75,10 +76,12 @@ class BlockResult(StepResult):
 
     Attributes:
         gtid_set: What the primary had executed when it became read-only.
+        end_of_log: MariaDB: where its binary log ended then. None on MySQL, whose GTIDs are unique.
         since: Time between that moment and the end of the step; None: it was read-only before.
     """
 
     gtid_set: str
+    end_of_log: BinlogPosition | None = None
     since: timedelta | None = None
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from datetime import timedelta
 
 from services.recovery.core.model.operations import Operations, StartReplica
@@ -10,16 +11,24 @@ from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.servers.positions import by_position
 from services.recovery.core.steps.applier import ApplierCommand
 from services.recovery.core.steps.command import DryRun, StepResult
+from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
+@dataclass(frozen=True, kw_only=True)
 class CatchUpCommand(ApplierCommand):
-    """Wait until a replica has the transactions of the step's source: another replica, or the old primary."""
+    """Wait until a replica has the transactions of the step's source: another replica, or the old primary.
+
+    Attributes:
+        end_of_log: MariaDB: where the log of the blocked primary ended. It counts if that can no longer be read.
+    """
 
     kind = StepKind.CATCH_UP
     hold = timedelta(seconds=20)
     phase = "catch_up"
+
+    end_of_log: BinlogPosition | None = None
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
         return self.assume_applied(server, dry_run)

@@ -10,8 +10,9 @@ import pytest
 
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState
-from services.recovery.core.model.step import RecoveryKind, StepState
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.failover import plan_failover
+from services.recovery.core.safety.log_order import may_repeat_gtids
 from services.recovery.core.safety.loss import actual_loss, corrected
 from services.recovery.core.steps.fence import FenceResult
 from services.shared.mysql.gtid import MysqlGtidSet
@@ -29,6 +30,7 @@ from tests.support.recovery.topologies import (
     P,
     cluster_of,
     gtids,
+    key,
     mariadb_primary,
     mariadb_replica,
     planned,
@@ -210,6 +212,15 @@ def test_mariadb_positions_are_checked_against_file_positions(
     candidate = replace(frozen("a", (900, 105), (900, 105)), promotion_rule=PromotionRule.PREFER)
     stated = loss(mariadb_primary(semi_sync=SEMI_SYNC), candidate, other)
     assert (stated.state, "is not a replay" in stated.proof) == (state, is_assumed)
+
+
+@pytest.mark.parametrize("state", [StepState.DONE, StepState.FAILED])
+def test_rest_of_the_log_of_a_donor_may_be_a_replay(state: StepState) -> None:
+    candidate = frozen("a", (900, 105), (900, 105))
+    candidate = replace(candidate, channels=(candidate.channels[0].from_source(key("donor")),))
+    fetch = Step(1, StepKind.CATCH_UP, candidate.key, state=state)
+    situation = Situation(cluster_of(mariadb_primary(), candidate), P, NOW, steps=(fetch,))
+    assert may_repeat_gtids(situation, candidate) is (state is StepState.FAILED)
 
 
 WAITED = replace(SEMI_SYNC, unacknowledged_count=0)
