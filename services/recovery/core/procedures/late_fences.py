@@ -1,4 +1,4 @@
-"""Fences former primaries that return while a recovery is open, beside any procedure. Pure.
+"""Fences former primaries that return, and replicas that restart writable, while a recovery is open. Pure.
 
 No other recovery of a cluster can be registered meanwhile, so the open one must do it.
 """
@@ -10,6 +10,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
+from services.recovery.core.cluster.classify import NEW_PROCESS
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
@@ -19,6 +20,7 @@ from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import FenceCommand, FenceResult, fence_step, final_fence_step
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+from services.shared.topology.role import Role
 
 _MAX_FENCES: Final = 5
 """Maximum number of attempts of one recovery to fence a server; later ones are separate recoveries."""
@@ -79,9 +81,12 @@ class LateFences:
             return discovered.takes_writes and (promote_time is None or seen_time is None or seen_time > promote_time)
         if server.key == recovery.failed:
             return is_promoted or (bool(fences) and recovery.kind.begins_with_freeze and not recovery.error)
-        takes_part = any(step.instance == server.key and step not in fences for step in recovery.steps)
+        own_steps = [step for step in recovery.steps if step.instance == server.key and step not in fences]
+        role, state = self._run.cluster.role_and_state(server)
+        if role is Role.REPLICA and state in NEW_PROCESS:  # Its earlier steps do not explain why it is writable.
+            own_steps = [step for step in own_steps if step.state is StepState.RUNNING]
         may_be_chosen = recovery.failed in server.sources and not is_promoted
-        return not (takes_part or may_be_chosen or server.key in (recovery.successor, recovery.requested_successor))
+        return not (own_steps or may_be_chosen or server.key in (recovery.successor, recovery.requested_successor))
 
     def correct_loss(self, ended: Step, results: Mapping[int, StepResult]) -> None:
         """Replace the expected loss by the actual one, once the old primary is fenced and the new one verified.
