@@ -99,7 +99,8 @@ def inspection_from_proto(
     )
     cluster = cluster_from_proto(message.cluster)
     members = (*(server.instance for server in servers), *map(instance_from_proto, message.unread))
-    return ClusterReading(cluster.primary, servers, message.replication_user), ClusterView(cluster, members, context)
+    reading = ClusterReading(cluster.primary, servers, message.replication_user, context.may_degrade)
+    return reading, ClusterView(cluster, members, context)
 
 
 def subject_from_proto(request: pb.ExplainRequest | pb.ListChangesRequest) -> InstanceKey | str | None:

@@ -45,6 +45,10 @@ class RegistryView:
         policies = (self.registry.policies.get(scope) for scope in scopes_of(cluster_id))
         return next((values_of(policy).get("durability") for policy in policies if policy and policy.durability), None)
 
+    def may_degrade(self, cluster_id: str) -> bool:
+        """Return whether the policy of a cluster lets commits continue while no replica acknowledges."""
+        return effective_policy(self.registry.policies, DEFAULT_POLICY, cluster_id).may_degrade
+
     def due(self, now: datetime) -> set[Scope]:
         """Return the scopes in which a downtime has begun or ended since the last call."""
         over = [scope for moment, scope in self._moments if moment <= now]

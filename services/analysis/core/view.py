@@ -225,6 +225,7 @@ class ClusterContext:
         guests: Members of other clusters that have one of its servers as a further source, or as an upstream.
         durability: That of its policy; None: none is set.
         usual_wait_count: The number of acknowledgements per commit that the registry remembers.
+        may_degrade: Its policy lets commits continue while no replica acknowledges.
     """
 
     now: datetime
@@ -236,6 +237,7 @@ class ClusterContext:
     guests: Sequence[Instance] = ()
     durability: Durability | None = None
     usual_wait_count: int = 0
+    may_degrade: bool = False
 
 
 class ClusterView:

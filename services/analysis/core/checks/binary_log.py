@@ -201,7 +201,7 @@ def _enough_replicas(subject: Subject) -> Verdict:
     if len(able) < wanted:
         problem = f"commits wait for {wanted} replicas, and {len(able)} acknowledge"
         return Fault(problem, *fix, severity=Impact.BREAKS)
-    if len(able) == wanted:
+    if len(able) == wanted and not (wanted == 1 and subject.cluster.may_degrade):
         return Fault(f"commits wait for {wanted} replicas, {len(able)} acknowledge, and one of them is promoted", *fix)
     return None
 

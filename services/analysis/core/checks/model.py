@@ -88,11 +88,13 @@ class ClusterReading:
         primary: Its primary; None = there is none, or more than one.
         servers: The servers that could be read, by endpoint.
         replication_user: Replication account that recoveries use for a former primary; empty = none.
+        may_degrade: Its policy lets commits continue while no replica acknowledges.
     """
 
     primary: InstanceKey | None
     servers: tuple[PreflightReading, ...]
     replication_user: str = ""
+    may_degrade: bool = False
 
 
 @dataclass(frozen=True, slots=True)

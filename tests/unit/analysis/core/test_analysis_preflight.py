@@ -764,3 +764,10 @@ def test_notes_and_ordered_changes_are_not_applied() -> None:
 def test_another_persisted_variable_does_not_make_a_server_start_read_only() -> None:
     report = looked_at(MY, {P: reading(persisted={"sync_binlog": "1"})})
     assert report.fixes[str(P)].variables == {"read_only": "ON", "super_read_only": "ON"}
+
+
+@pytest.mark.parametrize("flavor", list(Flavor))
+@pytest.mark.parametrize("may_degrade", [False, True])
+def test_pair_needs_no_further_replica_if_it_may_degrade(flavor: Flavor, may_degrade: bool) -> None:
+    pair = ClusterReading(P, (server(P, flavor), server(R1, flavor)), "repl", may_degrade)
+    assert bool(said(report_of(pair), "semi-sync-replica-count")) is not may_degrade
