@@ -14,6 +14,7 @@ import pymysql
 
 from services.shared.mysql.client import KEY_REFUSED, TOO_LONG
 from services.shared.mysql.results import Row
+from services.shared.topology.channel import TLS_REQUIRED
 
 _ACCESS_DENIED: Final = frozenset({1044, 1045, 1129, 1130, 1698, 1820, 1862, 2059, 2061, 3118, 3955, 4151})
 _PRIVILEGE_MISSING: Final = frozenset({1142, 1143, 1227, 1370})
@@ -22,7 +23,6 @@ _LOST: Final = frozenset({2006, 2013, 2014, 2055, 1053, 1927, 3169, 4031})
 _MAX_PROBLEM: Final = 1024
 """Maximum length of a server's error message: real ones have at most 512 bytes, and journal records are limited."""
 _UNKNOWN_HOST: Final = 2005
-_INSECURE_TRANSPORT: Final = 3159
 
 
 @dataclass
@@ -99,7 +99,7 @@ def translated(error: Exception, endpoint: str, *, aborted: bool) -> MysqlError:
         return ServerTimeout(endpoint, 0, "no answer in time")
     if number in _UNREACHABLE and isinstance(cause, ConnectionError):
         return ConnectionLost(endpoint, cause.errno or number, "the connection ended in the handshake")
-    if number == _INSECURE_TRANSPORT:
+    if number == TLS_REQUIRED:
         problem = 'the server accepts only TLS: set mysql.tls = "required" in the configuration of primacy'
     return error_kind(number)(endpoint, number, problem)
 
