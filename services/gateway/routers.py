@@ -4,9 +4,9 @@ An open stream proves little: a router that hangs or is cut off keeps it open. S
 the stream, and the router answers with a request of its own. After a bad answer about the primary, or none, the
 question is repeated until the answer is good.
 
-A router is also asked once about each replica that a failover may promote. That check is not periodic: it ends in a
-denied login, which some authentication plugins count towards `max_connect_errors`, and on a replica no successful login
-may ever reset that count.
+A router is also asked about each replica that a failover may promote. That check ends in a denied login, which some
+authentication plugins count towards `max_connect_errors`, and on a replica no successful login may ever reset that
+count. So it is periodic only if the router has seen a plugin that does not.
 """
 
 from __future__ import annotations
@@ -43,6 +43,8 @@ _FORGOTTEN_S: Final = 24 * 3600.0
 _ASK_AGAIN_S: Final = 2.0
 _FIRST_REPLICA_RETRY_S: Final = 5.0
 """The pause after a bad answer about a replica. It doubles without a limit, for the same reason."""
+_REPLICA_INTERVAL_S: Final = 3600.0
+"""Long, because MariaDB logs each denied login, and tools such as fail2ban count them."""
 _ANSWERABLE_S: Final = 30.0
 _MAX_ROUTERS: Final = 2_000
 _MAX_ERROR: Final = 200
@@ -65,7 +67,7 @@ class _ReplicaCheck:
     """Whether a router can connect to a replica.
 
     Attributes:
-        due_s: The monotonic time of the next question; infinite after a good answer.
+        due_s: The monotonic time of the next question; infinite if a good answer may not be repeated.
         pause_s: The time between that question and the one after it.
     """
 
@@ -200,14 +202,22 @@ class Routers:
         ]
         return [question for question in router.questions if question.name in names]
 
-    def note_answer(self, question_id: str, endpoint: str, error: str, age_ms: str = "") -> None:
-        """Record the primary that a router has had for some time, and why it cannot connect to a question's server."""
+    def note_answer(
+        self, question_id: str, endpoint: str, error: str, age_ms: str = "", *, is_repeatable: bool = False
+    ) -> None:
+        """Record the primary that a router has had for some time, and why it cannot connect to a question's server.
+
+        Args:
+            is_repeatable: The server does not count that login towards `max_connect_errors`.
+        """
         route_time = utc_now() - timedelta(milliseconds=int(age_ms)) if re.fullmatch("[0-9]{1,12}", age_ms) else None
         for router in self._routers.values():
             for question in router.questions:
                 if question.id == question_id and not question.is_answered:
                     question.is_answered, router.is_mute = True, False
                     self._learn(router, question, _printable(endpoint), _printable(error), route_time)
+                    if is_repeatable and not error and (check := router.checks.get(question.server)):
+                        check.due_s = self._now_s() + _REPLICA_INTERVAL_S
         self._notify()
 
     def _learn(
@@ -220,8 +230,8 @@ class Routers:
         check = router.checks.setdefault(question.server, _ReplicaCheck())
         if not error:
             check.due_s, check.pause_s = math.inf, _FIRST_REPLICA_RETRY_S
-        elif check.due_s == math.inf:
-            check.due_s = self._now_s() + check.pause_s
+        else:
+            check.due_s = min(check.due_s, self._now_s() + check.pause_s)
         check.error = error
         if endpoint == primary.endpoint:
             route.epoch, route.primary, route.route_time = primary.epoch, endpoint, route_time

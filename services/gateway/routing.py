@@ -108,7 +108,8 @@ class Routing:
         A request with the parameter `answer` is not for a stream: it answers a question that one has sent.
         """
         if "answer" in request.query:
-            self.routers.note_answer(*(request.query.get(name, "") for name in ("answer", "primary", "error", "age")))
+            answer = (request.query.get(name, "") for name in ("answer", "primary", "error", "age"))
+            self.routers.note_answer(*answer, is_repeatable="repeatable" in request.query)
             return Response(200)
         names = _names_in(request)
         if len(names) > _MAX_CLUSTERS:

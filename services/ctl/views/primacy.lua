@@ -271,11 +271,11 @@ end
 -- Calls a function with a new socket, and returns its result or its error.
 local function with_socket(use, ...)
     local socket = core.tcp()
-    local _, result = pcall(use, socket, ...)
+    local _, result, detail = pcall(use, socket, ...)
     -- `close` alone leaves a stream open while data arrives, and an old process would never end.
     pcall(socket.settimeout, socket, 0.001)
     socket:close()
-    return result
+    return result, detail
 end
 
 -- Sends a request to a gateway, and returns why it has failed, if it has.
@@ -302,8 +302,12 @@ local function read_packet(socket)
     end
 end
 
+-- For other plugins, such as ed25519, an empty password is a broken handshake.
+local TAKES_EMPTY_PASSWORD = { mysql_native_password = true, caching_sha2_password = true, sha256_password = true }
+
 -- Returns why a server does not greet this host, if it does not; calls `on_connection` if it accepts the connection.
--- The login is then completed, and denied: MySQL blocks a host after `max_connect_errors` unfinished ones.
+-- The login is then completed, and denied: MySQL blocks a host after `max_connect_errors` unfinished ones. The second
+-- result is true if this login does not count as such.
 local function why_no_greeting(socket, address, on_connection)
     socket:settimeout(LOGIN_S)
     if not socket:connect(address) then
@@ -323,11 +327,12 @@ local function why_no_greeting(socket, address, on_connection)
     local response, number = read_packet(socket)
     if response and response:byte(1) == 0xfe then -- The server asks for another plugin.
         socket:send(string.pack("<I3B", 0, number + 1))
-        read_packet(socket)
+        return nil, read_packet(socket) and TAKES_EMPTY_PASSWORD[response:match("^.([%w_]*)")]
     end
+    return nil, response ~= nil
 end
 
--- Returns why `enable_only` could not route writes to a server, if it could not.
+-- Returns why `enable_only` could not route writes to a server, if it could not, and whether to check it again is safe.
 local function why_unreachable(backend, endpoint, address)
     local server = backend.enabled[endpoint] or backend.servers[endpoint]
     if not server and (address == "" or #backend.spares == 0) then
@@ -339,13 +344,13 @@ local function why_unreachable(backend, endpoint, address)
     if not login or (login.ended and now() > login.ended + SHARED_S) then
         login = {}
         logins[address] = login
-        login.problem = with_socket(why_no_greeting, address)
+        login.problem, login.is_repeatable = with_socket(why_no_greeting, address)
         login.ended = now()
     end
     while not login.ended do
         core.msleep(2)
     end
-    return login.problem
+    return login.problem, login.is_repeatable
 end
 
 local function encoded(text)
@@ -360,10 +365,11 @@ local function answer(gateway, line)
     local cluster = clusters[name]
     if cluster then
         core.register_task(function()
-            local problem = why_unreachable(cluster.primary, endpoint, address) or ""
+            local problem, is_repeatable = why_unreachable(cluster.primary, endpoint, address)
             local primary = cluster.route and cluster.route.primary:match("^(.*)=") or ""
-            local query = "?answer=" .. id .. "&primary=" .. primary .. "&error=" .. encoded(problem)
+            local query = "?answer=" .. id .. "&primary=" .. primary .. "&error=" .. encoded(problem or "")
             query = query .. "&age=" .. math.floor((now() - cluster.routed_at) * 1000)
+            query = query .. (is_repeatable and "&repeatable=1" or "")
             with_socket(request, gateway, "/routes/" .. name .. query)
         end)
     end

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Iterable
 from dataclasses import replace
 
-import pytest
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.node_report_pb2 import RouterReport
 
@@ -144,7 +143,7 @@ async def test_unreachable_server_is_an_outage_only_while_it_is_the_primary_and_
         assert group.outages() == []
 
 
-def test_replica_is_checked_once_and_after_a_failure_ever_more_rarely() -> None:
+def test_replica_with_an_unknown_plugin_is_checked_once_and_after_a_failure_ever_more_rarely() -> None:
     group = Group()
 
     def answer(error: str) -> int:
@@ -167,14 +166,13 @@ def test_replica_is_checked_once_and_after_a_failure_ever_more_rarely() -> None:
         assert answer("") == 0
 
 
-@pytest.mark.xfail(strict=True, reason="a periodic check of replicas could itself get the host of HAProxy blocked")
 def test_replica_that_blocks_the_host_of_a_router_after_its_check_is_reported() -> None:
     group = Group()
     with group.first.following(STREAM, CLIENT, SHOP) as router:
         for error in ("", "error 1129"):
             group.first.note_replicas(router, "shop", [DB2])
             for question in group.first.questions_for(router, SHOP):
-                group.first.note_answer(question.id, DB1, error)
+                group.first.note_answer(question.id, DB1, error, is_repeatable=not error)
             group.now_s += 3600
         assert group.outages() == ["router-failing"]
 
