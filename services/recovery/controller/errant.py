@@ -23,6 +23,8 @@ _INTERVAL_S: Final = 0.5
 _FIRST_RETRY_S, _LAST_RETRY_S = 5.0, 3600.0
 _REST_FACTOR: Final = 4
 """The pause after reading errant transactions, as a multiple of the time it took: it may parse a whole binary log."""
+_REPORT_DELAY_S: Final = 5.0
+"""How long analysis may still report errant transactions after their injection."""
 _CONTENTS: Final = {False: ErrantContent.NO_DATA, True: ErrantContent.DATA, None: ErrantContent.UNREADABLE}
 
 
@@ -39,6 +41,8 @@ class ErrantTransactions:
         self._state = app.node.state
         self._retries: dict[tuple[str, str], tuple[float, float]] = {}
         """By server UUID and errant GTID set: when to retry reading or injecting it, and the next backoff delay."""
+        self._errant_s: dict[str, float] = {}
+        """By server UUID: when it last had errant transactions."""
 
     async def run(self) -> NoReturn:
         while True:
@@ -52,6 +56,11 @@ class ErrantTransactions:
         errant = (server for server in state.snapshot.instances.values() if server.errant_gtid_set)
         replicas = {(server.server_uuid, server.errant_gtid_set): server for server in filter(is_worth_reading, errant)}
         contents = {key: state.errant_contents.get(key, ErrantContent.BEING_READ) for key in replicas}
+        # The last result also stands for the empty set. Otherwise, a late report would lead to the advice to rebuild.
+        recent = {uuid: seen_s for uuid, seen_s in self._errant_s.items() if monotonic_s() < seen_s + _REPORT_DELAY_S}
+        contents |= {(uuid, ""): state.errant_contents[uuid, ""] for uuid in recent}
+        contents |= {(uuid, ""): contents[uuid, gtid_set] for uuid, gtid_set in replicas}
+        self._errant_s = recent | {uuid: monotonic_s() for uuid, _ in replicas}
         state.errant_contents = contents
         self._retries = {key: retry for key, retry in self._retries.items() if key in replicas}
         for key, replica in replicas.items():
@@ -66,7 +75,8 @@ class ErrantTransactions:
                 reason="its errant transactions change no data",
             )
             if contents[key] in (ErrantContent.BEING_READ, ErrantContent.UNREADABLE):
-                contents[key] = _CONTENTS[(await self._node.executor.details(request, replica)).changes_data]
+                details = await self._node.executor.details(request, replica)
+                contents[key] = contents[replica.server_uuid, ""] = _CONTENTS[details.changes_data]
             if injects := is_harmless(replica, contents[key]) and self._may_inject(replica):
                 await self._inject(request)
             if injects or contents[key] is ErrantContent.UNREADABLE:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from services.recovery.core.advice import dry_runs, rejoin
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.errant import ErrantContent, is_harmless, takes_injection
+from services.recovery.core.cluster.errant import ErrantContent, is_harmless, is_unread, takes_injection
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.decision import verification
 from services.recovery.core.decision.decision import DecisionInput
@@ -28,8 +28,10 @@ _HOW_TO_REPAIR = "see docs/how-to/verify.md#repair-rows"
 
 
 def of_errant(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
-    if problem.errant is ErrantContent.BEING_READ:
+    if is_unread(server, problem.errant):
         return Advice.of(WaitUntil("primacy has read these transactions"))
+    if is_harmless(server, problem.errant) and not server.errant_gtid_set:
+        return Advice.of(WaitUntil("the report shows their injection"))
     injection = NO_ADVICE
     if problem.errant is ErrantContent.NO_DATA and takes_injection(known.cluster):
         request = advised.inject_errant(server.key).that("gives their GTIDs to the primary; they change no data")

@@ -46,10 +46,14 @@ def is_harmless(replica: Instance, content: ErrantContent | None) -> bool:
     return not MysqlGtidSet.parse(replica.errant_gtid_set).without_uuids([replica.server_uuid])
 
 
+def is_unread(replica: Instance, content: ErrantContent | None) -> bool:
+    """Return whether the errant transactions of a replica are being read, or are about to be."""
+    return content is ErrantContent.BEING_READ or (content is None and is_worth_reading(replica))
+
+
 def may_be_harmless(replica: Instance, content: ErrantContent | None) -> bool:
-    """Return whether the errant transactions of a replica are harmless, or have not been read yet."""
-    is_unread = content in (None, ErrantContent.BEING_READ) and is_worth_reading(replica)
-    return is_unread or is_harmless(replica, content)
+    """Return whether a replica has errant transactions that are harmless, or have not been read yet."""
+    return bool(replica.errant_gtid_set) and (is_unread(replica, content) or is_harmless(replica, content))
 
 
 def takes_injection(cluster: Cluster) -> bool:

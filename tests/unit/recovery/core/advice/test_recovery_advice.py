@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
 
 import pytest
 
+from lab.eventually import eventually
+from services.recovery.controller.errant import ErrantTransactions
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.cluster.errant import ErrantContent, is_harmless
@@ -334,3 +337,26 @@ def test_only_own_transactions_without_data_are_harmless(
 ) -> None:
     flushed = replace(A, role=Role.REPLICA, errant_gtid_set=f"{A.server_uuid}:1")
     assert is_harmless(replace(flushed, **facts), content) is expected
+
+
+def test_no_rebuild_is_advised_for_errant_transactions_before_they_are_read() -> None:
+    flushed = replace(A, role=Role.REPLICA, errant_gtid_set=f"{A.server_uuid}:1")
+    assert steps(advice(K.ERRANT_TRANSACTIONS, UP, flushed, B)) == [WaitUntil]
+
+
+async def test_late_report_of_injected_transactions_leads_to_no_rebuild() -> None:
+    flushed = replace(A, role=Role.REPLICA, errant_gtid_set=f"{A.server_uuid}:1")
+    node = Node(FakeFleet(UP, flushed, B), Mode.OBSERVE)
+    node.publish(record_of(UP, A, B))
+    node.node_state.errant_contents = {(A.server_uuid, flushed.errant_gtid_set): ErrantContent.NO_DATA}
+    reader = asyncio.create_task(ErrantTransactions(node.app).run())
+    try:
+        await eventually(lambda: node.node_state.errant_content(A), within=5)
+    finally:
+        reader.cancel()
+    node.fleet.servers[A.key] = replace(flushed, errant_gtid_set="")
+    node.probe()
+    (advised_later,) = node.app.decisions.advice_for(
+        CLUSTER, [Problem(K.ERRANT_TRANSACTIONS, A.key, "", NO_ADVICE)], ()
+    )
+    assert steps(advised_later) == [WaitUntil]
