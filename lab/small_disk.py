@@ -10,8 +10,8 @@ from pathlib import Path
 
 
 def fill(ballast: Path) -> None:
-    """Write a file until its file system is full; deleting it frees the room."""
-    with ballast.open("wb", buffering=0) as file, contextlib.suppress(OSError):
+    """Extend a file until its file system is full; deleting it frees the room."""
+    with ballast.open("ab", buffering=0) as file, contextlib.suppress(OSError):
         while True:
             file.write(bytes(65_536))
 

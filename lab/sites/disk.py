@@ -60,7 +60,11 @@ class Disk:
         ballast, remainder = self.path / "ballast", self.path / "remainder"
         with ballast.open("wb") as file, contextlib.suppress(OSError):
             os.posix_fallocate(file.fileno(), 0, _SIZE)  # Keeps the blocks that it got before ENOSPC.
-        fill(remainder)
+        sizes = [-1, 0]
+        while sizes[-1] > sizes[-2]:
+            self.sync()  # Delayed allocation has reserved more blocks than it uses.
+            fill(remainder)
+            sizes.append(remainder.stat().st_size)
         try:
             yield
         finally:
