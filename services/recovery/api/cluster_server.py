@@ -129,13 +129,12 @@ class ClusterServicer(cluster_pb2_grpc.ClusterServiceServicer):
         )
 
     async def ForgetMembers(self, request: pb.ForgetMembersRequest, context: Any) -> pb.ForgetMembersResponse:
+        given = fields_from_request(request, *(() if request.cluster else ("instance",)))
         terms = ReleaseTerms(_owner(request.owner), request.undo_settings)
         if request.cluster:
-            fields_from_request(request)
             outcome = await self._declarations.forget_cluster(request.cluster, terms, dry_run=request.validate_only)
         else:
-            instance = fields_from_request(request, "instance")["instance"]
-            outcome = await self._declarations.forget(instance, terms, dry_run=request.validate_only)
+            outcome = await self._declarations.forget(given["instance"], terms, dry_run=request.validate_only)
         return pb.ForgetMembersResponse(declaration=_to_proto(outcome), settings_remain=outcome.settings_remain)
 
 
