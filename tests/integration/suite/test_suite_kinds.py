@@ -180,9 +180,11 @@ async def co_primary_is_dead(suite: Suite, fleet: Fleet) -> None:
     await suite.caught_up()
     p.kill()
     recovery = await closed(suite, pb.RECOVERY_KIND_DEAD_CO_PRIMARY, p)
-    assert (await suite.node(1).instances())[x.endpoint].HasField("downtime"), "only an operator ends it"
-    end = registry_pb2.EndDowntimeRequest(request_id=str(uuid.uuid4()), owner="me", reason="test", instance=instance)
-    await suite.node(1).registry.EndDowntime(end, timeout=5)
+
+    async def has_no_downtime() -> bool:
+        return not (await suite.node(1).instances())[x.endpoint].HasField("downtime")
+
+    await eventually(has_no_downtime, within=20, message="its promotion ends the downtime")
     assert recovery.state == pb.Recovery.STATE_SUCCEEDED, MessageToJson(recovery)
     assert recovery.successor == x.endpoint, MessageToJson(recovery)
     assert await writable([each for each in fleet if each is not p]) == [x]
