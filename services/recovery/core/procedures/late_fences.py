@@ -1,4 +1,4 @@
-"""Fences former primaries that return, and replicas that restart writable, while a recovery is open. Pure.
+"""Fences former primaries that return, and members that restart writable, while a recovery is open. Pure.
 
 No other recovery of a cluster can be registered meanwhile, so the open one must do it.
 """
@@ -54,12 +54,12 @@ class LateFences:
         if is_settled or is_too_soon or len(fences) >= _MAX_FENCES or not self._must_fence(server, fences):
             return None
         self._start_times[server.key] = run.now
+        is_busy = any(step.instance == server.key and step.state is StepState.RUNNING for step in recovery.steps)
         if former is None:
-            is_busy = any(step.instance == server.key and step.state is StepState.RUNNING for step in recovery.steps)
             return FenceCommand(
                 fence_step(server), instance=server, urgent=recovery.successor is None, interrupts=is_busy
             )
-        return FenceCommand(final_fence_step(server), instance=server, background=True)
+        return FenceCommand(final_fence_step(server), instance=server, background=True, interrupts=is_busy)
 
     def _is_in_force(self, fence: Step, server: InstanceKey) -> bool:
         """Return whether a fence is running, or is done and no later reading shows that a restart has ended it."""
@@ -83,6 +83,8 @@ class LateFences:
             return is_promoted or (bool(fences) and recovery.kind.begins_with_freeze and not recovery.error)
         own_steps = [step for step in recovery.steps if step.instance == server.key and step not in fences]
         role, state = self._run.cluster.role_and_state(server)
+        if server.key == recovery.successor and is_promoted:
+            return state in NEW_PROCESS and self._run.is_done(StepKind.PUBLISH)
         if role is Role.REPLICA and state in NEW_PROCESS:  # Its earlier steps do not explain why it is writable.
             own_steps = [step for step in own_steps if step.state is StepState.RUNNING]
         may_be_chosen = recovery.failed in server.sources and not is_promoted
