@@ -551,6 +551,8 @@ def needs_reopening(primary: Member, known: DecisionInput) -> bool:
     unfinished switchover has left the channel, or a restart has restored it.
     """
     assert primary.reading is not None
+    if primary.state is State.LOST_DATA and any(member.state is State.UNREAD for member in known.cluster.others):
+        return False  # The probe that is due may show that a member has what the primary has lost.
     is_blocked = not known.cluster.is_closed and (primary.is_read_only or primary.reading.is_partly_fenced)
     has_idle_channel = primary.is_read_only and bool(primary.sources) and not primary.replicates
     is_demoted = primary.record.owes_writes and (has_idle_channel or primary.reading.channels_left_over)
