@@ -411,6 +411,20 @@ def may_discard_those(member: Member, known: DecisionInput) -> bool:
     return policy.rejoin_automatically and policy.rebuild_unacknowledged and not known.primary.has_restarted
 
 
+def awaits_no_rebuild(member: Member, known: DecisionInput) -> bool:
+    """Primacy is not about to rebuild the member for errant transactions that no client saw committed.
+
+    A former primary replicates without any repair if it restarts with a channel, as after a crash during a switchover.
+    As a `replica` it would lose the proof that allows that rebuild. If the rebuild is refused or has failed, the member
+    is better than no replica.
+    """
+    is_due = has_only_unacknowledged(member, known) and may_discard_those(member, known)
+    if not (is_due and isinstance(member.compared_with(known.primary), Has)):
+        return True
+    rebuild = known.action(Row.ONLY_UNACKNOWLEDGED_WRITES, RecoveryKind.REBUILD, member.key, "", known.primary.key)
+    return member.record.failed_kind is RecoveryKind.REBUILD or refusal_of(rebuild, known) is not None
+
+
 def has_no_unread_replica(member: Member, known: DecisionInput) -> bool:
     """Every replica of the member has been probed since primacy last changed that replica.
 

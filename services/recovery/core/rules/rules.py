@@ -285,8 +285,9 @@ NOTES: Final = Table[Note](
          " `left`.",
          CONTENDERS, RESPONDS, [], Role.LEFT),
     Rule(Row.REPAIRED_BY_HAND,
-         "A `fenced`, `diverged` or `copying` member replicates and is read-only, so it is a `replica`.",
-         FENCED + UNUSABLE, RESPONDS, [it.is_attached], do.confirm_as_replica),
+         "A `fenced`, `diverged` or `copying` member replicates and is read-only, so it is a `replica`, unless"
+         " primacy can rebuild it now because no client saw its errant transactions committed.",
+         FENCED + UNUSABLE, RESPONDS, [it.is_attached, it.awaits_no_rebuild], do.confirm_as_replica),
     Rule(Row.ATTACHED_BY_ANOTHER_TOOL,
          "The mode is not `act`, and a `deposed` member replicates and is read-only. The member becomes a `replica`.",
          DEPOSED, RESPONDS, [it.is_only_watched, it.is_attached], do.confirm_as_replica),

@@ -750,6 +750,23 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         Row.ONLY_UNACKNOWLEDGED_WRITES, RecoveryKind.REBUILD,
     ),
     "the same, by default": ((UP, BRANCHED), {"record": UNSEEN}, Row.NEEDS_REBUILD, {}),
+    "the same, restarted with a channel": (
+        (UP, replace(A, executed_gtid_set=AHEAD)), {"record": UNSEEN, "rebuild_unacknowledged": True},
+        Row.ONLY_UNACKNOWLEDGED_WRITES, RecoveryKind.REBUILD,
+    ),
+    "the same, attached after its rebuild has failed": (
+        (UP, replace(A, executed_gtid_set=AHEAD)),
+        {"record": with_facts(UNSEEN, A, failed_kind=RecoveryKind.REBUILD), "rebuild_unacknowledged": True},
+        Row.REPAIRED_BY_HAND, {"a": Role.REPLICA},
+    ),
+    "the same, attached while its rebuild is refused": (
+        (UP, replace(A, executed_gtid_set=AHEAD)),
+        {"record": UNSEEN, "rebuild_unacknowledged": True, "mode": Mode.OBSERVE},
+        Row.REPAIRED_BY_HAND, {"a": Role.REPLICA},
+    ),
+    "the same, restored by hand": (
+        (UP, A), {"record": UNSEEN, "rebuild_unacknowledged": True}, Row.REPAIRED_BY_HAND, {"a": Role.REPLICA},
+    ),
     "the same, with a later write": (
         (UP, replace(BRANCHED, executed_gtid_set=f"{gtids(100)},{A.server_uuid}:1-6")),
         {"record": UNSEEN, "rebuild_unacknowledged": True}, Row.NEEDS_REBUILD, {},
