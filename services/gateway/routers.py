@@ -6,7 +6,7 @@ question is repeated until the answer is good.
 
 A router is also asked about each replica that a failover may promote. That check ends in a denied login, which some
 authentication plugins count towards `max_connect_errors`, and on a replica no successful login may ever reset that
-count. So it is periodic only if the router has seen a plugin that does not.
+count. So it is periodic only if the router has seen a plugin that does not; otherwise the status notes its age.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Final, Protocol
 
-from primacy.analysis.v1.analysis_pb2 import SEVERITY_WARNING, Condition
+from primacy.analysis.v1.analysis_pb2 import SEVERITY_INFO, SEVERITY_WARNING, Condition
 from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.gateway.directory import PublishedPrimary
 from services.gateway.http import Request
 from services.shared.advice.advice import by_hand
 from services.shared.advice.convert import advice_to_proto
-from services.shared.advice.login import ALLOW_ROUTER, ROUTER_FAILING
+from services.shared.advice.login import ALLOW_ROUTER, ROUTER_FAILING, ROUTER_UNCHECKED
 from services.shared.mapping import time_to_proto
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.system import new_uuid
@@ -69,11 +69,24 @@ class _ReplicaCheck:
     Attributes:
         due_s: The monotonic time of the next question; infinite if a good answer may not be repeated.
         pause_s: The time between that question and the one after it.
+        answered_s: The monotonic time of the last answer.
     """
 
     due_s: float = -math.inf
     pause_s: float = _FIRST_REPLICA_RETRY_S
+    answered_s: float = -math.inf
     error: str = ""
+
+    def note_answer(self, error: str, now_s: float, *, is_repeatable: bool) -> None:
+        self.error, self.answered_s = error, now_s
+        if error:
+            self.due_s = min(self.due_s, now_s + self.pause_s)
+        else:
+            self.due_s = now_s + _REPLICA_INTERVAL_S if is_repeatable else math.inf
+            self.pause_s = _FIRST_REPLICA_RETRY_S
+
+    def is_outdated(self, now_s: float) -> bool:
+        return self.due_s == math.inf and now_s >= self.answered_s + _REPLICA_INTERVAL_S
 
 
 @dataclass(slots=True)
@@ -215,24 +228,18 @@ class Routers:
             for question in router.questions:
                 if question.id == question_id and not question.is_answered:
                     question.is_answered, router.is_mute = True, False
-                    self._learn(router, question, _printable(endpoint), _printable(error), route_time)
-                    if is_repeatable and not error and (check := router.checks.get(question.server)):
-                        check.due_s = self._now_s() + _REPLICA_INTERVAL_S
+                    problem = error and f"cannot connect to {question.server}: {_printable(error)}"
+                    check = router.checks.setdefault(question.server, _ReplicaCheck())
+                    check.note_answer(problem, self._now_s(), is_repeatable=is_repeatable)
+                    self._note_route(router, question, _printable(endpoint), problem, route_time)
         self._notify()
 
-    def _learn(
+    def _note_route(
         self, router: Router, question: Question, endpoint: str, error: str, route_time: datetime | None
     ) -> None:
         route, primary = router.routes.get(question.name), self._directory.primary_of(question.name)
         if route is None or primary is None:
             return
-        error = error and f"cannot connect to {question.server}: {error}"
-        check = router.checks.setdefault(question.server, _ReplicaCheck())
-        if not error:
-            check.due_s, check.pause_s = math.inf, _FIRST_REPLICA_RETRY_S
-        else:
-            check.due_s = min(check.due_s, self._now_s() + check.pause_s)
-        check.error = error
         if endpoint == primary.endpoint:
             route.epoch, route.primary, route.route_time = primary.epoch, endpoint, route_time
         elif question.server == primary.endpoint:
@@ -258,7 +265,9 @@ class Routers:
                     reports.append(report)
                 for replica in route.replicas if state == RouterReport.STATE_FOLLOWING else ():
                     if error := router.checks[replica].error:
-                        reports.append(_about_replica(router, route, error))
+                        reports.append(_with_warning(router, route, _unreachable(router.name, error)))
+                    elif router.checks[replica].is_outdated(self._now_s()):
+                        reports.append(_with_warning(router, route, _unchecked(router.name, replica)))
         return reports
 
     async def check(
@@ -383,17 +392,34 @@ class Routers:
         return self._routers.setdefault(new.name, new)
 
 
-def _about_replica(router: Router, route: _Route, error: str) -> RouterReport:
-    """Return the report on a router that has the primary, but would not reach a replica after its promotion."""
-    advice = by_hand(f"{ALLOW_ROUTER}, and reload HAProxy to repeat the check")
-    warning = Condition(
+def _unreachable(router: str, error: str) -> Condition:
+    """Return the problem of a router that would not reach a replica after its promotion."""
+    return Condition(
         type=Condition.TYPE_FAILOVER_READY,
         status=Condition.STATUS_FALSE,
         severity=SEVERITY_WARNING,
         reason=ROUTER_FAILING,
-        evidence=f"the router {router.name} {error}",
-        advice=advice_to_proto(advice),
+        evidence=f"the router {router} {error}",
+        advice=advice_to_proto(by_hand(f"{ALLOW_ROUTER}, and reload HAProxy to repeat the check")),
     )
+
+
+def _unchecked(router: str, replica: str) -> Condition:
+    """Return the note on a check that is not repeated. It is no alarm, because nothing suggests a problem."""
+    advice = "repeat the check with a dry run of a switchover; if its files are from 0.1.0, generate them again"
+    return Condition(
+        type=Condition.TYPE_FAILOVER_READY,
+        status=Condition.STATUS_UNKNOWN,
+        severity=SEVERITY_INFO,
+        reason=ROUTER_UNCHECKED,
+        evidence=f"the router {router} has not tried its connection to {replica} for over an hour",
+        advice=advice_to_proto(by_hand(advice)),
+        accepted="repeated checks could get its host blocked",
+    )
+
+
+def _with_warning(router: Router, route: _Route, warning: Condition) -> RouterReport:
+    """Return the report on a router that has the primary."""
     return RouterReport(
         name=router.name,
         kind=RouterReport.KIND_HAPROXY,

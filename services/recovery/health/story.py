@@ -31,6 +31,7 @@ from services.recovery.health.sentences import LossPhrase, Sentence, age_text, n
 from services.recovery.health.verdict import PENDING_FOR, cause_of, causes_of, is_accepted_without_failover
 from services.shared.advice.advice import NO_ADVICE, Advice, Cost, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
+from services.shared.advice.login import ROUTER_UNCHECKED
 from services.shared.registry.items import moment
 from services.shared.registry.policy import Mode, Policy
 from services.shared.topology.findings import FindingKind
@@ -513,7 +514,7 @@ def _accepted(cause: Condition, facts: ClusterFacts) -> _Problem:
         return _Problem([Sentence.ACCEPTED_WEAKNESS(evidence=cause.evidence, how=cause.accepted)])
     if cause.type != Condition.TYPE_FAILOVER_READY:
         return _Problem([Sentence.ACCEPTED(server=cause.instance, how=cause.accepted)])
-    if facts.policy.mode is Mode.ACT and facts.cluster.drained:
+    if cause.reason == ROUTER_UNCHECKED or (facts.policy.mode is Mode.ACT and facts.cluster.drained):
         return _Problem([Sentence.ACCEPTED_WEAKNESS(evidence=cause.evidence, how=cause.accepted)])
     return _Problem([Sentence.NO_FAILOVER(how=cause.accepted)])
 
@@ -530,7 +531,9 @@ def _lowered_durability(facts: ClusterFacts) -> Iterator[_Problem]:
 
 
 def _outlook(health: pb.ClusterHealth, facts: ClusterFacts) -> Iterator[_Problem]:
-    if _condition(health, Condition.TYPE_FAILOVER_READY).status == Condition.STATUS_TRUE and health.rehearsal.successor:
+    ready = _condition(health, Condition.TYPE_FAILOVER_READY)
+    is_only_noted = ready.reason == ROUTER_UNCHECKED and not ready.further_causes
+    if (ready.status == Condition.STATUS_TRUE or is_only_noted) and health.rehearsal.successor:
         is_lossless = health.rehearsal.loss.state == recovery_pb2.Loss.STATE_PROVEN_NONE
         sentence = Sentence.LOSSLESS_FAILOVER if is_lossless else Sentence.LOSSY_FAILOVER
         yield _Problem([sentence(server=facts.name(InstanceKey.parse(health.rehearsal.successor)))])

@@ -11,6 +11,8 @@ ENCRYPT_PASSWORD: Final = "give the channel SOURCE_SSL = 1 or GET_SOURCE_PUBLIC_
 ENABLE_TLS: Final = 'set mysql.tls = "required" in primacy.toml, and restart primacy, on one node after the other'
 ROUTER_FAILING: Final = "router-failing"
 """The reason of a condition about a router that cannot connect to a server, or routes to another one."""
+ROUTER_UNCHECKED: Final = "router-unchecked"
+"""The reason of a note about a router that cannot check its connection to a replica periodically."""
 ALLOW_ROUTER: Final = "let the host of the router connect: open the firewall, or flush the host cache of that server"
 
 _HOST_BLOCKED: Final = 1129

@@ -163,7 +163,7 @@ def test_replica_with_an_unknown_plugin_is_checked_once_and_after_a_failure_ever
     with group.first.following(STREAM, CLIENT, SHOP) as router:
         assert (answer(""), group.outages()) == (1, [])
         group.now_s += 1e6
-        assert answer("") == 0
+        assert (answer(""), group.outages()) == (0, ["router-unchecked"])
 
 
 def test_replica_that_blocks_the_host_of_a_router_after_its_check_is_reported() -> None:
