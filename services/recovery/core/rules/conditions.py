@@ -21,7 +21,7 @@ from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
 from services.recovery.core.servers.positions import own_transactions
 from services.recovery.core.servers.record import TRANSIENT_CAUSES
 from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
-from services.shared.mysql.extra_transactions import Has, Same, Unknown, compare
+from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, without_writer
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back
 from services.shared.registry.policy import Mode
 from services.shared.replication.readiness import applier_failure
@@ -379,10 +379,20 @@ def may_be_rebuilt(member: Member, known: DecisionInput) -> bool:
 
 def has_only_unacknowledged(member: Member, known: DecisionInput) -> bool:
     """The member takes no writes, and no client saw its errant transactions committed, as proven when it was fenced."""
-    reading, primary = member.reading, known.primary.reading
-    if not member.record.has_unacknowledged_surplus or member.takes_writes or reading is None or primary is None:
+    if not member.record.has_unacknowledged_surplus or member.takes_writes:
         return False
-    return is_unacknowledged_surplus(compare(known.situation(member.key).as_writer(reading), primary), member.record)
+    return is_unacknowledged_surplus(_surplus(member, known), member.record)
+
+
+def _surplus(member: Member, known: DecisionInput) -> Comparison:
+    """Return the member's errant transactions, without the primary's own that it replicated after that was read."""
+    reading, primary = member.reading, known.primary.reading
+    if reading is None or primary is None:
+        return Unknown("one of them was not read")
+    surplus = compare(known.situation(member.key).as_writer(reading), primary)
+    if isinstance(surplus, Has) and primary.setback is None and follows(member, known):
+        return Has(errant) if (errant := without_writer(surplus.transactions, primary)) else Same()
+    return surplus
 
 
 def shares_unacknowledged(member: Member, known: DecisionInput) -> bool:
@@ -419,7 +429,7 @@ def awaits_no_rebuild(member: Member, known: DecisionInput) -> bool:
     is better than no replica.
     """
     is_due = has_only_unacknowledged(member, known) and may_discard_those(member, known)
-    if not (is_due and isinstance(member.compared_with(known.primary), Has)):
+    if not (is_due and isinstance(_surplus(member, known), Has)):
         return True
     rebuild = known.action(Row.ONLY_UNACKNOWLEDGED_WRITES, RecoveryKind.REBUILD, member.key, "", known.primary.key)
     return member.record.failed_kind is RecoveryKind.REBUILD or refusal_of(rebuild, known) is not None

@@ -754,6 +754,10 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
         (UP, replace(A, executed_gtid_set=AHEAD)), {"record": UNSEEN, "rebuild_unacknowledged": True},
         Row.ONLY_UNACKNOWLEDGED_WRITES, RecoveryKind.REBUILD,
     ),
+    "the same, and read after the primary": (
+        (UP, replace(A, executed_gtid_set=f"{gtids(101)},{A.server_uuid}:1-5")),
+        {"record": UNSEEN, "rebuild_unacknowledged": True}, Row.ONLY_UNACKNOWLEDGED_WRITES, RecoveryKind.REBUILD,
+    ),
     "the same, attached after its rebuild has failed": (
         (UP, replace(A, executed_gtid_set=AHEAD)),
         {"record": with_facts(UNSEEN, A, failed_kind=RecoveryKind.REBUILD), "rebuild_unacknowledged": True},
