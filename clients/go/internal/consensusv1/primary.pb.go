@@ -395,7 +395,7 @@ func (x *FormerPrimary) GetEpoch() uint64 {
 // Request of `GetPrimary`.
 type GetPrimaryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Id of the cluster, its exact alias, or `host:port` of its present or a former primary.
+	// Id of the cluster, its exact alias, or `host:port` of a member or a former primary.
 	Cluster string `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	// Return what the responding node has stored, also without a quorum. That may be a former primary.
 	AllowStale    bool `protobuf:"varint,2,opt,name=allow_stale,json=allowStale,proto3" json:"allow_stale,omitempty"`
@@ -505,7 +505,7 @@ func (x *GetPrimaryResponse) GetStaleness() *durationpb.Duration {
 // Request of `WatchPrimary`.
 type WatchPrimaryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Id of the cluster, its exact alias, or `host:port` of its present or a former primary. If the alias is given to
+	// Id of the cluster, its exact alias, or `host:port` of a member or a former primary. If the alias is given to
 	// another cluster, the stream follows the alias.
 	Cluster       string `protobuf:"bytes,1,opt,name=cluster,proto3" json:"cluster,omitempty"`
 	unknownFields protoimpl.UnknownFields
