@@ -33,7 +33,7 @@ from tests.install.page import REPOSITORY, commands_of
 from tests.install.servers import start_servers
 
 _PAGE: Final = "how-to/kubernetes.md"
-_IMAGE: Final = "registry.example.org/primacy:0.1.0"
+_IMAGE: Final = "registry.example.org/primacy:0.2.0"
 _ROUTER_IMAGE: Final = "registry.example.org/haproxy:debian"
 _UNEVEN_HOSTS: Final = {"a1": ("a", 64), "a2": ("a", 64), "a3": ("a", 64), "b1": ("b", 1), "c1": ("c", 1)}
 """Name -> zone and GiB of memory. The scheduler prefers large hosts, and those are all in one zone."""
