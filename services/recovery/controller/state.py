@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import threading
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Hashable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
@@ -109,10 +110,14 @@ class NodeState:
     _newest_reading_ns: int | None = field(default=None, repr=False)
     _time: datetime = field(default=_EVER, repr=False)
     _topology: SnapshotChanges = field(default_factory=SnapshotChanges, repr=False)
+    _topology_lock: threading.Lock = field(default_factory=threading.Lock, repr=False)
+    """Reading the snapshot applies and forgets the collected changes, so none may arrive meanwhile."""
 
     @property
     def snapshot(self) -> TopologySnapshot:
-        return self._topology.snapshot
+        """The current topology. Unlike the rest of the state, it may be read in any thread."""
+        with self._topology_lock:
+            return self._topology.snapshot
 
     @property
     def ready(self) -> bool:
@@ -223,7 +228,8 @@ class NodeState:
 
     def replace_topology(self, snapshot: TopologySnapshot, *, is_partial: bool = False) -> None:
         self._note_stalls(snapshot.instances.values())
-        self._topology.replace(snapshot)
+        with self._topology_lock:
+            self._topology.replace(snapshot)
         self.previous_readings.clear()
         self._versions[_WHOLE] += 1
         self.synced.add("some clusters" if is_partial else "topology")
@@ -253,8 +259,9 @@ class NodeState:
         for key in removed:
             self.previous_readings.pop(key, None)
             self.stall_times.pop(key, None)
-        self._topology.change(changed, removed, revision=revision)
-        self._topology.change_clusters(clusters, removed_clusters)
+        with self._topology_lock:
+            self._topology.change(changed, removed, revision=revision)
+            self._topology.change_clusters(clusters, removed_clusters)
 
     def _note_stalls(self, newer: Iterable[Instance]) -> None:
         """Update since when each of the just probed servers has lacked semi-sync acknowledgements.
@@ -288,7 +295,8 @@ class NodeState:
         changed = [renewed(instance, newer) for instance, newer in known if instance is not None]
         self._keep_previous_readings(changed)
         self._note_stalls(changed)
-        self._topology.renew(changed)
+        with self._topology_lock:
+            self._topology.renew(changed)
         self.renewals.update(server.cluster_id for server in changed)
         return changed
 

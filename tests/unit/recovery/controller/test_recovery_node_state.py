@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import threading
+from collections import UserDict
+from collections.abc import Iterator
 from dataclasses import replace
 
 import pytest
@@ -16,6 +19,8 @@ from services.recovery.messages.convert import leadership_from_proto
 from services.shared.registry.items import Registry
 from services.shared.runtime.errors import ClusterUnknown
 from services.shared.topology.findings import FindingKind
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 from tests.support.recovery.fleet import FakeFleet
 from tests.support.recovery.node import Node
 from tests.support.recovery.topologies import (
@@ -156,3 +161,21 @@ def test_new_acknowledgement_counts_as_a_change_of_a_gate() -> None:
     acknowledged = replace(closed.recovery, acknowledgement=Acknowledgement("ada", "seen", NOW))
     node_state.note_record(replace(closed, recovery=acknowledged, log_index=2))
     assert node_state.gate_time(CLUSTER) is not None
+
+
+def test_change_that_arrives_while_another_thread_builds_the_snapshot_is_kept() -> None:
+    node_state = NodeState()
+    stream = threading.Thread(target=lambda: node_state.change_topology(3, [replica("b")], (), (), ()))
+
+    class Interrupted(UserDict[InstanceKey, Instance]):
+        def __iter__(self) -> Iterator[InstanceKey]:
+            if node_state.synced and stream.ident is None:
+                stream.start()
+                stream.join(0.2)  # It must not end now.
+            return super().__iter__()
+
+    node_state.replace_topology(replace(snapshot(), instances=Interrupted({P: primary()})))
+    node_state.change_topology(2, [replica("a")], (), (), ())
+    assert key("a") in node_state.snapshot.instances
+    stream.join()
+    assert set(node_state.snapshot.instances) == {P, key("a"), key("b")}
