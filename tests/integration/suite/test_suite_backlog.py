@@ -11,6 +11,7 @@ from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import is_read_only, named_shop, suite_of
 from lab.replication import build_backlog
+from services.shared.mysql.privileges import Task
 
 _BACKLOG: Final = 1000
 _DURABLE, _RELAXED = (3, 1, 1), (0, 2, 0)
@@ -32,6 +33,7 @@ async def flushing(server: LabInstance) -> tuple[int, ...]:
 async def test_no_server_stays_relaxed(lab: Lab, tmp_path: Path, flavor: Flavor, victim: str) -> None:
     fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True, options=["--sync-binlog=3"])
     primary, candidate, other = fleet
+    await fleet.permit(Task.RELAX_FLUSHING)
     async with suite_of(fleet, tmp_path) as suite:
         operator, node = await named_shop(suite, fleet), suite.node(1)
         successor = candidate if victim == "leader" else other
