@@ -41,7 +41,9 @@ def find_client(flavor: Flavor, name: str) -> tuple[str, ...]:
 def client_program(server: LabInstance, name: str) -> tuple[str, ...]:
     """Return the command line with which `mysql` or `mysqldump` logs in as root. It may install them, and blocks."""
     program = find_client(server.flavor, name)
-    return *program, f"--defaults-file={option_file(server)}", f"--host={server.host}", f"--port={server.port}"
+    login = f"--defaults-file={option_file(server)}", f"--host={server.host}", f"--port={server.port}"
+    # From 11.4 on, MariaDB's clients verify by default, and then refuse a server without TLS.
+    return *program, *login, *["--skip-ssl-verify-server-cert"] * (server.flavor is Flavor.MARIADB)
 
 
 def toolkit_program(name: str) -> tuple[str, ...]:
