@@ -33,13 +33,14 @@ class Task(Enum):
     PURGE = "purge binary logs"
     CLONE = "copy a server in a rebuild"
     RELAX_FLUSHING = "let a candidate apply its backlog without a flush at each commit"
+    OPEN_MEMORY_TABLES = "keep a restarted replica from logging a TRUNCATE of its `MEMORY` tables"
 
 
 READER_TASKS: Final = (Task.PROBE, Task.LIST_EVENTS)
 """The tasks of discovery's account."""
 RECOVERY_TASKS: Final = (*READER_TASKS, Task.RECOVER, Task.FENCE, Task.EXPORT, Task.PERSIST)
 """The tasks that recovery's account must be able to do."""
-INSTALLED_TASKS: Final = (*RECOVERY_TASKS, Task.CLONE, Task.RELAX_FLUSHING)
+INSTALLED_TASKS: Final = (*RECOVERY_TASKS, Task.CLONE, Task.RELAX_FLUSHING, Task.OPEN_MEMORY_TABLES)
 """The tasks for which `primacy init` and the documentation grant it global privileges."""
 
 _GLOBAL: Final = re.compile(r"^GRANT (?P<privileges>.+?) ON \*\.\* TO ", re.IGNORECASE)
@@ -94,6 +95,7 @@ def _mariadb_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
         Task.MOVE_EVENTS: (dialect.definer_privilege, "BINLOG ADMIN"),  # The latter for `sql_log_bin`.
         Task.PURGE: ("BINLOG ADMIN",),
         Task.RELAX_FLUSHING: ("BINLOG ADMIN",),  # For `sync_binlog`.
+        Task.OPEN_MEMORY_TABLES: ("BINLOG ADMIN",),  # For `sql_log_bin`.
     }
 
 

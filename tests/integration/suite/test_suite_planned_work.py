@@ -19,6 +19,7 @@ from lab.nodes.outcome import assert_conditions
 from lab.replication import is_replicating
 from lab.supervised import supervised
 from lab.writer import Writer
+from services.shared.mysql.privileges import Task
 from services.shared.runtime.config.nodes import Service
 from services.shared.topology.server import Flavor
 from tests.integration.suite.test_suite_upgrades import command_for
@@ -240,6 +241,7 @@ async def test_transaction_that_outlasts_the_drain_of_a_replica_is_closed(lab: L
 async def test_roll_warns_of_a_memory_table_and_completes(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> a", flavor=flavor)
     await fleet["p"].execute("CREATE TABLE app.cache (id INT PRIMARY KEY) ENGINE=MEMORY", "INSERT app.cache VALUES (1)")
+    await fleet.permit(Task.OPEN_MEMORY_TABLES)
 
     async def restart(server: LabInstance) -> None:
         await server.shutdown()

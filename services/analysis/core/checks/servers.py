@@ -198,10 +198,16 @@ def _grants(account_of: Callable[[PreflightReading], Account], tasks: Sequence[T
     return judge
 
 
-def _schema_grants(subject: Subject) -> Verdict:
-    """Report the optional privileges only where they must be granted: a replica gets them from its primary."""
-    fault = _grants(_of_probes, [Task.COMPARE_SCHEMA])(subject)
-    return fault if isinstance(fault, Fault) and fault.statements else None
+def _optional_grants(
+    account_of: Callable[[PreflightReading], Account], tasks: Sequence[Task]
+) -> Callable[[Subject], Verdict]:
+    """Report optional privileges only where they must be granted: a replica gets them from its primary."""
+
+    def judge(subject: Subject) -> Verdict:
+        fault = _grants(account_of, tasks)(subject)
+        return fault if isinstance(fault, Fault) and fault.statements else None
+
+    return judge
 
 
 def _tag_grant(subject: Subject) -> Verdict:
@@ -342,7 +348,13 @@ ACCOUNT_RULES: Final = (
         Impact.NOTE,
         "triggers and the queries of views are not compared, so a replica that lacks a trigger counts as ready;"
         " the grant is optional, because TRIGGER also permits dropping them",
-        _schema_grants,
+        _optional_grants(_of_probes, [Task.COMPARE_SCHEMA]),
+    ),
+    Problem(
+        "binlog-admin-grant",
+        Impact.NOTE,
+        "a candidate applies a backlog more slowly, and a replica with MEMORY tables needs a rebuild after a roll",
+        _optional_grants(_of_recoveries, [Task.RELAX_FLUSHING, Task.OPEN_MEMORY_TABLES]),
     ),
     Problem(
         "gtid-tag-grant",

@@ -641,6 +641,14 @@ def test_optional_grant_for_triggers_is_one_note() -> None:
     ]
 
 
+def test_binlog_admin_is_advised_where_super_does_not_include_it() -> None:
+    assert said(looked_at(MARIA, {}), "binlog-admin-grant") == []
+    newer = dict.fromkeys((P, R1, R2), instance(version="11.8.3-MariaDB"))
+    assert said(looked_at(MARIA, newer), "binlog-admin-grant") == [
+        ("p", NOTE, ("GRANT BINLOG ADMIN ON *.* TO 'primacy'@'%'",))
+    ]
+
+
 def test_same_server_uuid_is_reported() -> None:
     found = looked_at(MY, {R1: instance(server_uuid="uuid-3")})
     assert [host for host, _, _ in said(found, "seen-twice")] == ["r2"]
