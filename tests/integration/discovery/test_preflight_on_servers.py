@@ -15,6 +15,7 @@ from services.analysis.convert import inspection_from_proto
 from services.analysis.core.checks.preflight import report
 from services.analysis.core.view import ClusterContext
 from services.ctl.views.plan import would_break
+from services.shared.mysql.privileges import Task
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.server import Flavor
@@ -140,6 +141,7 @@ async def test_what_is_broken_is_named_and_its_statements_fix_it(
     lab: Lab, start_discovery: StartDiscovery, flavor: Flavor
 ) -> None:
     fleet = await lab.deploy("p -> r1 r2", flavor=flavor, semi_sync=True, options=HARDENED[flavor])
+    await fleet.permit(Task.RELAX_FLUSHING)
     if flavor is Flavor.MYSQL:
         await fleet["p"].execute("SET PERSIST rpl_semi_sync_source_timeout = 7200000")
         for name in ("p", "r1", "r2"):
