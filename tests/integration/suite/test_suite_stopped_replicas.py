@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 from functools import partial
 from pathlib import Path
 
@@ -186,7 +187,10 @@ async def test_starts_continue_for_as_long_as_a_link_is_down(lab: Lab, tmp_path:
     change = "CHANGE REPLICATION SOURCE TO SOURCE_RETRY_COUNT = 2, SOURCE_BIND = '{}'"
     async with suite_of(fleet, tmp_path) as suite:
         await named_shop(suite, fleet)
+        # A probe between these statements would see the stop of an operator, and may miss the second in which it runs.
+        suite.node(1).signal(signal.SIGSTOP)
         await replica.execute("STOP REPLICA", change.format("192.0.2.1"), "START REPLICA")  # No interface has it.
+        suite.node(1).signal(signal.SIGCONT)
 
         async def has_started_often() -> bool:
             recoveries = await suite.node(1).recoveries()
