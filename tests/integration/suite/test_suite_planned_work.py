@@ -172,6 +172,11 @@ async def test_limits_that_servers_show_are_named(lab: Lab, tmp_path: Path) -> N
 
         await fleet["b"].execute("INSERT INTO app.writes (id) VALUES (1)")
 
+        async def is_errant() -> bool:
+            """That needs a reading of the primary after one of the replica, and `caught_up` reads both at once."""
+            return bool((await suite.node(1).instances())[fleet["b"].endpoint].errant_gtid_set)
+
+        await eventually(is_errant, within=30, message=suite.logs)
         await suite.caught_up()
         assert "transactions that the primary lacks" in await operator.run("retire {b} --plan")
 
