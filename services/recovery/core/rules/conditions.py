@@ -422,7 +422,7 @@ def may_discard_those(member: Member, known: DecisionInput) -> bool:
 
 
 def awaits_no_rebuild(member: Member, known: DecisionInput) -> bool:
-    """Primacy is not about to rebuild the member for errant transactions that no client saw committed.
+    """The member is not about to be rebuilt for errant transactions that no client saw committed.
 
     A former primary replicates without any repair if it restarts with a channel, as after a crash during a switchover.
     As a `replica` it would lose the proof that allows that rebuild. If the rebuild is refused or has failed, the member
