@@ -41,8 +41,8 @@ SCRATCH = $(or $(TMPDIR),$(shell test "$$(df -k --output=avail /dev/shm 2>/dev/n
   && echo /dev/shm || echo /tmp))
 # With a fixed seed of hashes, sets have the same order in every run.
 PYTEST = PYTHONHASHSEED=0 $(BIN)/pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
-ALL_VERSIONS := mysql-8.0 mysql-8.4 mysql-9.6 mysql-9.7 mariadb-10.11 mariadb-11.8
-VERSIONS ?= $(ALL_VERSIONS)
+SUPPORTED_VERSIONS := mysql-8.0 mysql-8.4 mysql-9.7 mariadb-10.11 mariadb-11.8
+VERSIONS ?= $(SUPPORTED_VERSIONS)
 
 # Each title, and its targets. The text of a target is the comment after its name.
 HELP := "Try it: demo playground examples" \
@@ -140,7 +140,7 @@ test-unit: setup ## Unit tests only; installs no server
 test-full: setup lab stores ## All tests that `make test` leaves out
 	@TMPDIR=$(SCRATCH) $(PYTEST) --durations 10 -m "not quick" $(TESTS)
 
-test-versions: setup lab stores ## Run the tests on real servers on each version: make test-versions [VERSIONS="mysql-8.0 mariadb-11.8"] [TESTS=path]
+test-versions: setup lab stores ## Run the tests on real servers on each supported version: make test-versions [VERSIONS="mysql-8.0 mariadb-11.8"] [TESTS=path]
 	@failed=; for version in $(VERSIONS); do \
 	  flavor=$${version%%-*}; choice=PRIMACY_LAB_$$(echo $$flavor | tr a-z A-Z)=$${version#*-}; \
 	  echo "==> $$choice pytest -m $$flavor $(TESTS)"; \
@@ -274,7 +274,8 @@ test-helm: setup default-lab ## Run the Helm chart under kubelets through a roll
 # Fails unless the changelog has an open section for the version $(1): the data of a published release never changes.
 require-unreleased = grep -qxF "\#\# $(1) (unreleased)" CHANGELOG.md || { echo "CHANGELOG.md has no section '$(1) (unreleased)'" >&2; exit 1; }
 
-RELEASE_CHECK = $(PYTHON) -m tests.ci.release .cache/release/$(VERSION).jsonl --versions $(ALL_VERSIONS) \
+RELEASE_RECORD = .ci/release/$(VERSION).jsonl
+RELEASE_CHECK = $(PYTHON) -m tests.ci.release $(RELEASE_RECORD) --versions $(SUPPORTED_VERSIONS) \
   --targets lint lint-api site test test-full mutants examples pools test-install test-compose test-helm soak
 
 release-check: setup ## Run all that a release needs and has not passed yet: make release-check VERSION=1.0.0 [STAGES="test-helm mysql-8.0"]
@@ -298,7 +299,7 @@ release: setup breaking ## Make a release after release-check: make release VERS
 	@sed -i "s/^version: .*/version: $(VERSION)/" deploy/helm/Chart.yaml
 	@$(MAKE) --no-print-directory release-data
 	@sed -i "s/^## $(VERSION) (unreleased)$$/## $(VERSION) ($$(date -u +%F))/" CHANGELOG.md
-	@git add --all && git commit --quiet --message "Release $(VERSION)"
+	@git rm --quiet $(RELEASE_RECORD) && git add --all && git commit --quiet --message "Release $(VERSION)"
 	@git tag --annotate "v$(VERSION)" --message "primacy $(VERSION)" --message "$$(cat build/release-check.txt)"
 	@git rev-parse HEAD > tests/testdata/stores/$(VERSION)/commit
 	@git add --all && git commit --quiet --message "Record the commit of $(VERSION) for the upgrade test"

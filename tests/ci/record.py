@@ -14,6 +14,10 @@ from typing import Any, Final
 
 import pytest
 
+RECORDS: Final = ".ci/release/"
+"""The directory of the records. They are committed, so that any clone can continue, but outdate no result."""
+
+_WITHOUT_RECORDS: Final = ("--", f":!{RECORDS}")
 _NOT_PRODUCT: Final = ("tests/", "lab/", "benchmarks/", "demo/", "docs/", "examples/", ".ci/", "mkdocs.yml")
 _OWN_CODE: Final = {
     "lint": ("",),
@@ -35,8 +39,9 @@ def git(*arguments: str) -> str:
 
 
 def clean_commit() -> str | None:
-    """Return the commit of the working tree; None if it has uncommitted changes."""
-    return None if git("--no-optional-locks", "status", "--porcelain") else git("rev-parse", "HEAD")
+    """Return the commit of the working tree; None if it has uncommitted changes outside the records."""
+    changes = git("--no-optional-locks", "status", "--porcelain", *_WITHOUT_RECORDS)
+    return None if changes else git("rev-parse", "HEAD")
 
 
 def uses_pytest(stage: str) -> bool:
@@ -65,7 +70,7 @@ class Result:
 
 
 class Record:
-    """A file with one `Result` per line. It is only appended to, so the files of two machines can be concatenated."""
+    """A file with one `Result` per line. It is only appended to, so Git merges the results of two machines."""
 
     def __init__(self, file: Path, commit: str) -> None:
         """Open the record for the checks of a commit."""
@@ -104,7 +109,7 @@ class Record:
     def _changes_since(self, commit: str) -> list[str] | None:
         """Return the paths that differ from a commit; None if this clone does not have it."""
         try:
-            return git("diff", "--name-only", "--no-renames", commit, self.commit, "--").splitlines()
+            return git("diff", "--name-only", "--no-renames", commit, self.commit, *_WITHOUT_RECORDS).splitlines()
         except subprocess.CalledProcessError:
             return None
 

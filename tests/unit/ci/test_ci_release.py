@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from lab.nodes.forked import REPOSITORY
-from tests.ci.record import Record, Result, git
+from tests.ci.record import RECORDS, Record, Result, git
 from tests.ci.release import main
 
-_RECORD = Path("build/record.jsonl")
+_RECORD = Path(RECORDS, "1.0.0.jsonl")
 _TEST = "tests/test_a.py::test_it[crash]"
 _MAKEFILE = f"""
 lint test-versions:
@@ -76,6 +76,7 @@ def test_change_outdates_a_result(path: str, stages: set[str]) -> None:
 
 
 def test_only_a_complete_latest_pass_on_a_known_commit_counts(record: Record) -> None:
+    record.file.parent.mkdir(parents=True)
     record.file.write_text('{"stage": "test", "test": "unfini')
     record.add("test", "counts", passed=True)
     record.add("test", "flaky", passed=True)
@@ -91,6 +92,16 @@ def test_only_a_complete_latest_pass_on_a_known_commit_counts(record: Record) ->
 def test_report_fails_while_a_stage_is_missing() -> None:
     assert check("--only", "lint", "mysql-8.0") == (1, {"lint", "mysql-8.0"})
     assert check("--only") == (1, set())
+
+
+def test_clone_continues_from_the_committed_record(record: Record, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert check("--only", "lint") == (1, {"lint"})
+    commit(str(record.file), record.file.read_text())
+    git("clone", ".", "build/clone")
+    monkeypatch.chdir("build/clone")
+    Path("build").mkdir()
+
+    assert check("--only", "lint", "mysql-8.0") == (1, {"mysql-8.0"})
 
 
 @pytest.mark.usefixtures("record")
