@@ -10,6 +10,8 @@ from services.shared.topology.key import InstanceKey
 MISSING_DATA: Final = frozenset({1049, 1054, 1146})
 """Errors about a missing database, column or table. An empty one would end the error, and hide the missing rows."""
 
+NEW_UUID: Final = "give {server} its own server UUID: remove auto.cnf from its data directory, and restart it"
+
 _UNLOGGED: Final = "on {replica}, with sql_log_bin = 0"
 _REMEDIES: Final = {
     (1062, 1586): f"save and delete the row with the duplicate key {_UNLOGGED}",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from datetime import timedelta
 from functools import partial
 from pathlib import Path
@@ -13,6 +14,7 @@ from primacy.recovery.v1 import recovery_pb2
 
 from lab import Lab, LabInstance
 from lab.eventually import eventually
+from lab.nodes.operator import Operator, suite_of
 from lab.nodes.outcome import ended_of_kind, is_strict_in_force, source_of, writable
 from lab.nodes.suite import Suite, SuiteNode
 from lab.replication import is_replicating, replicate
@@ -110,6 +112,36 @@ async def test_former_primary_that_comes_back_writable_is_fenced_although_it_rep
         restarted = await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_RESTARTED_PRIMARY, r1)
         assert restarted.state == recovery_pb2.Recovery.STATE_SUCCEEDED, restarted
         await r1.execute("INSERT INTO app.writes (id) VALUES (1000002)")
+
+
+async def test_former_primary_is_fenced_although_a_replica_has_its_uuid(lab: Lab, tmp_path: Path) -> None:
+    p, r, copy = fleet = await lab.deploy("p -> r copy")
+    await copy.shutdown()
+    shutil.copy(p.data / "auto.cnf", copy.data / "auto.cnf")
+    await copy.start()
+
+    async def has_run_for_seconds() -> bool:
+        """A process that has started within the last two seconds could be the primary at a new address."""
+        return int(await copy.status("Uptime")) > 4
+
+    await eventually(has_run_for_seconds, within=30)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = Operator(suite, fleet)
+
+        async def advises_new_uuid() -> bool:
+            return "remove auto.cnf" in " ".join((await operator.run("status", code=None)).split())
+
+        await eventually(advises_new_uuid, within=60, message=suite.logs)
+        await suite.caught_up()
+        p.kill()
+        assert (await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY, p)).successor == r.endpoint
+        await suite.caught_up()
+        assert (await operator.roles("{r}"))[p.endpoint] == "ROLE_DEPOSED"
+
+        await p.restart()  # Writable, as it was deployed.
+
+        await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FENCE, p)
+        assert await writable(tuple(fleet)) == [r]
 
 
 @pytest.mark.mariadb

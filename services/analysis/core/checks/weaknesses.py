@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from services.analysis.core.replica import is_primary
 from services.analysis.core.view import ClusterView, Seen, names_of
 from services.shared.advice.advice import Advice, ByHand, by_hand
+from services.shared.advice.replication import NEW_UUID
 from services.shared.replication.readiness import FailedCheck, readiness_of, text_of
 from services.shared.topology.findings import code_for
 from services.shared.topology.key import InstanceKey
@@ -38,9 +39,7 @@ def seen_twice(view: ClusterView) -> Iterator[Seen]:
             by_uuid[instance.server_uuid].append(instance.key)
     for uuid, keys in by_uuid.items():
         for key in keys[1:]:
-            advice = by_hand(
-                "give the copy its own server UUID: remove auto.cnf from its data directory, and restart it"
-            )
+            advice = by_hand(NEW_UUID.format(server="the copy"))
             yield Seen(key, f"{keys[0]} has the same server UUID: {uuid}", advice)
 
 

@@ -39,6 +39,7 @@ from services.shared.advice.advice import (
     WaitUntil,
     by_hand,
 )
+from services.shared.advice.replication import NEW_UUID
 from services.shared.registry.policy import Durability
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -173,6 +174,8 @@ def _instead(known: DecisionInput, server: Instance, primary: Instance, plan: Pl
         return NO_ADVICE
     if not known.cluster.is_serving(primary):
         return Advice.of(_WORKING_PRIMARY)
+    if server.shares_uuid and server.server_uuid == primary.server_uuid:
+        return by_hand(NEW_UUID.format(server=key))
     if plan.refusal is PlanRefusal.NOWHERE_TO_RELOCATE:
         return by_hand(f"give {key} the version and the settings that a replica of {primary.key} needs")
     if plan.kind is RecoveryKind.REJOIN:

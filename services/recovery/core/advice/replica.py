@@ -16,7 +16,7 @@ from services.shared.advice.advice import (
     WaitUntil,
     by_hand,
 )
-from services.shared.advice.replication import MISSING_DATA, stopped_thread_remedy
+from services.shared.advice.replication import MISSING_DATA, NEW_UUID, stopped_thread_remedy
 from services.shared.mysql.extra_transactions import Same, compare, why_cannot_catch_up
 from services.shared.replication.upstreams import is_stopped_by_hand
 from services.shared.topology.channel import (
@@ -50,6 +50,8 @@ def of_stopped_channel(problem: Problem, replica: Instance, known: DecisionInput
         return rejoin.attachment(known, replica.key)
     if reason := why_not_start(channel, replica, known):
         return by_hand(f"do not start it: {reason}")
+    if source is not None and source.shares_uuid and source.server_uuid == replica.server_uuid:
+        return by_hand(NEW_UUID.format(server=replica.key))
     if source is not None and _is_useless_source(source, replica, channel, known):
         return rejoin.attachment(known, replica.key)
 

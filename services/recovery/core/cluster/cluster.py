@@ -34,7 +34,7 @@ from services.shared.topology.convert import key_from_proto
 from services.shared.topology.drift import Cause, Drift, Drifts, Handling, Use, drift_text, handling_of, merged
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.key import InstanceKey
-from services.shared.topology.process import ProcessMatch, match_process
+from services.shared.topology.process import ProcessMatch, match_process, may_have_started_after, start_time
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.snapshot import TopologySnapshot
 
@@ -145,12 +145,11 @@ class Cluster:
 
         The primary is looked up only at its recorded address. Any other member is also found elsewhere by its UUID.
         """
-        snapshot, at_address = self.snapshot, self.snapshot.at(record.endpoint)
+        at_address = self.snapshot.at(record.endpoint)
         key = at_address.key if at_address is not None else record.endpoint
         instance = at_address if at_address is not None and at_address.server_uuid in ("", record.server_uuid) else None
-        if record.role is not Role.PRIMARY and not (instance is not None and instance.reading.last_check_valid):
-            elsewhere = (snapshot.instances[other] for other in sorted(snapshot.with_uuid(record.server_uuid)))
-            instance = next((other for other in elsewhere if other.reading.last_check_valid), instance)
+        if record.role is not Role.PRIMARY:
+            instance = self._found_by_uuid(record.server_uuid, instance)
         if record.role is not Role.PRIMARY and instance is not None and instance.sources:
             instance = instance if instance.cluster_id == self.cluster_id else None  # It follows another cluster.
         reading = instance if instance is not None and self.is_current(instance) else None
@@ -158,6 +157,24 @@ class Cluster:
         other = at_address if at_address is not None and is_other and self.is_current(at_address) else None
         state = classify(record, instance, reading, other)
         return Member(record, key if instance is None else instance.key, state, instance, reading, other)
+
+    def _found_by_uuid(self, server_uuid: str, at_address: Instance | None) -> Instance | None:
+        """Return the server that is the member with a UUID, given the one with that UUID at its recorded address.
+
+        A copied data directory has the same UUID. The copy must not stand in for a former primary, which would then
+        return without a fence. So a member has moved only to a process that started after it was last read, and a
+        former primary that takes writes is the member in any case.
+        """
+        responds = at_address is not None and at_address.reading.last_check_valid
+        if at_address is not None and responds and not at_address.shares_uuid:
+            return at_address
+        servers = (self.snapshot.instances[key] for key in sorted(self.snapshot.with_uuid(server_uuid)))
+        responding = [server for server in servers if server.reading.last_check_valid]
+        former = () if self.record is None else self.record.former
+        former_keys = {self.snapshot.known_as(one.endpoint) for one in former if one.server_uuid == server_uuid}
+        returned = [server for server in responding if server.key in former_keys and server.takes_writes]
+        moved = [] if responds else [server for server in responding if not _ran_together(server, at_address)]
+        return next(iter(returned + moved), at_address)
 
     def is_current(self, instance: Instance) -> bool:
         """Return whether the last probe of a server succeeded, and began after primacy last changed that server."""
@@ -370,6 +387,8 @@ class Cluster:
             return self.hands_off[instance.key]
         if instance.key in self.copying:
             return "a copy to it was not completed"
+        if (writer := self._writer_with_uuid_of(instance)) is not None:
+            return f"it has the server UUID of {writer}"
         if handling_of(drifts := self.drift_of(instance)).promoted is Use.NEVER:
             return drift_text(drifts)
         if standby := self.standby_of(instance.key):
@@ -378,6 +397,17 @@ class Cluster:
             return "its promotion rule is must-not"
         item = self.policy.ignores(instance.key)
         return f"promotion_ignore_hosts excludes it by {item!r}" if item else ""
+
+    def _writer_with_uuid_of(self, replica: Instance) -> InstanceKey | None:
+        """Return the present or replaced primary whose UUID a replica has copied; None if there is none.
+
+        The promotion of the copy would take over the record of that server, which could then write without a fence.
+        """
+        record = self._record_of(replica) if replica.sources else None
+        if record is None or record.role not in (Role.PRIMARY, *REPLACED):
+            return None
+        member = self.member_of(record)
+        return member.key if member.instance is not None and member.key != replica.key else None
 
     def readiness_of(self, replica: Instance, primary: Instance, *, by_gtid: bool) -> Readiness:
         """Return whether a replica could replace `primary`, judged by its last probe, data drift and promotion bans."""
@@ -474,3 +504,9 @@ class Cluster:
         policy = replace(self.policy, prevent_cross_data_center=False, prevent_cross_region=False)
         anywhere = replace(self, policy=policy)
         return replace(anywhere, adopted=successor) if automatic else anywhere.within_subcluster_of(successor)
+
+
+def _ran_together(server: Instance, other: Instance | None) -> bool:
+    """Return whether the process of a server is known to have been running when `other` last responded."""
+    seen_time = None if other is None else other.reading.last_seen_time
+    return seen_time is not None and start_time(server) is not None and not may_have_started_after(server, seen_time)

@@ -183,7 +183,8 @@ def notes_of_publication(
     for server in servers:
         member = _member(record, server)
         is_new = record is None or record.member(server.server_uuid) is None
-        if server.key == primary.key or not server.server_uuid or (recovery and server.key == recovery.failed):
+        is_primary = server.key == primary.key or server.server_uuid == primary.server_uuid
+        if is_primary or not server.server_uuid or (recovery and server.key == recovery.failed):
             continue
         if server.key in doubtful:
             notes.append(replace(member, role=Role.DEPOSED))

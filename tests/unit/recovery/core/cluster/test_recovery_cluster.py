@@ -3,9 +3,25 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import timedelta
 
+import pytest
+
+from services.recovery.core.servers.record import ReplacedPrimary
+from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
-from tests.support.recovery.topologies import NOW, READ, P, cluster_of, key, primary, record_of, replica, uuid
+from tests.support.recovery.topologies import (
+    NOW,
+    READ,
+    UNREADABLE,
+    P,
+    cluster_of,
+    key,
+    primary,
+    record_of,
+    replica,
+    uuid,
+)
 
 UP, A, B = primary(reading=READ), replica("a"), replica("b")
 RECORD = record_of(UP, A, deposed=B)
@@ -42,6 +58,30 @@ def test_reading_from_before_a_change_does_not_count() -> None:
     member = cluster_of(UP, A, record=RECORD, changed_times={A.key: NOW}).member_at(A.key)
     assert member is not None
     assert (member.instance, member.reading) == (A, None)
+
+
+def with_uuid_of(server: Instance, *, uptime_s: int = 3600) -> Instance:
+    return replica("copy", server_uuid=server.server_uuid, uptime=timedelta(seconds=uptime_s))
+
+
+@pytest.mark.parametrize(("uptime_s", "found"), [(3600, "b"), (0, "copy")])
+def test_member_moves_only_to_a_process_that_started_after_its_last_reading(uptime_s: int, found: str) -> None:
+    cluster = cluster_of(UP, A, replace(B, reading=UNREADABLE), with_uuid_of(B, uptime_s=uptime_s), record=RECORD)
+    assert cluster.members[2].key == key(found)
+
+
+@pytest.mark.parametrize(("read_only", "found"), [(False, "b"), (True, "copy")])
+def test_former_primary_that_takes_writes_gets_its_record_back_from_a_copy(*, read_only: bool, found: str) -> None:
+    copy = replace(with_uuid_of(B), shares_uuid=True)
+    returned = replace(B, read_only=read_only, super_read_only=read_only, channels=(), shares_uuid=True)
+    record = replace(record_of(UP, copy), former=(ReplacedPrimary(B.key, B.server_uuid, 8),))
+    assert cluster_of(UP, copy, returned, record=record).members[1].key == key(found)
+
+
+def test_copy_of_a_present_or_replaced_primary_is_never_promoted_but_that_of_a_replica_may_be() -> None:
+    copies = (with_uuid_of(server) for server in (UP, B, A))
+    bans = [cluster_of(UP, A, B, copy, record=RECORD).banned(copy) for copy in copies]
+    assert bans == [f"it has the server UUID of {P}", f"it has the server UUID of {B.key}", ""]
 
 
 def test_request_lifts_the_ban_on_a_standby_and_an_adoption_only_that_on_its_server() -> None:
