@@ -24,6 +24,7 @@ from lab.sites.deployment import require_privileges
 from lab.sites.disk import Disk
 from services.recovery.core.safety.single_writer import Waiver
 from services.recovery.execute.session import LOCK
+from tests.support.recovery.lab_world import rows
 
 pytestmark = pytest.mark.timeout(240)
 
@@ -99,7 +100,9 @@ async def test_stalled_primary_is_replaced_and_acknowledges_nothing(
             assert all(await write(primary)), "new sessions cannot write"
             if full:
                 assert failover.loss.state == recovery_pb2.Loss.STATE_UNKNOWN
-                assert all(await commits)
+                # ext4 can find a few more blocks, so one commit may have ended before the stall.
+                acknowledged = (await commits).count(None)
+                assert len(await rows(replica)) == 2 + acknowledged < 4
                 return  # A server tests for free space only once a minute.
             assert Waiver.STALLED_PRIMARY.value in "".join(failover.waivers)
             assert failover.loss.state == recovery_pb2.Loss.STATE_PROVEN_NONE
