@@ -43,7 +43,7 @@ def test_history_is_judged(tmp_path: Path, history: list[Operation], expected: b
     assert drawing.exists() is not expected
 
 
-def test_only_reads_on_the_replaced_primary_after_a_write_of_its_successor_are_stale() -> None:
-    before = [write(1, 0, 1, "new", responds=False), read(2, 0), write(3, 0, 2, "new")]
+def test_only_reads_on_the_replaced_primary_after_a_response_of_its_successor_are_stale() -> None:
+    before = [write(1, 0, 1, "new", responds=False), read(2, 0), read(3, 1, "new")]
     after = [read(4, 0, "new"), read(5, 0), write(6, 0, 3)]
     assert stale_reads([*before, *after], "old") == {read(5, 0): pytest.approx(2)}

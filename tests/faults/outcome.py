@@ -22,7 +22,7 @@ class Outcome:
         error: Why the round could not be completed; empty = it was.
         abandoned: The cluster could not be repaired; the next round gets a new one.
         operation_count: The length of the register's history.
-        stale_read_s: For how long a primary that was cut off has served reads after its successor's first write.
+        stale_read_s: For how long a primary that was cut off has served reads after its successor's first response.
         usage: The resources of each service at the end of the round.
     """
 

@@ -113,9 +113,12 @@ def _acknowledged_writes(history: Sequence[Operation]) -> list[Operation]:
 
 
 def stale_reads(history: Sequence[Operation], replaced: str) -> dict[Operation, float]:
-    """Return the reads that a primary has served after its successor's first write, each with the seconds since."""
-    returns_ns = (write.return_ns for write in _acknowledged_writes(history) if write.server != replaced)
-    since_ns = min(returns_ns, default=NO_RESPONSE)
+    """Return the reads that a primary has served after its successor's first response, each with the seconds since.
+
+    That response can be a read: the successor shows a write that it has received, but whose commit still waits on the
+    old primary and is invisible there.
+    """
+    since_ns = min((operation.return_ns for operation in history if operation.server != replaced), default=NO_RESPONSE)
     reads = (operation for operation in history if operation.is_read and operation.server == replaced)
     return {read: (read.call_ns - since_ns) / 1e9 for read in reads if read.call_ns > since_ns}
 
