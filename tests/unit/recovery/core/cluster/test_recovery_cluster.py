@@ -84,6 +84,13 @@ def test_copy_of_a_present_or_replaced_primary_is_never_promoted_but_that_of_a_r
     assert bans == [f"it has the server UUID of {P}", f"it has the server UUID of {B.key}", ""]
 
 
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="one UUID has one record, so no rule sees the copy")
+def test_writable_copy_of_a_replica_is_a_member_so_that_it_is_made_read_only() -> None:
+    copy = replace(with_uuid_of(A), read_only=False, super_read_only=False, shares_uuid=True)
+    cluster = cluster_of(UP, replace(A, shares_uuid=True), copy, record=record_of(UP, A))
+    assert copy.key in [member.key for member in cluster.members]
+
+
 def test_request_lifts_the_ban_on_a_standby_and_an_adoption_only_that_on_its_server() -> None:
     record = record_of(UP, A, B)
     members = (replace(member, subcluster="shop" if member.endpoint == P else "dr") for member in record.members)
