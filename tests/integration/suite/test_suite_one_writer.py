@@ -144,6 +144,21 @@ async def test_former_primary_is_fenced_although_a_replica_has_its_uuid(lab: Lab
         assert await writable(tuple(fleet)) == [r]
 
 
+async def test_replicas_with_one_uuid_are_both_made_read_only_when_they_start_writable(
+    lab: Lab, tmp_path: Path
+) -> None:
+    p, r, copy = fleet = await lab.deploy("p -> r copy")
+    async with suite_of(fleet, tmp_path) as suite:
+        shutil.copy(r.data / "auto.cnf", copy.data / "auto.cnf")
+        for replica in (copy, r):
+            await replica.shutdown()
+            await replica.start("--read-only=OFF", "--super-read-only=OFF")
+
+            await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FENCE, replica)
+            assert await writable(tuple(fleet)) == [p]
+            await suite.caught_up()
+
+
 @pytest.mark.mariadb
 async def test_strict_primary_that_starts_writable_is_reported_and_reopened_with_its_wait(
     lab: Lab, tmp_path: Path

@@ -20,7 +20,7 @@ from services.recovery.core.cluster.classify import (
     classify,
 )
 from services.recovery.core.cluster.drift import drift_by_writes, drift_of
-from services.recovery.core.cluster.member import Member
+from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.skips import may_have_skipped
 from services.recovery.core.cluster.stops import STOPPED, has_stop_order, stopped_by_operator
 from services.recovery.core.model.operations import NO_THREADS, Threads
@@ -149,7 +149,7 @@ class Cluster:
         key = at_address.key if at_address is not None else record.endpoint
         instance = at_address if at_address is not None and at_address.server_uuid in ("", record.server_uuid) else None
         if record.role is not Role.PRIMARY:
-            instance = self._found_by_uuid(record.server_uuid, instance)
+            instance = self._found_by_uuid(record, instance)
         if record.role is not Role.PRIMARY and instance is not None and instance.sources:
             instance = instance if instance.cluster_id == self.cluster_id else None  # It follows another cluster.
         reading = instance if instance is not None and self.is_current(instance) else None
@@ -158,23 +158,28 @@ class Cluster:
         state = classify(record, instance, reading, other)
         return Member(record, key if instance is None else instance.key, state, instance, reading, other)
 
-    def _found_by_uuid(self, server_uuid: str, at_address: Instance | None) -> Instance | None:
-        """Return the server that is the member with a UUID, given the one with that UUID at its recorded address.
+    def _found_by_uuid(self, record: MemberRecord, at_address: Instance | None) -> Instance | None:
+        """Return the server that is a member, given the one with the member's UUID at its recorded address.
 
-        A copied data directory has the same UUID. The copy must not stand in for a former primary, which would then
-        return without a fence. So a member has moved only to a process that started after it was last read, and a
-        former primary that takes writes is the member in any case.
+        A copied data directory has the same UUID, and only a member is fenced. So a former primary that takes writes is
+        the member in any case, and so is the one of two replicas that takes writes while it replicates. A copy that
+        does not replicate may serve another purpose. Otherwise a member has moved only to a process that started after
+        it was last read.
         """
-        responds = at_address is not None and at_address.reading.last_check_valid
+        server_uuid, responds = record.server_uuid, at_address is not None and at_address.reading.last_check_valid
         if at_address is not None and responds and not at_address.shares_uuid:
             return at_address
         servers = (self.snapshot.instances[key] for key in sorted(self.snapshot.with_uuid(server_uuid)))
         responding = [server for server in servers if server.reading.last_check_valid]
+        writers = [server for server in responding if server.takes_writes]
         former = () if self.record is None else self.record.former
         former_keys = {self.snapshot.known_as(one.endpoint) for one in former if one.server_uuid == server_uuid}
-        returned = [server for server in responding if server.key in former_keys and server.takes_writes]
-        moved = [] if responds else [server for server in responding if not _ran_together(server, at_address)]
-        return next(iter(returned + moved), at_address)
+        found = [server for server in writers if server.key in former_keys]
+        if not responds:
+            found += (server for server in responding if not _ran_together(server, at_address))
+        elif record.role is Role.REPLICA and at_address not in writers:
+            found += (server for server in writers if server.cluster_id == self.cluster_id and is_receiving(server))
+        return next(iter(found), at_address)
 
     def is_current(self, instance: Instance) -> bool:
         """Return whether the last probe of a server succeeded, and began after primacy last changed that server."""

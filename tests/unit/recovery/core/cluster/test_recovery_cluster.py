@@ -8,6 +8,7 @@ from datetime import timedelta
 import pytest
 
 from services.recovery.core.servers.record import ReplacedPrimary
+from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 from tests.support.recovery.topologies import (
@@ -84,11 +85,22 @@ def test_copy_of_a_present_or_replaced_primary_is_never_promoted_but_that_of_a_r
     assert bans == [f"it has the server UUID of {P}", f"it has the server UUID of {B.key}", ""]
 
 
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="one UUID has one record, so no rule sees the copy")
-def test_writable_copy_of_a_replica_is_a_member_so_that_it_is_made_read_only() -> None:
-    copy = replace(with_uuid_of(A), read_only=False, super_read_only=False, shares_uuid=True)
+@pytest.mark.parametrize(
+    ("read_only", "io_state", "found"),
+    [(False, ThreadState.ON, "copy"), (False, ThreadState.OFF, "a"), (True, ThreadState.ON, "a")],
+)
+def test_copy_of_a_replica_gets_its_record_if_it_takes_writes_and_replicates(
+    *, read_only: bool, io_state: ThreadState, found: str
+) -> None:
+    copy = replace(with_uuid_of(A), read_only=read_only, super_read_only=read_only, shares_uuid=True)
+    copy = replace(copy, channels=(replace(copy.channels[0], io_state=io_state),))
     cluster = cluster_of(UP, replace(A, shares_uuid=True), copy, record=record_of(UP, A))
-    assert copy.key in [member.key for member in cluster.members]
+    assert cluster.members[1].key == key(found)
+
+
+def test_writable_copy_does_not_get_the_record_of_a_former_primary() -> None:
+    copy = replace(with_uuid_of(B), read_only=False, super_read_only=False, shares_uuid=True)
+    assert cluster_of(UP, A, replace(B, shares_uuid=True), copy, record=RECORD).members[2].key == B.key
 
 
 def test_request_lifts_the_ban_on_a_standby_and_an_adoption_only_that_on_its_server() -> None:
