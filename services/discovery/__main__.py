@@ -21,7 +21,7 @@ from services.discovery.resolver import SystemResolver
 from services.discovery.settings import DiscoverySettings
 from services.discovery.store import SqlStore, StoreWriter
 from services.shared.mysql.connect import ConnectionSettings
-from services.shared.runtime.clock import SteadyClock
+from services.shared.runtime.clock import ForwardClock
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.settings import start_service
 from services.shared.runtime.config.values import EXIT_CONFIG
@@ -50,7 +50,7 @@ async def serve(
     Raises:
         UnsafeListener, RuntimeError: The listener cannot be opened.
     """
-    stopped, clock = stop_signal(), SteadyClock()
+    stopped, clock = stop_signal(), ForwardClock()
     writer = StoreWriter(store, settings.store_delay, history=settings.history)
     connection = replace(probing, read_timeout=settings.preflight_timeout, program_name="primacy-preflight")
     inspections = OperatorQueries(connection, settings.query_pool_size)

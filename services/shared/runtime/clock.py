@@ -1,7 +1,7 @@
 """The clocks of the current `System`. Only the outer layers read them: pure code takes the time as an argument.
 
 Durations and deadlines use `CLOCK_BOOTTIME`, which includes suspend and is the same for all processes of a host
-(clock_gettime(2)). Wall-clock time is only for display.
+(clock_gettime(2)). Wall-clock time is for display, and for ordering probes and changes within a node.
 """
 
 from __future__ import annotations
@@ -80,7 +80,20 @@ class SteadyClock:
             if (elapsed_us := (self._boottime() - self._last_ns) // 1000) > 0:
                 # In plain numbers: a probe reads this clock several times, and scaling a `timedelta` is slow.
                 ahead_us = round((self._wall_time() - self._last).total_seconds() * 1e6) - elapsed_us
-                max_us = round(elapsed_us * SLEW)
-                self._last += timedelta(0, 0, elapsed_us + min(max(ahead_us, -max_us), max_us))
+                self._last += timedelta(0, 0, elapsed_us + self._adjustment_us(ahead_us, round(elapsed_us * SLEW)))
                 self._last_ns += elapsed_us * 1000
             return self._last
+
+    def _adjustment_us(self, ahead_us: int, slew_us: int) -> int:
+        return min(max(ahead_us, -slew_us), slew_us)
+
+
+class ForwardClock(SteadyClock):
+    """Wall-clock time that never goes back: a step forward is followed at once, and a step back gradually.
+
+    For times that other processes compare with their wall clock. Behind that clock, each new probe would seem older
+    than the last change of its server, for twenty times the length of the step.
+    """
+
+    def _adjustment_us(self, ahead_us: int, slew_us: int) -> int:
+        return max(ahead_us, -slew_us)

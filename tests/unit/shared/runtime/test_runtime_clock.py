@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from services.shared.runtime.clock import SteadyClock
+from services.shared.runtime.clock import ForwardClock, SteadyClock
 
 START = datetime(2026, 11, 21, 12, tzinfo=UTC)
 
@@ -14,10 +14,10 @@ START = datetime(2026, 11, 21, 12, tzinfo=UTC)
 class Hands:
     """Boot time and wall time, as a test moves them."""
 
-    def __init__(self) -> None:
+    def __init__(self, kind: type[SteadyClock] = SteadyClock) -> None:
         self.boot_ns = 7_000_000_000
         self.wall = START
-        self.clock = SteadyClock(lambda: self.boot_ns, lambda: self.wall)
+        self.clock = kind(lambda: self.boot_ns, lambda: self.wall)
 
     def pass_time(self, seconds: float, *, step_s: float = 0) -> datetime:
         self.boot_ns += int(seconds * 1e9)
@@ -47,3 +47,10 @@ def test_draws_nearer_to_the_wall_clock_until_it_is_there(step_s: float) -> None
     assert times == sorted(times)
     assert times[-1] == hands.wall
     assert times[10] != START + timedelta(seconds=11 + step_s)
+
+
+def test_forward_clock_follows_a_step_forward_at_once_and_never_goes_back() -> None:
+    hands = Hands(ForwardClock)
+    stepped = hands.pass_time(1, step_s=47)
+    assert stepped == hands.wall
+    assert hands.pass_time(1, step_s=-47) - stepped == timedelta(seconds=0.95)
