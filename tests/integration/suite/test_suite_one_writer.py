@@ -149,6 +149,7 @@ async def test_replicas_with_one_uuid_are_both_made_read_only_when_they_start_wr
 ) -> None:
     p, r, copy = fleet = await lab.deploy("p -> r copy")
     async with suite_of(fleet, tmp_path) as suite:
+        await suite.settled(fleet)
         shutil.copy(r.data / "auto.cnf", copy.data / "auto.cnf")
         for replica in (copy, r):
             await replica.shutdown()
