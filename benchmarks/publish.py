@@ -2,7 +2,8 @@
 
 The output of all runs is kept in `results.jsonl`, from which `make docs` generates the page. Nothing is written unless
 every benchmark of this checkout succeeds. `RUNS` is the number of failovers per case, and `FULL=1` adds the
-benchmarks that take long. `SECTIONS=fleet,node` measures only those sections, and keeps all other figures.
+benchmarks that take long; without it, the availability table is kept. `SECTIONS=fleet,node` measures only those
+sections, and keeps all other figures.
 """
 
 from __future__ import annotations
@@ -79,11 +80,15 @@ def main() -> None:
     chosen = [section for section in os.environ.get("SECTIONS", "").split(",") if section]
     if not set(chosen) <= set(_SEPARATE):
         raise SystemExit(f"SECTIONS may name only {', '.join(_SEPARATE)}")
-    lines: list[object] = [machine]
+    earlier = [json.loads(line) for line in RESULTS.read_text(encoding="utf-8").splitlines()]
+    lines = [machine]
     if chosen:
-        earlier = map(json.loads, RESULTS.read_text(encoding="utf-8").splitlines())
         lines = [line for line in earlier if line.get("of", line["section"]) not in chosen]
         lines += (machine | {"of": section} for section in chosen)
+    elif not is_full:
+        table = [line for line in earlier if line["section"] == "availability"]
+        runs = {line.get("of"): line for line in earlier if line["section"] == "machine"}
+        lines += (runs.get("availability", runs[None]) | {"of": "availability"}, *table) if table else ()
     requested = [_AVAILABILITY] if "availability" in chosen else []
     for section, module, variables in _FULL if is_full else (*_QUICK, *requested):
         if chosen and section not in chosen:
