@@ -174,12 +174,12 @@ class Cluster:
         writers = [server for server in responding if server.takes_writes]
         former = () if self.record is None else self.record.former
         former_keys = {self.snapshot.known_as(one.endpoint) for one in former if one.server_uuid == server_uuid}
-        found = [server for server in writers if server.key in former_keys]
+        preferred = [server for server in writers if server.key in former_keys]
         if not responds:
-            found += (server for server in responding if not _ran_together(server, at_address))
+            preferred += (server for server in responding if not _ran_together(server, at_address))
         elif record.role is Role.REPLICA and at_address not in writers:
-            found += (server for server in writers if server.cluster_id == self.cluster_id and is_receiving(server))
-        return next(iter(found), at_address)
+            preferred += (server for server in writers if server.cluster_id == self.cluster_id and is_receiving(server))
+        return next(iter(preferred), at_address)
 
     def is_current(self, instance: Instance) -> bool:
         """Return whether the last probe of a server succeeded, and began after primacy last changed that server."""
