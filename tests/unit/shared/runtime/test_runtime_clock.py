@@ -54,3 +54,11 @@ def test_forward_clock_follows_a_step_forward_at_once_and_never_goes_back() -> N
     stepped = hands.pass_time(1, step_s=47)
     assert stepped == hands.wall
     assert hands.pass_time(1, step_s=-47) - stepped == timedelta(seconds=0.95)
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="after a step back, discovery's clock is ahead")
+def test_probe_is_dated_before_a_later_change_after_a_step_back() -> None:
+    hands = Hands(ForwardClock)
+    probe_time = hands.pass_time(1, step_s=-47)
+    hands.pass_time(1)
+    assert probe_time < hands.wall  # Recovery dates a change by the wall clock.
