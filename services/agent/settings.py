@@ -37,6 +37,7 @@ class ServerSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
         virtual_ips: Addresses that the host has while this server is the primary of its cluster.
         interface: Where they are added. Empty: the interface whose network contains each of them.
         allow_copy: MariaDB: the leader may have its data sent to another agent, and replaced with a copy.
+        allow_option_file: MariaDB: the leader may set a fixed list of variables in an option file of primacy's own.
     """
 
     port: Port
@@ -49,6 +50,7 @@ class ServerSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     virtual_ips: tuple[str, ...] = ()
     interface: str = ""
     allow_copy: bool = False
+    allow_option_file: bool = False
 
     def __post_init__(self) -> None:
         for address in self.virtual_ips:

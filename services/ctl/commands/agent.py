@@ -71,6 +71,10 @@ def join(
         bool | None,
         typer.Option(help="MariaDB: let primacy copy the servers here, and replace their data with a copy."),
     ] = None,
+    allow_option_file: Annotated[
+        bool | None,
+        typer.Option(help="MariaDB: let primacy keep the settings that the server needs in an option file of its own."),
+    ] = None,
     data_dir: Annotated[Path, typer.Option(help="Directory for the key and the state.")] = Path(DATA_DIR),
     start: Annotated[bool, typer.Option(help=f"Enable and start {_UNIT}, if it is installed.")] = True,
 ) -> None:
@@ -91,6 +95,8 @@ def join(
             )
         if allow_copy is not None:
             servers = tuple(msgspec.structs.replace(server, allow_copy=allow_copy) for server in servers)
+        if allow_option_file is not None:
+            servers = tuple(msgspec.structs.replace(server, allow_option_file=allow_option_file) for server in servers)
         data_dir = data_dir.absolute()
         tls = TlsFiles(*(str(data_dir / name) for name in ("ca.pem", "agent.key", "agent.pem")))
         settings = AgentSettings((short_address(node),), servers, tls, str(data_dir))
