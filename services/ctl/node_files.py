@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import secrets
 import stat
+import tomllib
 from collections.abc import Mapping, MutableMapping, Sequence
 from dataclasses import dataclass
 from fnmatch import fnmatchcase
@@ -26,7 +27,7 @@ from services.ctl.failure import CtlError, Exit
 from services.ctl.program import run_program
 from services.shared.mysql.privileges import accounts_script
 from services.shared.runtime.clock import wall_now
-from services.shared.runtime.config.configuration import DATA_DIR
+from services.shared.runtime.config.configuration import DATA_DIR, DROP_IN_DIRECTORY, ConfigFile, merge_tables
 from services.shared.runtime.config.nodes import DEFAULT_BASE_PORT, NodeAddress
 from services.shared.runtime.config.values import CONFIG_VARIABLE, JOINED_FILE, config_path_to_write, read_secret
 from services.shared.runtime.private_files import GROUP_READABLE, replace_file
@@ -85,20 +86,28 @@ class NodeFiles:
     """Paths of a node. Methods raise `CtlError`, `OSError`, or `ValueError` for a damaged file.
 
     Attributes:
-        config: Content of `primacy.toml` when the command started; empty if there was none.
+        written: Content of `primacy.toml` when the command started; empty if there was none.
+        drop_ins: Content of its drop-ins, which have priority, and are never copied into `primacy.toml`.
     """
 
     config_file: Path
     data_dir: Path
-    config: Config
+    written: Config
+    drop_ins: Mapping[str, Any]
 
     @classmethod
     def of(cls, data_dir: Path | None) -> Self:
         """Return the files of this host; `data_dir` None = that in `primacy.toml`, or the default one."""
         config_file = config_path_to_write(os.environ).absolute()
-        config = _read(config_file) if config_file.exists() else tomlkit.document()
-        configured = config_file.parent / config.get("data_dir", DATA_DIR)
-        return cls(config_file, configured if data_dir is None else data_dir.absolute(), config)
+        written = _read(config_file) if config_file.exists() else tomlkit.document()
+        drop_ins = ConfigFile.read_drop_ins(config_file).tables
+        configured = config_file.parent / (drop_ins.get("data_dir") or written.get("data_dir", DATA_DIR))
+        return cls(config_file, configured if data_dir is None else data_dir.absolute(), written, drop_ins)
+
+    @property
+    def config(self) -> Config:
+        """The settings that were in force when the command started."""
+        return self._with_drop_ins(self.written)
 
     @property
     def pending_file(self) -> Path:
@@ -119,7 +128,7 @@ class NodeFiles:
     @property
     def member_id(self) -> int:
         """The id in `primacy.toml`; 0 = neither command has completed it."""
-        return _member_id(self.config)
+        return _member_id(self.written)
 
     @property
     def pending_member_id(self) -> int:
@@ -170,11 +179,11 @@ class NodeFiles:
             self.keys.signer_key.unlink(missing_ok=True)  # Certificates of an earlier group must not be valid here.
             root = Signer.root_certificate(private_key(self.keys.signer_key), wall_now())
             self._write_certificates(node, root, root)
-        accounts = []
+        accounts, mysql = [], self._with_drop_ins(config)["mysql"]
         for prefix in ("reader_", ""):
             # The suffix satisfies the password policies of both servers, which require each class of characters.
-            file = self._create(config["mysql"][f"{prefix}password_file"], f"{secrets.token_urlsafe(21)}-aZ7\n")
-            accounts.append((f"{config['mysql'][f'{prefix}user']}@{account_host}", read_secret(file)))
+            file = self._create(mysql[f"{prefix}password_file"], f"{secrets.token_urlsafe(21)}-aZ7\n")
+            accounts.append((f"{mysql[f'{prefix}user']}@{account_host}", read_secret(file)))
         replace_file(self.accounts_file, accounts_script(*accounts).encode())
         self._write_pending(config)
 
@@ -248,7 +257,13 @@ class NodeFiles:
         own = {"node": node.name, "site": node.site, "address": node.address_text}
         if self.data_dir != DATA_DIR:
             own["data_dir"] = str(self.data_dir)
-        config: Config = tomlkit.parse(tomlkit.dumps(self.config or {**own, **defaults}))
+        for key, value in {**own, "data_dir": self.data_dir}.items():
+            other = self.drop_ins.get(key, value)
+            if (self._path(other) if key == "data_dir" else other) != value:
+                directory = self._path(DROP_IN_DIRECTORY)
+                raise CtlError(f"a file in {directory} sets {key} = {other}, not {value}", Exit.REFUSED)
+        _remove_keys(defaults, self.drop_ins)
+        config: Config = tomlkit.parse(tomlkit.dumps(self.written or {**own, **defaults}))
         config.update(own)
         keys = self.keys
         tls = {"cert_file": str(keys.certificate), "key_file": str(keys.key), "ca_file": str(keys.authority)}
@@ -268,6 +283,7 @@ class NodeFiles:
         if problems := mistakes({**os.environ, CONFIG_VARIABLE: str(self.pending_file)}):
             advice = f"correct this in {self.config_file}, or add the missing files; then repeat the command"
             raise CtlError("\n".join((*map(str, problems), advice)), Exit.REFUSED)
+        config = self._with_drop_ins(config)
         certificate = self._path(config["tls"]["cert_file"])
         names = names_in(x509.load_pem_x509_certificate(certificate.read_bytes()))
         if missing := {config["node"], NodeAddress.parse(config["address"]).host, "127.0.0.1"} - set(names):
@@ -279,6 +295,9 @@ class NodeFiles:
                 "it, or list its name in tls.node_names on all nodes",
                 Exit.REFUSED,
             )
+
+    def _with_drop_ins(self, config: Config) -> Config:
+        return merge_tables(tomllib.loads(tomlkit.dumps(config)), self.drop_ins)
 
     def _create(self, name: str, content: str) -> Path:
         """Write a file unless it exists, and return its path."""
@@ -309,3 +328,12 @@ def _fill(table: Config, defaults: Mapping[str, Any]) -> None:
             table[key] = default
         elif isinstance(default, dict) and isinstance(table[key], dict):
             _fill(table[key], default)
+
+
+def _remove_keys(table: Config, other: Mapping[str, Any]) -> None:
+    """Remove the values that `other` replaces from a table and its subtables. Lists may be joined, so they stay."""
+    for key, value in other.items():
+        if isinstance(value, dict) and isinstance(table.get(key), dict):
+            _remove_keys(table[key], value)
+        elif not isinstance(value, list):
+            table.pop(key, None)

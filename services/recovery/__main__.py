@@ -43,7 +43,7 @@ from services.recovery.ports import Executor
 from services.recovery.settings import RecoverySettings
 from services.recovery.verify.comparer import MysqlComparer
 from services.shared.mysql.connect import ConnectionSettings, KeyPins
-from services.shared.runtime.config.configuration import read_settings
+from services.shared.runtime.config.configuration import drop_in_files, read_settings
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.reloading import Reloading
 from services.shared.runtime.config.settings import start_service, store_directory
@@ -80,7 +80,9 @@ def read_setting_file(file: Path | None, default: T, read: Callable[[str], T]) -
 def reloading(settings: RecoverySettings, environ: Mapping[str, str]) -> Callable[[], RecoverySettings]:
     """Return a function for the settings according to the node's file now; a file with any mistake changes nothing."""
     file = config_path(environ)
-    return (lambda: settings) if file is None else Reloading(lambda: read_settings(RecoverySettings, environ), file)
+    if file is None:
+        return lambda: settings
+    return Reloading(lambda: read_settings(RecoverySettings, environ), file, drop_ins=lambda: drop_in_files(file))
 
 
 def executor_settings(settings: RecoverySettings) -> ExecutorSettings:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import textwrap
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -12,11 +13,20 @@ import pytest
 from services.consensus.settings import ConsensusSettings
 from services.ctl.__main__ import run
 from services.ctl.configuration import KINDS, SETTINGS
+from services.ctl.failure import CtlError
+from services.ctl.node_files import NodeFiles, NodeIdentity
 from services.discovery.settings import DiscoverySettings
 from services.recovery.settings import RecoverySettings
 from services.shared.mysql.access import MysqlAccess
-from services.shared.runtime.config.configuration import internal_names, read_settings, service_of, setting_keys
-from services.shared.runtime.config.nodes import Service
+from services.shared.runtime.config.configuration import (
+    drop_in_files,
+    internal_names,
+    read_settings,
+    service_of,
+    setting_keys,
+)
+from services.shared.runtime.config.nodes import NodeAddress, Service
+from services.shared.runtime.config.reloading import Reloading
 
 ROOT = Path(__file__).parents[3]
 NOT_SETTINGS = {"RECOVERY_UID", "RECOVERY_KIND", "ANALYSIS_LISTNE"}
@@ -67,6 +77,63 @@ def checked(directory: Path, text: str, capsys: pytest.CaptureFixture[str]) -> l
     mistakes = json.loads(capsys.readouterr().out)["mistakes"]
     assert code == (1 if mistakes else 0)
     return [": ".join(filter(None, mistake.values())).replace(f"{directory}/", "") for mistake in mistakes]
+
+
+def write_drop_in(directory: Path, name: str, text: str) -> None:
+    (directory / "primacy.d").mkdir(exist_ok=True)
+    (directory / "primacy.d" / name).write_text(text)
+
+
+def fence_hook(name: str) -> str:
+    return f'[[hooks.fence]]\nname = "{name}"\nexec = {{ argv = ["/bin/true"] }}\n'
+
+
+def test_drop_ins_replace_values_in_the_order_of_their_names(tmp_path: Path) -> None:
+    environ = written(tmp_path, 'log_level = "ERROR"\n[discovery]\nseeds = ["a:1", "b:1"]\n[mysql]\nuser = "ha"')
+    write_drop_in(tmp_path, "20-site.toml", 'log_level = "DEBUG"\n[mysql]\ntls = "required"\ntls_ca_file = "ca.pem"')
+    write_drop_in(tmp_path, "10-all.toml", 'log_level = "WARNING"\ndiscovery.seeds = ["c:1"]')
+    for ignored in ("30-old.toml.dpkg-old", ".#30-editor.toml"):
+        write_drop_in(tmp_path, ignored, "not TOML")
+    settings = read_settings(DiscoverySettings, environ)
+    assert (settings.log_level, list(map(str, settings.seeds)), settings.mysql_user) == ("DEBUG", ["c:1"], "ha")
+    assert settings.mysql_tls_ca_file == tmp_path / "ca.pem"
+
+
+def test_drop_in_adds_hooks_and_its_mistakes_have_their_place(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    write_drop_in(tmp_path, "hooks.toml", fence_hook("second"))
+    environ = written(tmp_path, fence_hook("first"))
+    assert re.findall("first|second", repr(read_settings(RecoverySettings, environ).hooks))[:2] == ["first", "second"]
+    write_drop_in(tmp_path, "hooks.toml", f'log_level = "LOUD"\n{fence_hook("second")}timeuot = "1s"')
+    places = [
+        mistake.partition(": ")[0]
+        for mistake in checked(tmp_path, f'log_level = "INFO"\n{fence_hook("first")}', capsys)
+    ]
+    assert sorted(places) == ["primacy.d/hooks.toml:1", "primacy.d/hooks.toml:2"]
+
+
+def test_drop_ins_are_reloaded_when_they_appear_or_disappear(tmp_path: Path) -> None:
+    environ, file = written(tmp_path, 'log_level = "ERROR"'), tmp_path / "primacy.toml"
+    settings = Reloading(lambda: read_settings(RecoverySettings, environ), file, drop_ins=lambda: drop_in_files(file))
+    write_drop_in(tmp_path, "empty.toml", "")
+    write_drop_in(tmp_path, "level.toml", 'log_level = "DEBUG"')
+    assert settings().log_level == "DEBUG"
+    (tmp_path / "primacy.d/level.toml").unlink()
+    assert settings().log_level == "ERROR"
+
+
+def test_init_uses_drop_ins_without_copying_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PRIMACY_CONFIG", str(tmp_path / "primacy.toml"))
+    write_drop_in(tmp_path, "all.toml", 'data_dir = "data"\nsite = "dc1"\n[mysql]\nuser = "failover"')
+    files = NodeFiles.of(None)
+    files.create_directories()
+    with pytest.raises(CtlError, match="sets site = dc1, not dc2"):
+        files.prepare_first(NodeIdentity("a", "dc2", NodeAddress("127.0.0.1")), ["db1:3306"], "%")
+    files.prepare_first(NodeIdentity("a", "dc1", NodeAddress("127.0.0.1")), ["db1:3306"], "%")
+    assert files.data_dir == tmp_path / "data"
+    assert "failover" in files.accounts_file.read_text()
+    assert "user" not in tomllib.loads(files.pending_file.read_text())["mysql"]
 
 
 def test_check_names_each_mistake_once_with_its_line(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

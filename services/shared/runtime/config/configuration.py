@@ -7,6 +7,8 @@ A setting has one key, such as `mysql.user` or `discovery.poll`. Its value is th
 3. the key in the table of the service: `discovery.poll`, `discovery.log_level`;
 4. for a setting that services share, its own key: `log_level`.
 
+The file is `primacy.toml`, followed by its drop-ins `primacy.d/*.toml`, which belong to configuration management.
+
 A service ignores the tables of other services, so a mistake in one does not stop the others.
 """
 
@@ -30,6 +32,8 @@ from services.shared.runtime.config.values import ALL_SERVICES, config_path
 
 DATA_DIR: Final = Path("/var/lib/primacy")
 """Default of `data_dir` on a node that has a file."""
+DROP_IN_DIRECTORY: Final = "primacy.d"
+"""Beside the node's file. primacy reads it, and never writes there."""
 _SHARED_TABLES: Final = ("tls", "mysql")
 _TABLES: Final = frozenset({*(service.label for service in Service), "ctl", "hooks", *_SHARED_TABLES})
 _HEADER: Final = re.compile(r"\s*(\[\[?)([\w. -]+)\]\]?\s*(#.*)?")
@@ -68,41 +72,90 @@ class InvalidSettings(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class ConfigFile:
-    """The content of the node's file; without a path, the node has none."""
+    """The content of the node's file, merged with its drop-ins; without a path, the node has none."""
 
     path: Path | None = None
     tables: Mapping[str, Any] = field(default_factory=dict, repr=False)
-    lines: Mapping[str, int] = field(default_factory=dict)
-    """Line of each key and table, such as `hooks.fence.0.name`."""
+    places: Mapping[str, str] = field(default_factory=dict)
+    """`FILE:LINE` of each key and table, such as `hooks.fence.0.name`, in the order of their first occurrence."""
 
     @classmethod
     def read(cls, path: Path | None) -> ConfigFile:
-        """Read a file, or raise `InvalidSettings`."""
-        if path is None:
-            return cls()
-        try:
-            text = path.read_text(encoding="utf-8")
-            return cls(path.absolute(), tomllib.loads(text), dict(_key_lines(text)))
-        except OSError as error:
-            raise InvalidSettings([ConfigError(str(path), "", f"cannot be read: {error.strerror}")]) from None
-        except ValueError as error:
-            line = re.search(r"at line (\d+)", str(error))
-            place = f"{path}:{line[1]}" if line else str(path)
-            advice = '; text needs quotes: key = "text"' if str(error).startswith(("Invalid val", "Expected n")) else ""
-            raise InvalidSettings([ConfigError(place, "", f"not valid TOML: {error}{advice}")]) from None
+        """Read a file and its drop-ins, or raise `InvalidSettings`."""
+        return cls() if path is None else cls._merge_files(path, [path, *drop_in_files(path)])
+
+    @classmethod
+    def read_drop_ins(cls, path: Path) -> ConfigFile:
+        """Read only the drop-ins of a file, which need not exist; or raise `InvalidSettings`."""
+        return cls._merge_files(path, drop_in_files(path))
+
+    @classmethod
+    def _merge_files(cls, path: Path, files: Iterable[Path]) -> ConfigFile:
+        tables, places, repeated_tables = dict[str, Any](), dict[str, str](), list[str]()
+        for file in files:
+            text, content = _parse_file(file)
+            tables = merge_tables(tables, content)
+            places |= {key: f"{file.absolute()}:{line}" for key, line in _key_lines(text, repeated_tables)}
+        return cls(path.absolute(), tables, places)
 
     def place(self, key: str) -> str:
         """Return `FILE:LINE` of a key, or of the innermost table around it."""
         while key:
-            if lines := [line for known, line in self.lines.items() if f"{known}.".startswith(f"{key}.")]:
-                return f"{self.path}:{min(lines)}"
+            if places := [place for known, place in self.places.items() if f"{known}.".startswith(f"{key}.")]:
+                return places[0]
             key = key.rpartition(".")[0]
         return str(self.path)
 
 
-def _key_lines(text: str) -> Iterator[tuple[str, int]]:
-    """Yield the keys of valid TOML with their lines, which `tomllib` does not report."""
-    table, repeated = "", list[str]()
+def merge_tables(earlier: Mapping[str, Any], later: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of two files: a later value replaces an earlier one, but lists of tables are joined.
+
+    Otherwise a drop-in that adds `[[hooks.fence]]` would silently remove the fence hook of another file.
+    """
+    merged = dict(earlier)
+    for key, value in later.items():
+        match merged.get(key), value:
+            case dict() as table, dict():
+                merged[key] = merge_tables(table, value)
+            case [dict(), *_] as tables, [dict(), *_]:
+                merged[key] = [*tables, *value]
+            case _:
+                merged[key] = value
+    return merged
+
+
+def drop_in_files(path: Path) -> list[Path]:
+    """Return the drop-ins beside a file, by name, or raise `InvalidSettings`. Editors' hidden copies are left out."""
+    directory = path.with_name(DROP_IN_DIRECTORY)
+    try:
+        return sorted(file for file in directory.iterdir() if file.suffix == ".toml" and not file.name.startswith("."))
+    except FileNotFoundError:
+        return []
+    except OSError as error:
+        raise InvalidSettings([ConfigError(str(directory), "", f"cannot be read: {error.strerror}")]) from None
+
+
+def _parse_file(path: Path) -> tuple[str, dict[str, Any]]:
+    """Return the text and the tables of a file, or raise `InvalidSettings`."""
+    try:
+        text = path.read_text(encoding="utf-8")
+        return text, tomllib.loads(text)
+    except OSError as error:
+        raise InvalidSettings([ConfigError(str(path), "", f"cannot be read: {error.strerror}")]) from None
+    except ValueError as error:
+        line = re.search(r"at line (\d+)", str(error))
+        place = f"{path}:{line[1]}" if line else str(path)
+        advice = '; text needs quotes: key = "text"' if str(error).startswith(("Invalid val", "Expected n")) else ""
+        raise InvalidSettings([ConfigError(place, "", f"not valid TOML: {error}{advice}")]) from None
+
+
+def _key_lines(text: str, repeated: list[str]) -> Iterator[tuple[str, int]]:
+    """Yield the keys of valid TOML with their lines, which `tomllib` does not report.
+
+    Args:
+        repeated: The `[[tables]]` of earlier files; the tables of this text are appended.
+    """
+    table = ""
     for number, line in enumerate(text.splitlines(), start=1):
         if header := _HEADER.fullmatch(line):
             table = header[2].replace(" ", "")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Generic, TypeVar
 
@@ -19,10 +19,15 @@ class Reloading(Generic[T]):
     While a file is missing, empty or invalid, as in the middle of a rewrite, the last valid value applies.
     """
 
-    def __init__(self, load: Callable[[], T], *files: Path) -> None:
-        """Load the first value, or raise `OSError` or `ValueError`."""
+    def __init__(self, load: Callable[[], T], *files: Path, drop_ins: Callable[[], Sequence[Path]] = tuple) -> None:
+        """Load the first value, or raise `OSError` or `ValueError`.
+
+        Args:
+            drop_ins: Lists further files that `load` reads. These may appear, disappear, or be empty.
+        """
         self._load = load
         self._files = files
+        self._drop_ins = drop_ins
         self._lock = threading.Lock()
         self._contents = self._read()
         self._value = load()
@@ -37,15 +42,15 @@ class Reloading(Generic[T]):
 
     def _read(self) -> list[bytes]:
         try:
-            return [file.read_bytes().strip(b"\n") for file in self._files]
-        except OSError:
+            return [file.read_bytes().strip(b"\n") for file in (*self._files, *self._drop_ins())]
+        except (OSError, ValueError):
             return [b""]
 
     def _reload(self) -> None:
         names = ", ".join(map(str, self._files))
         try:
             value = self._load()
-            if not all(self._contents):
+            if not all(self._contents[: len(self._files)]):
                 raise ValueError("the file is empty")
         except (OSError, ValueError) as error:
             log.error("file.unusable", extra={"file": names, "problem": str(error)})
