@@ -25,6 +25,7 @@ from services.shared.mapping import time_from_proto
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.rpc.grpc_client import follow
 from services.shared.runtime.rpc.peers import Peers
+from services.shared.runtime.rpc.progress import QUIET, QUIET_SILENCE
 from services.shared.runtime.rpc.status import transport_message
 from services.shared.runtime.security.callers import forwarded_caller
 from services.shared.topology.convert import key_from_proto, key_to_proto
@@ -103,14 +104,13 @@ _AUTOMATIC: Final = "automatic"
 class JournalClient:
     """Watches the journal of one consensus member for recoveries that have ended."""
 
-    def __init__(self, channel: grpc.aio.Channel, endpoint: str, longest_silence: timedelta) -> None:
+    def __init__(self, channel: grpc.aio.Channel, endpoint: str) -> None:
         self._stub = journal_pb2_grpc.JournalServiceStub(channel)
         self._name = f"the journal at {endpoint}"
-        self._silence = longest_silence
 
     async def watch(self) -> AsyncGenerator[JournalChanges, None]:
-        call = self._stub.WatchRecords(journal_pb2.WatchRecordsRequest(only_closed=True))
-        async with aclosing(follow(call, self._name, self._silence)) as messages:
+        call = self._stub.WatchRecords(journal_pb2.WatchRecordsRequest(only_closed=True), metadata=QUIET)
+        async with aclosing(follow(call, self._name, QUIET_SILENCE)) as messages:
             async for message in messages:
                 yield JournalChanges(tuple(ended_in(message.changed)), tuple(message.removed_recovery_ids))
 

@@ -39,8 +39,7 @@ class AnalysisSettings(ServiceSettings):
     discovery_silence: Internal[Duration] = parse_duration("3s")
     """A stream from discovery without a message for this long is dead; discovery sends at least one per second."""
     peer_silence: Internal[Duration] = parse_duration("3s")
-    """A stream from another node or from consensus without a message for this long is dead; they send one per
-    second."""
+    """A stream from another node without a message for this long is dead; it sends one per second."""
     reasonable_replication_lag: Internal[Duration] = parse_duration("10s")
     """A replica with a higher lag counts as lagging."""
     reasonable_locked_semi_sync: Internal[Duration | None] = None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import sys
 from collections.abc import Sequence
@@ -14,6 +15,7 @@ _INTERRUPTED = 130
 
 def main() -> None:
     """Run the command in the arguments of this process, and exit with its code."""
+    gc.set_threshold(200_000)  # Imports leave no garbage, and collections during them take a tenth of a command's time.
     try:
         code = run(sys.argv[1:])
     except KeyboardInterrupt:  # Ctrl-C while the command was being imported.
@@ -22,6 +24,7 @@ def main() -> None:
         import signal
 
         signal.signal(signal.SIGINT, signal.SIG_IGN)  # A second Ctrl-C would only interrupt the cleanup.
+    gc.freeze()  # The last collection would visit every module.
     sys.exit(code)
 
 
@@ -46,7 +49,11 @@ def _is_plain_probe(arguments: Sequence[str]) -> bool:
 
 
 def _run_command(arguments: Sequence[str]) -> int:
-    from services.ctl.app import app
+    from services.ctl.app import app, overview
+
+    if list(arguments) == ["--help"]:  # It needs no gRPC.
+        sys.stdout.write(overview())
+        return 0
     from services.ctl.failure import CtlError, Exit
 
     try:

@@ -17,7 +17,6 @@ from typing import Annotated, Any, Final
 import typer
 from typer.core import TyperGroup
 
-from services.ctl.failure import EXIT_CODES
 from services.ctl.suggestions import similar_commands
 
 
@@ -174,6 +173,8 @@ def _load(name: str, entry: str | _Noun) -> Any:
 
 
 def _complete_help(command: Any) -> None:
+    from services.ctl.failure import EXIT_CODES
+
     # Without a short help, typer cuts the first sentence off at the end of the line.
     command.short_help = re.split(r"(?<=\.) ", " ".join((command.help or "").split()))[0]
     command.epilog = None if isinstance(command, TyperGroup) else EXIT_CODES

@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterable
-from datetime import timedelta
-from typing import Any, Final, NoReturn
+from typing import Any, NoReturn
 
 from primacy.consensus.v1 import journal_pb2, journal_pb2_grpc
 
@@ -16,12 +15,10 @@ from services.discovery.core.model import DirectoryEntry
 from services.shared.registry.client import RegistryClient
 from services.shared.runtime.rpc.assembly import OpenChannel
 from services.shared.runtime.rpc.grpc_client import follow, resubscribe
+from services.shared.runtime.rpc.progress import QUIET, QUIET_SILENCE
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
-
-_SILENCE: Final = timedelta(seconds=5)
-"""A stream without any message for this long, even a keep-alive, is broken."""
 
 
 async def follow_consensus(
@@ -49,13 +46,15 @@ async def follow_consensus(
 
     async with open_channel(endpoint) as channel, asyncio.TaskGroup() as tasks:
         journal = journal_pb2_grpc.JournalServiceStub(channel)
-        registry = RegistryClient(channel, endpoint, _SILENCE)
+        registry = RegistryClient(channel, endpoint)
 
         def primaries() -> AsyncGenerator[Any, None]:
-            return follow(journal.WatchClusters(journal_pb2.WatchClustersRequest()), endpoint, _SILENCE)
+            call = journal.WatchClusters(journal_pb2.WatchClustersRequest(), metadata=QUIET)
+            return follow(call, endpoint, QUIET_SILENCE)
 
         def records() -> AsyncGenerator[Any, None]:
-            return follow(journal.WatchRecords(journal_pb2.WatchRecordsRequest(only_closed=True)), endpoint, _SILENCE)
+            call = journal.WatchRecords(journal_pb2.WatchRecordsRequest(only_closed=True), metadata=QUIET)
+            return follow(call, endpoint, QUIET_SILENCE)
 
         tasks.create_task(_keep("registry", endpoint, registry.watch, lambda changed, _: app.apply_registry(changed)))
         tasks.create_task(_keep("directory", endpoint, primaries, take_primaries))

@@ -21,6 +21,7 @@ from services.shared.registry.policy import Policy, effective_policy
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.rpc.grpc_client import follow
+from services.shared.runtime.rpc.progress import QUIET, QUIET_SILENCE
 from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger(__name__)
@@ -71,7 +72,7 @@ class DirectoryFollower:
         self._by_name: dict[str, PublishedPrimary] = {}
         self._holders: dict[str, str] = {}
         """The cluster that each alias belongs to."""
-        self._items = RegistryClient(channel, "this node", _SILENCE)
+        self._items = RegistryClient(channel, "this node")
         self.registry = Registry()
         self._effective: dict[PublishedPrimary, Policy] = {}
         self._drain_ends: dict[str, tuple[int, float]] = {}
@@ -208,9 +209,8 @@ class DirectoryFollower:
 
     async def _follow_failovers(self) -> None:
         known: dict[str, tuple[str, int]] = {}
-        async for message in follow(
-            self._journal.WatchRecords(journal_pb2.WatchRecordsRequest()), "consensus", _SILENCE
-        ):
+        call = self._journal.WatchRecords(journal_pb2.WatchRecordsRequest(), metadata=QUIET)
+        async for message in follow(call, "consensus", QUIET_SILENCE):
             for record in message.changed:
                 known.pop(record.recovery_id, None)
                 recovery = recovery_pb2.Recovery.FromString(record.data) if record.open else None

@@ -223,7 +223,11 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         def able() -> bool:
             return feeds.able(has_ready_peer=group.has_ready_peer) and not group.must_not_lead
 
-        holder = LeaseHolder(consensus, session_id, boot_id(), boottime_ns, changed=lambda: app.consider(), able=able)
+        def may_rest() -> bool:
+            # ProxySQL is corrected without a guard, and a former primary is locked out the moment it responds.
+            return not proxies and not app.awaits_former_primary
+
+        holder = LeaseHolder(consensus, session_id, boot_id(), boottime_ns, lambda: app.consider(), able, may_rest)
         renewals = AgentRenewals.of(settings.tls_cert_file, consensus.record_certificate)
         agents: AgentServicer = AgentServicer(
             lambda: node,
@@ -266,6 +270,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
             return of_lost_quorum(health.fleet, utc_now()) if group.view().reports_lost_quorum else None
 
         def take_note() -> None:
+            holder.wake()
             changed.set()
             agents.notice()
             stores.notice()

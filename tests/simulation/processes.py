@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import random
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -45,6 +45,8 @@ class Process:
         self.handlers: dict[str, Any] = {}
         self.calls: dict[_Call, None] = {}
         """Those that it makes or serves."""
+        self.message_counts: Counter[str] = Counter()
+        """By method, the requests and responses of the calls that it has served."""
         self._seed = world.stream(f"{program} on {host}").getrandbits(64)
         self._chances: dict[int, random.Random] = {}
         """By the number of bits, so that one more ID does not change the jitter of the probes."""
@@ -321,6 +323,8 @@ class _Call:
     async def write(self, request: Any) -> None:
         if self._responses.has_ended:
             raise asyncio.InvalidStateError("the call has ended")
+        if self._server is not None:
+            self._server.message_counts[self._method] += 1
         self._up.send(partial(self._requests.put, self._serialize(request)))
 
     async def code(self) -> grpc.StatusCode:
@@ -380,6 +384,7 @@ class _Call:
 
     def _respond(self, server: Process, arrive: Callable[[], None]) -> None:
         if server.is_alive:
+            server.message_counts[self._method] += 1
             self._down.send(arrive)
 
     async def abort(self, code: grpc.StatusCode, details: str = "", trailing_metadata: Any = ()) -> None:

@@ -53,3 +53,21 @@ def test_replica_that_stays_down_is_not_assessed_after_each_failed_probe() -> No
         assert work <= Counter(decisions=25, assessments=5, rehearsals=5, versions=25)
 
     run(script, THREE, node_count=1)
+
+
+def _messages(fleet: Fleet) -> Counter[str]:
+    """Return the messages of all calls to the services of the nodes so far, by method; Raft is not included."""
+    processes = {process for node in fleet.nodes for process in node.processes.values()}
+    return sum((process.message_counts for process in processes), Counter[str]())
+
+
+@pytest.mark.parametrize(("node_count", "budget"), [(1, 1200), (3, 4300)])
+def test_messages_of_an_idle_minute_stay_within_their_budget(node_count: int, budget: int) -> None:
+    async def script(fleet: Fleet) -> None:
+        await asyncio.sleep(15)
+        before = _messages(fleet)
+        await asyncio.sleep(20)
+        counts = _messages(fleet) - before
+        assert 3 * counts.total() <= budget, counts
+
+    run(script, THREE, STRICT, node_count=node_count)

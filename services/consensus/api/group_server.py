@@ -13,10 +13,10 @@ from primacy.consensus.v1 import consensus_pb2_grpc as pb_grpc
 from services.consensus.api import convert_group as convert
 from services.consensus.api.convert import duration_from_request
 from services.consensus.api.convert_group import status_to_proto
-from services.consensus.api.journal_server import PROGRESS_S
 from services.consensus.app import ConsensusApp
 from services.consensus.core.raft.model import Configuration
 from services.consensus.group_changes import GroupChange, GroupChanges
+from services.shared.runtime.rpc.progress import PROGRESS_S
 from services.shared.runtime.rpc.requests import fields_from_request
 
 

@@ -25,24 +25,24 @@ from services.shared.registry.settings import AUDIT_KEEP, DEFAULT_AUDIT_KEEP, KN
 from services.shared.runtime.clock import monotonic_s, wall_clock_ms
 from services.shared.runtime.errors import ClusterUnknown, InvalidField
 from services.shared.runtime.rpc.paging import Place, foreign_token, format_token, page_of
+from services.shared.runtime.rpc.progress import PROGRESS_S, progress_interval_s
 from services.shared.runtime.rpc.requests import fields_from_request
 from services.shared.runtime.security.roles import REFUSALS
 
 MessageT = TypeVar("MessageT", bound=Message)
 
-PROGRESS_S: Final = 1.0
-"""A stream without changes sends a progress message after this time."""
 MAX_CHUNK_BYTES: Final = 1024 * 1024
 
 
 async def watch_changes(
-    loop: MemberLoop, changed_since: Callable[[int], Sequence[MessageT]]
+    loop: MemberLoop, changed_since: Callable[[int], Sequence[MessageT]], progress_s: float = PROGRESS_S
 ) -> AsyncIterator[tuple[int, Sequence[MessageT]]]:
     """Yield new and changed items with the log index of the state; an empty list is a progress message.
 
     Args:
         loop: Its `applied` signal announces changes.
         changed_since: Returns the items written by entries above a log index; 0 = everything.
+        progress_s: The time without changes after which a progress message follows.
     """
     changed = changed_since(0)
     while True:
@@ -50,7 +50,7 @@ async def watch_changes(
         for chunk in chunks(changed):
             yield revision, chunk
         # Entries about something else send no message; without a keep-alive, the client would consider the stream dead.
-        changed, silent_until_s = (), monotonic_s() + PROGRESS_S
+        changed, silent_until_s = (), monotonic_s() + progress_s
         while not changed and (left_s := silent_until_s - monotonic_s()) > 0:
             await loop.applied.wait_beyond(count, left_s)
             count = loop.applied.count
@@ -125,7 +125,7 @@ class JournalServicer(journal_pb2_grpc.JournalServiceServicer):
     ) -> AsyncIterator[pb.WatchRecordsResponse]:
         changed_since = partial(self._changed_since, only_closed=request.only_closed)
         sent: set[str] = set()
-        async for revision, changed in watch_changes(self._app.loop, changed_since):
+        async for revision, changed in watch_changes(self._app.loop, changed_since, progress_interval_s(context)):
             # Only in progress messages, so that the scan does not delay the steps of a recovery.
             journal = self._app.loop.machine.journal
             removed = [] if changed else sorted(recovery_id for recovery_id in sent if journal.get(recovery_id) is None)
@@ -144,7 +144,9 @@ class JournalServicer(journal_pb2_grpc.JournalServiceServicer):
     async def WatchClusters(
         self, request: pb.WatchClustersRequest, context: Any
     ) -> AsyncIterator[pb.WatchClustersResponse]:
-        async for revision, records in watch_changes(self._app.loop, self._clusters_since):
+        async for revision, records in watch_changes(
+            self._app.loop, self._clusters_since, progress_interval_s(context)
+        ):
             yield pb.WatchClustersResponse(
                 revision=revision,
                 changed=[record for record in records if record.primary.epoch],

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
+from dataclasses import dataclass
 from typing import Any, Final
 
 import grpc
@@ -12,15 +13,26 @@ from primacy.consensus.v1 import lease_pb2 as pb
 from primacy.consensus.v1 import lease_pb2_grpc
 
 from services.consensus.api import convert
-from services.consensus.api.journal_server import PROGRESS_S
 from services.consensus.core.state.machine import RECOVERY_LEASE
 from services.consensus.lease_holders import LeaseHolders, Readiness, Validity
+from services.shared.runtime.rpc.progress import PROGRESS_S, progress_interval_s
 
 MIN_EXTENSION_NS: Final = 30_000_000
 """A lease's validity is sent again when it has grown by half a heartbeat."""
+_EXTENSION_AT_REST_NS: Final = 1_000_000_000
 _BACKOFF_DIVISOR: Final = 12
 """This part of a back-off is added, at most 0.6 s: an overloaded holder reads few messages, and needs recent ones."""
 _NO_LEASE: Final = 0
+
+
+@dataclass(slots=True)
+class _Stream:
+    """The stream of one session: its last request, and the end of the validity that it was last sent."""
+
+    name: str
+    token: int
+    at_rest: bool = False
+    sent_until_ns: int = 0
 
 
 class LeaseServicer(lease_pb2_grpc.LeaseServiceServicer):
@@ -60,46 +72,53 @@ class LeaseServicer(lease_pb2_grpc.LeaseServiceServicer):
         token = convert.token_from_request(first.fencing_token) if first.fencing_token else _NO_LEASE
         if token:
             self._holders.require_session(name, session_id, token)
-        self._record_keep_alive(first, name, token)
-        reader = asyncio.ensure_future(self._listen(request_iterator, name, token))
+        stream = _Stream(name, token)
+        self._record_keep_alive(first, stream)
+        reader = asyncio.ensure_future(self._listen(request_iterator, stream))
+        responses = self._push(stream, reader) if token else self._idle(reader, progress_interval_s(context))
         try:
-            async for response in self._push(name, token, reader) if token else self._idle(reader):
+            async for response in responses:
                 yield response
         finally:
             reader.cancel()
             await asyncio.wait((reader,))
 
-    async def _listen(self, requests: AsyncIterator[pb.KeepAliveRequest], name: str, token: int) -> None:
+    async def _listen(self, requests: AsyncIterator[pb.KeepAliveRequest], stream: _Stream) -> None:
         with contextlib.suppress(grpc.aio.AbortError):
             async for request in requests:
-                self._record_keep_alive(request, name, token)
+                self._record_keep_alive(request, stream)
 
-    def _record_keep_alive(self, request: pb.KeepAliveRequest, name: str, token: int) -> None:
-        if token:
-            self._holders.touch(token)
-        if name == RECOVERY_LEASE:
+    def _record_keep_alive(self, request: pb.KeepAliveRequest, stream: _Stream) -> None:
+        if stream.token:
+            self._holders.touch(stream.token)
+        if stream.at_rest and not request.at_rest:  # Work is waiting for the validity.
+            stream.sent_until_ns = 0
+            self._holders.app.loop.view.lease_changed.fire()
+        stream.at_rest = request.at_rest
+        if stream.name == RECOVERY_LEASE:
             self._readiness.beat(self._holders.app.loop.read_clock(), able=not request.not_ready)
 
-    async def _idle(self, reader: asyncio.Future[None]) -> AsyncIterator[pb.KeepAliveResponse]:
+    async def _idle(self, reader: asyncio.Future[None], interval_s: float) -> AsyncIterator[pb.KeepAliveResponse]:
         """Confirm periodically that a session without a lease is alive."""
         while not reader.done():
             yield pb.KeepAliveResponse(state=pb.KeepAliveResponse.STATE_IDLE)
-            await asyncio.wait((reader,), timeout=PROGRESS_S)
+            await asyncio.wait((reader,), timeout=interval_s)
 
-    async def _push(self, name: str, token: int, reader: asyncio.Future[None]) -> AsyncIterator[pb.KeepAliveResponse]:
+    async def _push(self, stream: _Stream, reader: asyncio.Future[None]) -> AsyncIterator[pb.KeepAliveResponse]:
         loop = self._holders.app.loop
-        sent_until, seq, state = 0, 0, pb.KeepAliveResponse.STATE_UNSPECIFIED
+        seq, state = 0, pb.KeepAliveResponse.STATE_UNSPECIFIED
         while not reader.done():
             count = loop.view.lease_changed.count
-            validity = self._holders.validity(name, token)
+            validity = self._holders.validity(stream.name, stream.token)
             if validity is None:
                 yield pb.KeepAliveResponse(state=pb.KeepAliveResponse.STATE_LOST)
                 return
             now = pb.KeepAliveResponse.STATE_DRAINING if loop.view.draining else pb.KeepAliveResponse.STATE_LIVE
             # Every acknowledgement extends the leader lease a little; one message per heartbeat is enough.
             step_ns = MIN_EXTENSION_NS + loop.view.backoff_ns // _BACKOFF_DIVISOR
-            if now != state or validity.lease_seq > seq or validity.valid_until_ns >= sent_until + step_ns:
-                sent_until, seq, state = validity.valid_until_ns, validity.lease_seq, now
+            due_ns = stream.sent_until_ns + (_EXTENSION_AT_REST_NS if stream.at_rest else step_ns)
+            if now != state or validity.lease_seq > seq or validity.valid_until_ns >= due_ns:
+                stream.sent_until_ns, seq, state = validity.valid_until_ns, validity.lease_seq, now
                 yield pb.KeepAliveResponse(state=state, validity=self._validity(validity))
             await loop.view.lease_changed.wait_beyond(count, PROGRESS_S)
 

@@ -12,13 +12,14 @@ from primacy.consensus.v1 import primary_pb2 as pb
 from primacy.consensus.v1 import primary_pb2_grpc
 
 from services.consensus.api import convert
-from services.consensus.api.journal_server import PROGRESS_S, watch_changes
+from services.consensus.api.journal_server import watch_changes
 from services.consensus.app import ConsensusApp
 from services.consensus.core.state.clusters import Drain
 from services.consensus.core.state.directory import PublishedPrimary
 from services.shared.runtime.clock import monotonic_s, wall_clock_ms
 from services.shared.runtime.errors import DomainError, NoLeader, NotLeader
 from services.shared.runtime.rpc.paging import page_of
+from services.shared.runtime.rpc.progress import PROGRESS_S
 
 _STALE_NS: Final = 1_000_000_000
 """A member without contact to a leader for longer may not know the last primaries. An election takes 0.3 s."""

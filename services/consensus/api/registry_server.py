@@ -21,7 +21,7 @@ from primacy.consensus.v1 import registry_pb2_grpc as pb_grpc
 from primacy.discovery.v1 import discovery_pb2, discovery_pb2_grpc
 
 from services.consensus.api import convert
-from services.consensus.api.journal_server import PROGRESS_S, chunks
+from services.consensus.api.journal_server import chunks
 from services.consensus.api.registry_requests import (
     KINDS,
     Kind,
@@ -49,6 +49,7 @@ from services.shared.runtime.errors import (
 )
 from services.shared.runtime.rpc.assembly import OpenChannel
 from services.shared.runtime.rpc.paging import page_of
+from services.shared.runtime.rpc.progress import PROGRESS_S, progress_interval_s
 from services.shared.runtime.rpc.status import transport_message
 from services.shared.runtime.security.callers import current_caller
 from services.shared.runtime.system import new_uuid
@@ -128,7 +129,7 @@ class RegistryCursor:
         return changed, removed
 
 
-async def watch_registry(loop: MemberLoop) -> AsyncIterator[RegistryDelta]:
+async def watch_registry(loop: MemberLoop, progress_s: float = PROGRESS_S) -> AsyncIterator[RegistryDelta]:
     """Yield all items, then changes; a message without changes shows that the stream is alive.
 
     Any number of entries, or a snapshot, may be applied between two messages. Only the difference is sent, so a slow
@@ -141,7 +142,7 @@ async def watch_registry(loop: MemberLoop) -> AsyncIterator[RegistryDelta]:
         version = loop.machine.group.version
         yield RegistryDelta(loop.machine.mark.applied_index, changed, removed, registry.policy_revision, version)
         # Entries about something else send no message; without a keep-alive, the client would consider the stream dead.
-        silent_until_s = monotonic_s() + PROGRESS_S
+        silent_until_s = monotonic_s() + progress_s
         while (
             loop.machine.registry is registry and registry.revision == looked and loop.machine.group.version == version
         ):
@@ -342,7 +343,7 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
         self, request: registry_pb2.WatchRegistryRequest, context: Any
     ) -> AsyncIterator[registry_pb2.WatchRegistryResponse]:
         first = True
-        async for delta in watch_registry(self._app.loop):
+        async for delta in watch_registry(self._app.loop, progress_interval_s(context)):
             staleness = convert.nanoseconds_to_proto(self._app.staleness_ns())
             changed = chunks([item.message for item in delta.changed])
             removed = chunks([item.message for item in delta.removed])

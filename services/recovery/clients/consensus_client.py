@@ -55,6 +55,7 @@ from services.shared.runtime.errors import (
     RecordChanged,
     StaleFencingToken,
 )
+from services.shared.runtime.rpc.progress import QUIET
 from services.shared.runtime.rpc.status import RemoteError, parse_error
 from services.shared.runtime.security.callers import forwarded_caller
 from services.shared.runtime.system import new_uuid
@@ -292,7 +293,7 @@ class ConsensusClient:
         return lease_from_proto(response.lease.fencing_token, response.validity)
 
     def keep_alive(self) -> Any:
-        return self.leases.KeepAlive()
+        return self.leases.KeepAlive(metadata=QUIET)
 
     async def release(self, session_id: str, fencing_token: int) -> None:
         request = lease_pb2.ReleaseRequest(name=LEASE, session_id=session_id, fencing_token=fencing_token)
@@ -321,10 +322,12 @@ def checker(channel: grpc.Channel, session_id: str) -> Callable[[int, bool], Lea
     return state
 
 
-def keep_alive_message(session_id: str, *, able: bool, fencing_token: int = 0) -> lease_pb2.KeepAliveRequest:
+def keep_alive_message(
+    session_id: str, *, able: bool, fencing_token: int = 0, at_rest: bool = False
+) -> lease_pb2.KeepAliveRequest:
     """Return a message that keeps the lease with a fencing token, or only says that this process is present (0)."""
     return lease_pb2.KeepAliveRequest(
-        name=LEASE, session_id=session_id, fencing_token=fencing_token, not_ready=not able
+        name=LEASE, session_id=session_id, fencing_token=fencing_token, not_ready=not able, at_rest=at_rest
     )
 
 

@@ -36,6 +36,7 @@ from services.recovery.messages.convert import (
 )
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.rpc.grpc_client import follow, resubscribe
+from services.shared.runtime.rpc.progress import QUIET, QUIET_SILENCE
 from services.shared.runtime.system import in_thread
 from services.shared.topology.convert import (
     cluster_from_proto,
@@ -52,6 +53,8 @@ log = logging.getLogger(__name__)
 _LEADER: Final = "consensus leader"
 _WITH_CALENDAR_TIMES: Final = ("consensus primaries", "consensus registry")
 """The streams with pauses, schedules and downtimes."""
+_QUIET: Final = ("consensus records", "consensus primaries", "consensus registry")
+"""The stream of the leader shows whether consensus responds."""
 _DEFERRED: Final = ("discovery", "analysis", "consensus records")
 _DEFER_S: Final = 0.5
 _DEFER_EVERY_S: Final = 5.0
@@ -100,7 +103,7 @@ class Feeds:
         findings = analysis_pb2_grpc.AnalysisServiceStub(analysis)
         with_evidence = partial(analysis_pb2.WatchFindingsRequest, view=analysis_pb2.FINDING_VIEW_FULL)
         group, records, registry = consensus.group, consensus.records, consensus.registry
-        self._streams: dict[str, tuple[Callable[[Any], Any], Callable[[], Any], Callable[[Any, bool], None]]] = {
+        self._streams: dict[str, tuple[Callable[..., Any], Callable[[], Any], Callable[[Any, bool], None]]] = {
             "discovery": (topology.WatchTopology, self._follower.request, self._take_topology),
             "analysis": (findings.WatchFindings, with_evidence, self._take_findings),
             _LEADER: (group.WatchLeader, consensus_pb2.WatchLeaderRequest, self._take_leader),
@@ -128,7 +131,9 @@ class Feeds:
             self._note(name, alive=False, problem=problem)
 
         def messages() -> AsyncGenerator[Any, None]:
-            return follow(watch(request()), name, self._silence, has_calendar_times=name in _WITH_CALENDAR_TIMES)
+            metadata, silence = (QUIET, QUIET_SILENCE) if name in _QUIET else ((), self._silence)
+            call = watch(request(), metadata=metadata)
+            return follow(call, name, silence, has_calendar_times=name in _WITH_CALENDAR_TIMES)
 
         await resubscribe(messages, received, lost)
 

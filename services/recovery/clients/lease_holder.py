@@ -3,6 +3,13 @@
 Consensus sends the new validity with every round of heartbeats. The lease needs no event to end: without messages it
 expires by the clock, and every guard checks the clock.
 
+At rest, the holder asks for one extension per second, so the validity that it knows has usually passed. That allows no
+statement. Any change in the node's state, and any check by a guard, asks for every extension again. Example:
+
+1. The last extension arrived 0.8 s ago, and was valid for 0.28 s. `live` is still true: consensus has reported no loss.
+2. Discovery reports that a primary does not respond. The holder wakes, and consensus sends the validity at once.
+3. The failover starts. Its guard waits for that message, if it has not arrived yet.
+
 A member leads for the recovery service on its node. So this process reports that it is working, and a member without
 such reports transfers leadership.
 """
@@ -29,6 +36,7 @@ from services.recovery.clients.consensus_client import (
 from services.recovery.core.engine.lease import MARGIN_NS, LeaseGuard, LeaseState
 from services.recovery.ports import LeaseRefused
 from services.shared.runtime.rpc.grpc_client import end_if_cancelled
+from services.shared.runtime.rpc.progress import QUIET_SILENCE
 from services.shared.runtime.rpc.status import transport_message
 
 log = logging.getLogger(__name__)
@@ -37,6 +45,10 @@ _KEEP_ALIVE_S: Final = 1.0
 _SILENCE_S: Final = 3.0
 _RETRY_S: Final = 0.1
 _IN_USE_NS: Final = 1_000_000_000
+_AWAKE_NS: Final = 2_000_000_000
+"""How long after the last change or check the holder asks for every extension."""
+_LATE_AT_REST_NS: Final = 1_500_000_000
+"""At rest, the stream is late this long after the end of the known validity."""
 _PAUSE_S: Final = 0.005
 _HUNG_NS: Final = 10_000_000_000
 """An event loop that has not reported for this long hangs; with hundreds of findings, it was 3 s late."""
@@ -55,11 +67,13 @@ class LeaseHolder:
         clock_ns: Callable[[], int],
         changed: Callable[[], None],
         able: Callable[[], bool],
+        may_rest: Callable[[], bool] = lambda: False,
     ) -> None:
         """Create a holder without a lease.
 
         Args:
             changed: Called when the lease is acquired, lost, valid again, or about to be transferred.
+            may_rest: Returns false while work needs the validity without notice, or relies on `live` without a guard.
         """
         self._client = client
         self._session_id = session_id
@@ -77,6 +91,19 @@ class LeaseHolder:
         self._spoke_ns = -_HUNG_NS
         self._was_able = False
         self._late_ns = 0
+        self._may_rest = may_rest
+        self._loop = asyncio.get_running_loop()
+        self._woken = asyncio.Event()
+        self._awake_until_ns = 0
+        self._has_asked_to_rest = False
+        self._rests = False
+        """True from the request to rest until the first extension after the holder has woken."""
+
+    def wake(self) -> None:
+        """Ask for every extension of the lease during the next seconds; callable from any thread."""
+        self._awake_until_ns = self._clock_ns() + _AWAKE_NS
+        if self._has_asked_to_rest:
+            self._loop.call_soon_threadsafe(self._woken.set)
 
     @property
     def in_use(self) -> tuple[str, int, bool] | None:
@@ -109,6 +136,7 @@ class LeaseHolder:
     def _current_in_use(self) -> LeaseState | None:
         self._used_ns = self._clock_ns()
         self.used.set()
+        self.wake()
         return self._current()
 
     def note_leadership(self, *, leads: bool) -> None:
@@ -120,7 +148,10 @@ class LeaseHolder:
     @property
     def live(self) -> bool:
         """Whether work may start. If the stream is late, the question also wakes `LeaseChecks`."""
-        state = self._current_in_use() if self._state is not None and self.is_late else self._current()
+        state = self._state
+        if self._rests and state is not None and self._clock_ns() < state.valid_until_ns + _LATE_AT_REST_NS:
+            return state.boot_id == self._boot_id
+        state = self._current_in_use() if state is not None and self.is_late else self._current()
         if state is None or state.boot_id != self._boot_id:
             return False
         return self._clock_ns() + MARGIN_NS < state.valid_until_ns
@@ -147,6 +178,7 @@ class LeaseHolder:
                 await asyncio.sleep(_RETRY_S)
                 continue
             log.info("recovery.lease_acquired", extra={"fencing_token": state.token, "lease_seq": state.lease_seq})
+            self.wake()
             self._set(state)
             await self._keep(state.token)
 
@@ -180,6 +212,7 @@ class LeaseHolder:
                     self._lose(token)
                 await asyncio.sleep(_RETRY_S)
             finally:
+                self._has_asked_to_rest = self._rests = False  # Without the stream, a loss would not be reported.
                 writer.cancel()
                 call.cancel()
                 await asyncio.gather(writer, return_exceptions=True)
@@ -187,8 +220,16 @@ class LeaseHolder:
     async def _speak(self, call: Any, token: int) -> None:
         while True:
             self._was_able, self._spoke_ns = self._able(), self._clock_ns()
-            await call.write(keep_alive_message(self._session_id, able=self._was_able, fencing_token=token))
-            await asyncio.sleep(_KEEP_ALIVE_S)
+            self._woken.clear()
+            is_unused = self._spoke_ns > self._awake_until_ns and self._may_rest()
+            self._has_asked_to_rest = at_rest = is_unused and (self._rests or not self.is_late)
+            self._rests |= at_rest
+            await call.write(
+                keep_alive_message(self._session_id, able=self._was_able, fencing_token=token, at_rest=at_rest)
+            )
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_KEEP_ALIVE_S):
+                    await self._woken.wait()
 
     async def _listen(self, call: Any, token: int) -> None:
         while True:
@@ -211,6 +252,7 @@ class LeaseHolder:
 
     def _set(self, state: LeaseState) -> None:
         before, self._state, now_ns = self._state, state, self._clock_ns()
+        self._rests &= self._has_asked_to_rest
         self._late_ns = now_ns + (state.valid_until_ns - now_ns) // 3
         if before is None or (before.lease_seq, before.draining) != (state.lease_seq, state.draining):
             self._changed()
@@ -311,6 +353,6 @@ class Presence:
 
     async def _listen(self, call: Any) -> None:
         while True:
-            async with asyncio.timeout(_SILENCE_S):
+            async with asyncio.timeout(QUIET_SILENCE.total_seconds()):
                 if await call.read() is grpc.aio.EOF:
                     return

@@ -80,6 +80,10 @@ class DeposedWatcher:
             task.cancel()
         await self._tasks.__aexit__(kind, error, traceback)
 
+    @property
+    def is_waiting(self) -> bool:
+        return not all(task.done() for task in self._standing.values())
+
     def update(self) -> None:
         """Start waiting for a response from each unreachable former primary; cancel the waits of an earlier lease."""
         token = self._node.token

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from typing import Final, NoReturn
 
-from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.node import RecoveryNode, await_valid_lease
 from services.recovery.core.decision.detections import Detections, detection_call
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.finding import Finding
@@ -93,7 +93,7 @@ class DetectionHooks:
             guard = self._node.lease.guard()
             if guard is None:
                 raise LeaseLost("the lease expired before the hook was called")
-            guard.check(0)
+            await await_valid_lease(guard)
             call = detection_call(hook, finding, self._node.state.snapshot, self._node.name, guard.token, attempt)
             outcome = await self._node.side_effects.call(call)
             facts = {"hook": hook.subject, "instance": str(finding.instance), "cluster": finding.cluster_id}

@@ -152,6 +152,11 @@ class RecoveryApp:
         self.archive.note_change()
         self._consider_soon()
 
+    @property
+    def awaits_former_primary(self) -> bool:
+        """Whether this node waits for the response of an unreachable former primary, to fence it."""
+        return self._deposed_watcher.is_waiting
+
     def _consider_soon(self) -> None:
         self._changed.set()
 

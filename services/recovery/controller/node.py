@@ -17,7 +17,8 @@ from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.model.errors import RequestRefused
+from services.recovery.core.engine.lease import MAX_EXTENSION_WAIT_NS, LeaseGuard
+from services.recovery.core.model.errors import LeaseLost, RequestRefused
 from services.recovery.core.model.recovery import AUTOMATIC
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.recovery.ports import (
@@ -43,6 +44,19 @@ T = TypeVar("T")
 _FEED_WAIT_S: Final = 1.0
 """The longest wait until the topology stream delivers a probe result that discovery has already returned."""
 _FEED_POLL_S: Final = 0.01
+_LEASE_POLL_S: Final = 0.005
+
+
+async def await_valid_lease(guard: LeaseGuard) -> None:
+    """Wait briefly for a late extension of the lease; raise `LeaseLost` if no statement may be sent by then."""
+    latest_ns = guard.now_ns() + MAX_EXTENSION_WAIT_NS
+    while True:
+        try:
+            return guard.check(0)
+        except LeaseLost:
+            if guard.now_ns() > latest_ns or not guard.may_be_extended:
+                raise
+        await asyncio.sleep(_LEASE_POLL_S)
 
 
 class PlanningTurns:

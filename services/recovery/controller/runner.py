@@ -18,11 +18,11 @@ from typing import Any, Final, NoReturn, TypeVar
 
 from services.recovery.controller.agent_copy import AgentCopy
 from services.recovery.controller.current_readings import CurrentReadings
-from services.recovery.controller.node import RecoveryNode
+from services.recovery.controller.node import RecoveryNode, await_valid_lease
 from services.recovery.controller.rebuild_hook import why_hook_would_fail
 from services.recovery.controller.with_agents import WITH_AGENT, complete_fence
 from services.recovery.core.decision.notes import notes_of_end, notes_of_publication, notes_of_steps, with_back_off
-from services.recovery.core.engine.lease import MAX_EXTENSION_WAIT_NS, LeaseGuard, nanoseconds, outlasting_ns
+from services.recovery.core.engine.lease import LeaseGuard, nanoseconds, outlasting_ns
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCancel
 from services.recovery.core.model.hooks import HookCall
@@ -380,12 +380,7 @@ class RecoveryRunner:
                 wait.reschedule(0)
 
     async def _require_lease(self) -> None:
-        """Wait briefly for a late extension of the lease; raise `LeaseLost` if the lease does not become valid."""
-        latest_ns = self._guard.now_ns() + MAX_EXTENSION_WAIT_NS
-        while reason := self._guard.lost():
-            if self._guard.now_ns() > latest_ns or not self._guard.may_be_extended:
-                raise LeaseLost(reason)
-            await asyncio.sleep(_WATCH_S)
+        await await_valid_lease(self._guard)
 
     def _confirm_rollback(self) -> None:
         if self.recovery.cancelled_by and self._rollback is not None and not self._rollback.done():
@@ -640,7 +635,6 @@ class RecoveryRunner:
         """
         while True:
             await self._require_lease()
-            self._guard.check(0)
             if begins and self._guard.draining:
                 raise LeaseLost(_HANDED_OVER)
             try:

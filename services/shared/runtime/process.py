@@ -39,7 +39,9 @@ def _is_taken(host_port: str) -> bool:
 
 _SWITCH_INTERVAL_S: Final = 0.0005
 """Time for which a computing thread may keep the interpreter while the event loop waits; Python's default is 5 ms."""
-_GC_THRESHOLDS: Final = (50_000, 50, 100)
+_GC_THRESHOLDS: Final = (5_000, 5, 30)
+"""Each recovery leaves reference cycles, which take memory until a collection of their generation. A full collection
+stops the process, so it runs only once per million new objects."""
 
 
 def tune_for_latency() -> None:

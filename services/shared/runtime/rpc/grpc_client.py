@@ -13,8 +13,8 @@ import asyncio
 import errno
 import itertools
 import logging
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
+from contextlib import aclosing, contextmanager, nullcontext
 from datetime import timedelta
 from pathlib import Path
 from types import TracebackType
@@ -53,7 +53,7 @@ SERVER_PINGS: Final = (
 log = logging.getLogger(__name__)
 
 _LOOK_S: Final = 1.0
-"""Minimum interval between two checks of the files."""
+"""Minimum interval between two checks of the files, or of the clock."""
 _CONNECTIONS: Final = 16
 """Number of connections of a `WideChannel`."""
 _FIRST_PAUSE_S: Final = 0.05
@@ -276,6 +276,28 @@ def end_if_cancelled() -> None:
 class _ClockStepped(DependencyUnavailable):
     """A stream must be read again from its start, although nothing has failed."""
 
+    def __init__(self, name: str) -> None:
+        super().__init__(name, "the clock of this host was stepped")
+
+
+@contextmanager
+def _expiring_when(timeout: asyncio.Timeout, is_due: Callable[[], bool]) -> Iterator[None]:
+    """Let a timeout expire within a second after a condition has become true; a quiet stream wakes no reader."""
+    loop = asyncio.get_running_loop()
+
+    def check() -> None:
+        nonlocal timer
+        if not is_due():
+            timer = loop.call_later(_LOOK_S, check)
+        elif not timeout.expired():
+            timeout.reschedule(0)
+
+    timer = loop.call_later(_LOOK_S, check)
+    try:
+        yield
+    finally:
+        timer.cancel()
+
 
 async def follow(
     call: Any, name: str, longest_silence: timedelta, *, has_calendar_times: bool = False
@@ -294,16 +316,23 @@ async def follow(
     """
     silence_s = longest_silence.total_seconds()
     messages, step = aiter(call), wall_clock_step()
+
+    def is_stepped() -> bool:
+        return has_calendar_times and abs(wall_clock_step() - step) >= _NOTABLE_STEP
+
     try:
         while True:
-            async with asyncio.timeout(silence_s):
-                message = await anext(messages)
+            async with asyncio.timeout(silence_s) as timeout:
+                with _expiring_when(timeout, is_stepped) if has_calendar_times else nullcontext():
+                    message = await anext(messages)
             yield message
-            if has_calendar_times and abs(wall_clock_step() - step) >= _NOTABLE_STEP:
-                raise _ClockStepped(name, "the clock of this host was stepped")
+            if is_stepped():
+                raise _ClockStepped(name)
     except StopAsyncIteration:
         raise DependencyUnavailable(name, "the service ended the stream") from None
     except TimeoutError:
+        if is_stepped():
+            raise _ClockStepped(name) from None
         raise DependencyUnavailable(name, f"no message for {silence_s:g} s") from None
     except grpc.aio.AioRpcError as error:
         end_if_cancelled()

@@ -9,11 +9,12 @@ from typing import Any
 import pytest
 from primacy.consensus.v1 import primary_pb2
 
-from services.consensus.api.journal_server import PROGRESS_S, watch_changes
+from services.consensus.api.journal_server import watch_changes
 from services.consensus.api.registry_server import watch_registry
 from services.consensus.core.state.group import GroupTable
 from services.consensus.core.state.registry import Registry
 from services.consensus.member_view import ChangeSignal
+from services.shared.runtime.rpc.progress import PROGRESS_S
 
 
 def watch_primaries(loop: Any) -> Any:

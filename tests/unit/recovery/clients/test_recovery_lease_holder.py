@@ -10,6 +10,7 @@ from contextlib import asynccontextmanager, contextmanager
 from typing import Any, Final
 
 import grpc
+import pytest
 from primacy.consensus.v1 import consensus_pb2 as pb
 from primacy.consensus.v1 import lease_pb2
 from primacy.consensus.v1 import lease_pb2_grpc as pb_grpc
@@ -17,6 +18,8 @@ from primacy.consensus.v1 import lease_pb2_grpc as pb_grpc
 from lab.eventually import eventually
 from services.recovery.clients.consensus_client import ConsensusClient
 from services.recovery.clients.lease_holder import LeaseChecks, LeaseHolder
+from services.recovery.controller.node import await_valid_lease
+from services.recovery.core.model.errors import LeaseLost
 from services.shared.runtime.clock import boottime_ns
 
 SESSION: Final = "5f1a2f1e-6d0c-4c3f-9f3d-1f0f3b1c2d4e"
@@ -33,22 +36,32 @@ class Consensus(pb_grpc.LeaseServiceServicer):
         self.pushes: asyncio.Queue[lease_pb2.KeepAliveResponse] = asyncio.Queue()
         self.released: list[int] = []
         self.heard: list[lease_pb2.KeepAliveRequest] = []
+        self.granted = validity()
 
     async def Acquire(self, request: lease_pb2.AcquireRequest, context: Any) -> lease_pb2.AcquireResponse:
         if not self.tokens:
             await context.abort(grpc.StatusCode.UNAVAILABLE, "nobody leads")
         lease = pb.Lease(name=request.name, session_id=request.session_id, fencing_token=self.tokens.pop(0))
-        return lease_pb2.AcquireResponse(lease=lease, validity=validity())
+        self.granted = validity()
+        return lease_pb2.AcquireResponse(lease=lease, validity=self.granted)
 
     async def KeepAlive(
         self, request_iterator: AsyncIterator[lease_pb2.KeepAliveRequest], context: Any
     ) -> AsyncIterator[lease_pb2.KeepAliveResponse]:
         self.heard.append(await anext(request_iterator))
-        while True:
-            push = await self.pushes.get()
-            yield push
-            if push.state == LOST:
-                return
+        listening = asyncio.create_task(self._listen(request_iterator))
+        try:
+            while True:
+                push = await self.pushes.get()
+                yield push
+                if push.state == LOST:
+                    return
+        finally:
+            listening.cancel()
+
+    async def _listen(self, requests: AsyncIterator[lease_pb2.KeepAliveRequest]) -> None:
+        async for request in requests:
+            self.heard.append(request)
 
     async def Check(self, request: lease_pb2.CheckRequest, context: Any) -> lease_pb2.CheckResponse:
         return lease_pb2.CheckResponse(validity=validity())
@@ -63,8 +76,8 @@ class Consensus(pb_grpc.LeaseServiceServicer):
         self.pushes.put_nowait(lease_pb2.KeepAliveResponse(state=state, validity=validity(seq)))
 
 
-def validity(seq: int = 1) -> lease_pb2.LeaseValidity:
-    until = boottime_ns() + 60_000_000_000
+def validity(seq: int = 1, ahead_ns: int = 0) -> lease_pb2.LeaseValidity:
+    until = boottime_ns() + ahead_ns + 60_000_000_000
     return lease_pb2.LeaseValidity(lease_seq=seq, valid_until_boottime_ns=until, boot_id="here")
 
 
@@ -109,7 +122,7 @@ def checked(holder: LeaseHolder, clock_ns: Callable[[], int]) -> Iterator[None]:
 
 @asynccontextmanager
 async def held(
-    *, able: bool = True, clock_ns: Callable[[], int] = boottime_ns
+    *, able: bool = True, clock_ns: Callable[[], int] = boottime_ns, may_rest: bool = False
 ) -> AsyncIterator[tuple[Consensus, LeaseHolder, list[bool]]]:
     """A holder that holds the lease under token 41, and what it told about changes."""
     consensus, changes = Consensus(), list[bool]()
@@ -125,6 +138,7 @@ async def held(
             clock_ns,
             changed=lambda: changes.append(holder.live),
             able=lambda: able,
+            may_rest=lambda: may_rest,
         )
         running = asyncio.create_task(holder.run())
         holder.note_leadership(leads=True)
@@ -225,4 +239,29 @@ async def test_abandoned_handover_leaves_the_lease_as_it_was() -> None:
 
 async def test_holder_that_cannot_do_its_work_says_so() -> None:
     async with held(able=False) as (consensus, _, _):
-        assert [(heard.fencing_token, heard.not_ready) for heard in consensus.heard] == [(41, True)]
+        assert {(heard.fencing_token, heard.not_ready) for heard in consensus.heard} == {(41, True)}
+
+
+async def test_lease_at_rest_lets_work_start_but_allows_no_statement_before_its_extension() -> None:
+    clock = AheadClock()
+    async with held(clock_ns=clock, may_rest=True) as (consensus, holder, _):
+        clock.ahead_ns = 3_000_000_000
+        await eventually(lambda: consensus.heard[-1].at_rest, within=10)
+        clock.ahead_ns = consensus.granted.valid_until_boottime_ns - boottime_ns()
+        guard = holder.guard()
+        assert guard is not None
+        with pytest.raises(LeaseLost):
+            guard.check(0)
+        await eventually(lambda: not consensus.heard[-1].at_rest, within=10)
+        consensus.pushes.put_nowait(lease_pb2.KeepAliveResponse(state=LIVE, validity=validity(ahead_ns=clock.ahead_ns)))
+        await await_valid_lease(guard)
+        guard.check(0)
+
+
+async def test_lease_at_rest_is_not_live_once_its_extensions_stop() -> None:
+    clock = AheadClock()
+    async with held(clock_ns=clock, may_rest=True) as (consensus, holder, _):
+        clock.ahead_ns = 3_000_000_000
+        await eventually(lambda: consensus.heard[-1].at_rest, within=10)
+        clock.ahead_ns = 62_000_000_000
+        assert not holder.live
