@@ -46,13 +46,15 @@ def accounts_page() -> str:
         "`primacy status` or `primacy preflight` names when a cluster needs them. On MySQL, some of these exist only",
         "in one release series, and a replica of another series stops at their `GRANT`. During an upgrade, grant them",
         "on each server with `sql_log_bin = 0`.",
+        "\nOn a database host, `primacy init` also creates `primacy_replication`, with only `REPLICATION SLAVE`. A",
+        "former primary replicates with it, so it must admit the database hosts. `--replication-user` names another.",
     ]
     for title, dialect in _SERVERS.items():
         lines += [f"\n## {title}\n", "```", *(_grant(user, "10.%", dialect) for user in _TASKS), "```\n"]
         lines.append("| privileges | account | needed to |\n|---|---|---|")
         for task in Task:
             users = ", ".join(f"`{user}`" for user, tasks in _TASKS.items() if task in tasks)
-            if privileges := required_privileges([task], dialect):
+            if task is not Task.REPLICATE and (privileges := required_privileges([task], dialect)):
                 optional = "`primacy_reader`, optional" if task is Task.COMPARE_SCHEMA else "`primacy`, optional"
                 lines.append(f"| `{', '.join(privileges)}` | {users or optional} | {task.value} |")
     return "\n".join(lines) + "\n"

@@ -35,19 +35,30 @@ class KeyRefused(CtlError):
     """The group gives no certificate for this key."""
 
 
+class TokenRefused(CtlError):
+    """The token is unknown, has expired, or was used with another key."""
+
+
 def enroll_file(node: NodeAddress, invitation: Invitation, key_file: Path, name: str = "") -> tuple[bytes, Enrollment]:
     """Enroll the key in a file, which is created if it is missing, and replaced if the group refuses it.
+
+    A new key is deleted again if the group cannot have recorded it, so that a wrong token leaves no file.
 
     Raises:
         CtlError: As in `enroll`.
         OSError: The file cannot be used.
         ValueError: It is damaged.
     """
+    authority, is_new = _pinned_authority(node, invitation.pin), not key_file.exists()
     try:
-        return enroll(node, invitation, private_key(key_file), name)
+        return authority, _redeem(node, authority, invitation, private_key(key_file), name)
     except KeyRefused:
         key_file.unlink()
-        return enroll(node, invitation, private_key(key_file), name)
+        return authority, _redeem(node, authority, invitation, private_key(key_file), name)
+    except TokenRefused:
+        if is_new:
+            key_file.unlink()
+        raise
 
 
 def enroll(node: NodeAddress, invitation: Invitation, key: PrivateKey, name: str = "") -> tuple[bytes, Enrollment]:
@@ -56,18 +67,22 @@ def enroll(node: NodeAddress, invitation: Invitation, key: PrivateKey, name: str
     The call can be repeated with the same key until the token expires. `name` is that of a node that joins.
     """
     authority = _pinned_authority(node, invitation.pin)
+    return authority, _redeem(node, authority, invitation, key, name)
+
+
+def _redeem(node: NodeAddress, authority: bytes, invitation: Invitation, key: PrivateKey, name: str) -> Enrollment:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(cadata=authority.decode())
     body = msgspec.json.encode(EnrollmentRequest(invitation.secret, signing_request(key), name))
     status, response = _request(node, context, body)
     if status != HTTPStatus.OK:
         code = Exit.UNAVAILABLE if status == HTTPStatus.SERVICE_UNAVAILABLE else Exit.REFUSED
-        error = KeyRefused if status == KEY_REFUSED else CtlError
+        error = {KEY_REFUSED: KeyRefused, HTTPStatus.FORBIDDEN: TokenRefused}.get(status, CtlError)
         raise error(f"{node.host}: {shown(response.decode(errors='replace'))}", code)
     enrollment = msgspec.json.decode(response, type=Enrollment)
     if any(Path(name).name != name for name in enrollment.files):
         raise CtlError(f"{node.host} sent a file for another directory", Exit.REFUSED)
-    return authority, enrollment
+    return enrollment
 
 
 def signing_request(key: PrivateKey) -> bytes:

@@ -7,12 +7,13 @@ or the member was added: the services do not start without it.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import secrets
 import stat
 import tomllib
-from collections.abc import Mapping, MutableMapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping, MutableMapping, Sequence
+from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Any, Final, Self
@@ -25,7 +26,7 @@ from services.ctl.configuration import mistakes
 from services.ctl.encrypted_keys import SUFFIX, decrypt
 from services.ctl.failure import CtlError, Exit
 from services.ctl.program import run_program
-from services.shared.mysql.privileges import accounts_script
+from services.shared.mysql.privileges import INSTALLED_TASKS, READER_TASKS, Task, accounts_script
 from services.shared.runtime.clock import wall_now
 from services.shared.runtime.config.configuration import DATA_DIR, DROP_IN_DIRECTORY, ConfigFile, merge_tables
 from services.shared.runtime.config.nodes import DEFAULT_BASE_PORT, NodeAddress
@@ -58,6 +59,12 @@ _OF_ONE_NODE: Final = (
 )
 """Keys, in any table, that a new node does not take from the one that admits it."""
 _NODE: Final = Grant(Role.NODE)
+_MYSQL_DEFAULTS: Final = {
+    "user": "primacy",
+    "password_file": "password",
+    "reader_user": "primacy_reader",
+    "reader_password_file": "reader_password",
+}
 
 Config = MutableMapping[str, Any]
 
@@ -74,6 +81,24 @@ class NodeIdentity:
     @property
     def address_text(self) -> str:
         return short_address(self.address)
+
+
+@dataclass(frozen=True, slots=True)
+class MysqlAccount:
+    """An account of primacy on the MySQL servers.
+
+    Attributes:
+        prefix: That of its two keys in the table `[mysql]`, such as `reader_`.
+        password_file: As `primacy.toml` names it. The file may not exist yet.
+        is_imported: The operator has created the account, so its hosts and privileges stay as they are.
+    """
+
+    prefix: str
+    user: str
+    password_file: str
+    password: str = field(repr=False)
+    tasks: Sequence[Task]
+    is_imported: bool = False
 
 
 def short_address(address: NodeAddress) -> str:
@@ -108,6 +133,10 @@ class NodeFiles:
     def config(self) -> Config:
         """The settings that were in force when the command started."""
         return self._with_drop_ins(self.written)
+
+    def as_pending(self) -> NodeFiles:
+        """Return these files as they will be after `activate`."""
+        return NodeFiles(self.config_file, self.data_dir, _read(self.pending_file), self.drop_ins)
 
     @property
     def pending_file(self) -> Path:
@@ -161,30 +190,71 @@ class NodeFiles:
             owner = self.data_dir.stat()
             os.chown(self.keys.directory, owner.st_uid, owner.st_gid, follow_symlinks=False)
 
-    def prepare_first(self, node: NodeIdentity, seeds: Sequence[str], account_host: str) -> None:
+    @contextlib.contextmanager
+    def directories_for_enrollment(self) -> Iterator[None]:
+        """Create the directories; if the block raises, remove the new ones that are still empty."""
+        missing = [path for path in (self.keys.directory, self.data_dir, self.config_file.parent) if not path.exists()]
+        self.create_directories()
+        try:
+            yield
+        except CtlError:
+            for directory in missing:
+                with contextlib.suppress(OSError):
+                    directory.rmdir()
+            raise
+
+    def accounts(self, replication_user: str, replication_password: str | None) -> list[MysqlAccount]:
+        """Return the accounts for discovery, recovery and replication; missing passwords are generated, not written.
+
+        Args:
+            replication_user: Used unless `primacy.toml` names one. If neither does, the third account is left out.
+            replication_password: Its password if the account exists already; None = primacy creates the account.
+        """
+        mysql = {**_MYSQL_DEFAULTS, **self.config.get("mysql", {})}
+        accounts = [
+            self._account(prefix, mysql[f"{prefix}user"], mysql[f"{prefix}password_file"], tasks)
+            for prefix, tasks in (("reader_", READER_TASKS), ("", INSTALLED_TASKS))
+        ]
+        prefix, tasks = "replication_", (Task.REPLICATE,)
+        file = mysql.get("replication_password_file", "replication_password")
+        if configured := mysql.get("replication_user"):
+            if "replication_password_file" in mysql:
+                password = read_secret(self._path(file))
+                accounts.append(MysqlAccount(prefix, configured, file, password, tasks, is_imported=True))
+        elif replication_password is not None:
+            accounts.append(MysqlAccount(prefix, replication_user, file, replication_password, tasks, is_imported=True))
+        elif replication_user:
+            accounts.append(self._account(prefix, replication_user, file, tasks))
+        return accounts
+
+    def _account(self, prefix: str, user: str, file: str, tasks: Sequence[Task]) -> MysqlAccount:
+        # The suffix satisfies the password policies of both servers, which require each class of characters. MySQL
+        # accepts at most 32 characters in a replication channel.
+        password = read_secret(self._path(file)) if self._path(file).exists() else f"{secrets.token_urlsafe(21)}-aZ7"
+        return MysqlAccount(prefix, str(user), str(file), password, tasks)
+
+    def prepare_first(
+        self, node: NodeIdentity, seeds: Sequence[str], accounts: Sequence[MysqlAccount], account_host: str
+    ) -> None:
         """Write the authority, the passwords, the SQL for the accounts and the pending configuration."""
-        defaults = {
-            "mysql": {
-                "user": "primacy",
-                "password_file": "password",
-                "reader_user": "primacy_reader",
-                "reader_password_file": "reader_password",
-            },
-            "discovery": {},
-        }
-        config = self._completed(defaults, node, FIRST_MEMBER_ID)
+        mysql = dict(_MYSQL_DEFAULTS)
+        for account in accounts:
+            mysql |= {f"{account.prefix}user": account.user, f"{account.prefix}password_file": account.password_file}
+        config = self._completed({"mysql": mysql, "discovery": {}}, node, FIRST_MEMBER_ID)
         config["discovery"]["seeds"] = list(seeds)
         self.joined_file.unlink(missing_ok=True)
         if self.own_certificate is None:
             self.keys.signer_key.unlink(missing_ok=True)  # Certificates of an earlier group must not be valid here.
             root = Signer.root_certificate(private_key(self.keys.signer_key), wall_now())
             self._write_certificates(node, root, root)
-        accounts, mysql = [], self._with_drop_ins(config)["mysql"]
-        for prefix in ("reader_", ""):
-            # The suffix satisfies the password policies of both servers, which require each class of characters.
-            file = self._create(mysql[f"{prefix}password_file"], f"{secrets.token_urlsafe(21)}-aZ7\n")
-            accounts.append((f"{mysql[f'{prefix}user']}@{account_host}", read_secret(file)))
-        replace_file(self.accounts_file, accounts_script(*accounts).encode())
+        for account in accounts:
+            file = self._path(account.password_file)
+            if not file.exists() or read_secret(file) != account.password:
+                replace_file(file, f"{account.password}\n".encode(), GROUP_READABLE)
+        created = [
+            (f"{account.user}@{account_host}", account.password) for account in accounts if not account.is_imported
+        ]
+        replace_file(self.accounts_file, accounts_script(*created).encode())
         self._write_pending(config)
 
     def prepare_further(self, node: NodeIdentity, authority: bytes, enrollment: Enrollment) -> None:
@@ -298,13 +368,6 @@ class NodeFiles:
 
     def _with_drop_ins(self, config: Config) -> Config:
         return merge_tables(tomllib.loads(tomlkit.dumps(config)), self.drop_ins)
-
-    def _create(self, name: str, content: str) -> Path:
-        """Write a file unless it exists, and return its path."""
-        file = self._path(name)
-        if not file.exists():
-            replace_file(file, content.encode(), GROUP_READABLE)
-        return file
 
     def _path(self, name: str | Path) -> Path:
         return self.config_file.parent / name

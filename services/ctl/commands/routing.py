@@ -25,12 +25,13 @@ from primacy.recovery.v1.health_pb2 import (
 
 from services.ctl.arguments import parse_seconds, password_of
 from services.ctl.client import DISCOVERY, HEALTH, Suite, known_nodes
-from services.ctl.commands.setup import NodeArgument, file_errors, has_unit, parse_node, parse_token, systemctl
+from services.ctl.commands.setup import NodeArgument, file_errors, parse_node, parse_token
 from services.ctl.enrollment import enroll_file
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import OutputFormat, json_line
 from services.ctl.session import CommandSession, OptionGroup, Output, command
 from services.ctl.settings import CtlSettings
+from services.ctl.systemd import has_unit, systemctl
 from services.ctl.text import good, line, strong
 from services.ctl.views.haproxy import (
     HEADING,

@@ -7,7 +7,6 @@ import contextlib
 import os
 import shlex
 import socket
-import subprocess
 import sys
 import time
 import uuid
@@ -15,24 +14,29 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import Annotated, Any, Final, TypedDict
+from typing import Annotated, Any, Final, NotRequired, TypedDict
 
 import typer
 from cryptography import x509
-from primacy.consensus.v1 import consensus_pb2, registry_pb2, state_pb2, state_pb2_grpc
+from primacy.consensus.v1 import consensus_pb2, primary_pb2, registry_pb2, state_pb2, state_pb2_grpc
 
-from services.ctl.arguments import parse_endpoint, parse_span
+from services.ctl.agent_files import JoinedAgent, configured_data_dir, configured_servers, set_up_agent
+from services.ctl.arguments import names_instance, parse_endpoint, parse_span
 from services.ctl.certificates import RoleOption, check_name, parse_grant
-from services.ctl.client import GET_STATUS, GROUP, Api, CallFailed, Suite, leader_first, members
+from services.ctl.client import GET_STATUS, GROUP, PRIMARIES, REGISTRY, Api, CallFailed, Suite, leader_first, members
+from services.ctl.commands.database_host import AccountOptions, AgentOptions, AgentPlan, known_endpoints
 from services.ctl.commands.status import node_status
 from services.ctl.enrollment import enroll_file
 from services.ctl.failure import CtlError, Exit
 from services.ctl.health_check import NOT_SERVING, SERVING
+from services.ctl.local_servers import require_failover_settings
 from services.ctl.node_files import NodeFiles, NodeIdentity, short_address
+from services.ctl.open_ports import require_open_node, require_open_servers, require_reachable_from
 from services.ctl.output import OutputFormat
 from services.ctl.render import Renderer
 from services.ctl.session import CommandSession, OptionGroup, Output, OutputOption, command, requester
 from services.ctl.settings import CtlSettings
+from services.ctl.systemd import has_unit, systemctl
 from services.ctl.text import Line, good, line, strong, time_text, warn
 from services.ctl.views.access import SHOWN_DIGITS
 from services.shared.runtime.config.nodes import NodeAddress, Service
@@ -77,6 +81,7 @@ class NodeOptions(OptionGroup):
     hosts: Sequence[str]
     data_dir: Path | None
     start: bool
+    force: bool
     output: OutputFormat
 
     @classmethod
@@ -97,9 +102,12 @@ class NodeOptions(OptionGroup):
         ] = None,
         data_dir: Annotated[Path | None, typer.Option(help="Data directory. Default: /var/lib/primacy.")] = None,
         start: Annotated[bool, typer.Option(help=f"Enable and start {_TARGET}, if it is installed.")] = True,
+        force: Annotated[
+            bool, typer.Option("--force", help="Continue despite a closed port, or a server without GTIDs.")
+        ] = False,
         output: OutputOption = OutputFormat.TEXT,
     ) -> NodeOptions:
-        return cls(site, name, address, host or (), data_dir, start, output)
+        return cls(site, name, address, host or (), data_dir, start, force, output)
 
     def identity(self, files: NodeFiles, neighbours: Sequence[str]) -> NodeIdentity:
         """Return the node that options and file describe, or raise `CtlError`; it calls the hosts `neighbours`."""
@@ -108,6 +116,11 @@ class NodeOptions(OptionGroup):
         address = self.address or files.config.get("address")
         node = parse_node(address) if address else NodeAddress(_local_address(neighbours))
         return NodeIdentity(str(name), self.site, node, self.hosts)
+
+    @property
+    def checks_ports(self) -> bool:
+        """Only a node that systemd starts now is checked: a container may get its ports when it runs the services."""
+        return self.start and not self.force and _has_target()
 
     def progress(self, text: str) -> None:
         if self.output is OutputFormat.TEXT:
@@ -119,10 +132,12 @@ class NodeSetUp(TypedDict):
     address: str
     config_file: str
     serving: bool
+    agent: NotRequired[JoinedAgent]
 
 
 class FirstNode(NodeSetUp):
     accounts_file: str
+    has_accounts: bool
     tokens: list[str]
 
 
@@ -146,70 +161,135 @@ class Login(TypedDict):
 def init(
     output: Output[FirstNode],
     options: NodeOptions,
+    account_options: AccountOptions,
+    agent_options: AgentOptions,
     seed: Annotated[list[str], typer.Option(metavar="HOST:PORT,...", help="MySQL servers to monitor; repeatable.")],
-    account_host: Annotated[
-        str, typer.Option(metavar="PATTERN", help="Hosts from which the MySQL accounts may log in, such as 10.%.")
-    ] = "%",
+    cluster: Annotated[
+        str, typer.Option(metavar="NAME", help="Name the cluster of the first seed; the accounts must exist by then.")
+    ] = "",
 ) -> None:
     """Set up the first node of a new group.
 
-    Writes /etc/primacy/primacy.toml, certificates, passwords and the SQL for two MySQL accounts, starts the node, and
-    prints the commands for two further nodes. What primacy.toml already contains is kept, such as the certificates of
-    your own PKI. When it is repeated, it completes what is missing, and prints new tokens.
+    Writes /etc/primacy/primacy.toml, certificates, passwords and the SQL for the MySQL accounts, starts the node, and
+    prints the commands for two further nodes. On the host of a primary, it offers to create the accounts and to set up
+    the agent. What primacy.toml already contains is kept, such as the certificates of your own PKI. When it is
+    repeated, it completes what is missing, and prints new tokens.
     """
     seeds = [parse_endpoint(part) for text in seed for part in text.split(",")]
-    with file_errors():
+    if names_instance(cluster):
+        raise CtlError(f"--cluster: {cluster} names a server; give a name such as shop", Exit.USAGE)
+    with file_errors(), contextlib.ExitStack() as sessions:
         files = NodeFiles.of(options.data_dir)
         node = options.identity(files, [parse_node(seed).host for seed in seeds])
+        _require_first_node(files, node)
+        account_plan = account_options.plan(files, seeds, options.output, sessions)
+        agent_plan = agent_options.plan(files, options.output)
+        if account_plan.sessions and not options.force and not files.member_id:
+            require_failover_settings(account_plan.sessions)
+            require_open_servers(seeds, node.address)
+        if not files.member_id and not files.has_store:
+            files.create_directories()
+            files.prepare_first(node, seeds, account_plan.accounts, account_options.host_or_default)
+        for text in account_plan.carry_out():
+            options.progress(text)
         if not files.member_id:
-            _found_group(files, node, seeds, account_host)
+            files.create_store()  # Here, so that no service ever founds a second group.
+            files.activate()
             options.progress(f"Wrote {files.config_file}, and the certificates and passwords of a new group.")
             files = NodeFiles.of(files.data_dir)
-        if files.member_id != FIRST_MEMBER_ID:
-            raise CtlError(f"this node has joined a group; see {files.config_file}", Exit.REFUSED)
-        if not files.has_store:
-            raise CtlError(
-                f"this node has founded a group, but {files.data_dir} has no store. Use `primacy join` with "
-                f"--replace {node.name}; or, for a new group, remove {files.config_file}",
-                Exit.REFUSED,
-            )
-        _require_unchanged(files, node)
+    has_accounts = bool(account_plan.sessions)
 
-    async def start_and_invite() -> list[str]:
+    async def start_and_invite() -> tuple[JoinedAgent | None, list[str]]:
         async with _suite(files.config_file, node.address) as suite:
             if not await _start(suite, node, options):
-                return []
-            return [(await _invite(suite, "join", _TOKEN_LIFETIME))[0] for _ in range(2)]
+                return None, []
+            if cluster:
+                await _name_cluster(suite, seeds[0], cluster, _START_S if has_accounts else _CALL_S, files)
+                options.progress(f"The cluster of {seeds[0]} is named {cluster}.")
+            agent = await _add_agent(suite, files, node, agent_plan, options)
+            return agent, [(await _invite(suite, "join", _TOKEN_LIFETIME))[0] for _ in range(2)]
 
-    tokens = asyncio.run(start_and_invite())
+    agent, tokens = asyncio.run(start_and_invite())
     is_local_by_default = not options.address and is_loopback(str(node.address))
-    lines = [
-        line(strong(node.name), good(" is serving"), f" at {node.address_text}.") if tokens else _not_started(node),
-        *([line(warn("No other host can join"), f": {_LOOPBACK_REMEDY}")] if is_local_by_default else ()),
+    accounts_hint = [
         line(""),
         line("Create the MySQL accounts on the primary of each cluster:"),
         line(f"  mysql --host PRIMARY --user root --password < {files.accounts_file}"),
+    ]
+    lines = [
+        line(strong(node.name), good(" is serving"), f" at {node.address_text}.")
+        if tokens
+        else _not_started(node, is_incomplete=bool(cluster or agent_plan)),
+        *([line(warn("No other host can join"), f": {_LOOPBACK_REMEDY}")] if is_local_by_default else ()),
+        *(() if has_accounts else accounts_hint),
         line(""),
         line("Add two nodes within an hour, each with one of these commands:")
         if tokens
         else line("When it runs, `primacy access invite` prints the command for a further node."),
         *(line(f"  {_redeeming_command('join', node.address_text, token)}") for token in tokens),
     ]
+    value = _value(files, node, bool(tokens), agent)
     output.show(
-        lines,
-        {**_value(files, node, bool(tokens)), "accounts_file": str(files.accounts_file), "tokens": tokens},
+        lines, {**value, "accounts_file": str(files.accounts_file), "has_accounts": has_accounts, "tokens": tokens}
     )
 
 
-def _found_group(files: NodeFiles, node: NodeIdentity, seeds: Sequence[str], account_host: str) -> None:
-    """Write all files of the first node. The store is created here, so that no service ever founds a second group."""
+def _require_first_node(files: NodeFiles, node: NodeIdentity) -> None:
+    """Raise `CtlError` unless this host is empty, or has the files of an earlier `init` for the same node."""
+    if not files.member_id:
+        if files.has_store and files.pending_member_id != FIRST_MEMBER_ID:
+            raise _store_in_the_way(files)
+        return
+    if files.member_id != FIRST_MEMBER_ID:
+        raise CtlError(f"this node has joined a group; see {files.config_file}", Exit.REFUSED)
     if not files.has_store:
-        files.create_directories()
-        files.prepare_first(node, seeds, account_host)
-    elif files.pending_member_id != FIRST_MEMBER_ID:
-        raise _store_in_the_way(files)
-    files.create_store()
-    files.activate()
+        raise CtlError(
+            f"this node has founded a group, but {files.data_dir} has no store. Use `primacy join` with "
+            f"--replace {node.name}; or, for a new group, remove {files.config_file}",
+            Exit.REFUSED,
+        )
+    _require_unchanged(files, node)
+
+
+async def _name_cluster(suite: Suite, member: str, name: str, within_s: float, files: NodeFiles) -> None:
+    """Wait until the group has recorded the cluster of a server, and name it; or raise `CtlError`."""
+    lookup, deadline = primary_pb2.GetPrimaryRequest(cluster=member), time.monotonic() + within_s
+    while True:
+        try:
+            primary = (await suite.leader(PRIMARIES.call(lambda stub: stub.GetPrimary, lookup))).primary
+            break
+        except CtlError as error:
+            if error.exit_code not in (Exit.NOT_FOUND, Exit.UNAVAILABLE):
+                raise
+        if time.monotonic() >= deadline:
+            raise CtlError(
+                f"the node runs, but has not found the primary of {member}; `primacy status` shows why. Check that "
+                f"the accounts of {files.accounts_file} exist and admit this host, then repeat the command",
+                Exit.UNAVAILABLE,
+            )
+        await asyncio.sleep(_POLL_S)
+    request = registry_pb2.SetClusterNameRequest(
+        request_id=str(uuid.uuid4()), owner=requester(), cluster=primary.cluster_id, alias=name
+    )
+    await suite.leader(REGISTRY.call(lambda stub: stub.SetClusterName, request))
+
+
+async def _add_agent(
+    suite: Suite, files: NodeFiles, node: NodeIdentity, plan: AgentPlan | None, options: NodeOptions
+) -> JoinedAgent | None:
+    """Set up the agent of this host, if that is planned. The node invites it, so it needs no token of its own."""
+    if plan is None:
+        return None
+    with file_errors():
+        seeds = NodeFiles.of(files.data_dir).config.get("discovery", {}).get("seeds", ())
+        hosts, servers = plan.hosts_and_servers(await known_endpoints(suite, seeds), node, configured_servers())
+        token, _ = await _invite(suite, "agent", _TOKEN_LIFETIME, ",".join(hosts), str(AGENT))
+        lines, agent = await asyncio.to_thread(
+            set_up_agent, node.address, Invitation.parse(token), servers, configured_data_dir(), start=options.start
+        )
+    if options.output is OutputFormat.TEXT:
+        Renderer().print(lines)
+    return agent
 
 
 @command()
@@ -218,6 +298,7 @@ def join(
     group: NodeArgument,
     token: TokenOption,
     options: NodeOptions,
+    agent_options: AgentOptions,
     replace: Annotated[
         str, typer.Option(metavar="NAME", help="Remove this lost node from the group; its name can be used again.")
     ] = "",
@@ -231,38 +312,49 @@ def join(
     """Add this host to a group, as a further node or in place of a lost one.
 
     Gets a certificate, the configuration and the MySQL passwords from the group, starts the node, and waits until it
-    has caught up and votes. When it is repeated, it completes what is missing.
+    has caught up and votes. On a database host, it offers to set up the agent, which needs no further token. When it
+    is repeated, it completes what is missing.
     """
     inviter, invitation = parse_node(group), parse_token(token, "join")
     with file_errors():
         files = NodeFiles.of(options.data_dir)
         node = options.identity(files, [inviter.host])
+        agent_plan = agent_options.plan(files, options.output)
         if files.member_id and files.member_id == files.joining_id():
             _require_unchanged(files, node)
         elif files.has_store:
             raise _store_in_the_way(files)
         else:
+            if agent_plan is not None and not options.force:
+                agent_plan.check_servers(node)
+            if options.checks_ports:
+                require_open_node(inviter)
             if files.member_id and _has_target():
                 # With the new certificate, the services would create a store for the old id.
                 systemctl(_TARGET, "stop")
-            files.create_directories()
-            files.prepare_further(node, *enroll_file(inviter, invitation, files.keys.signer_key, node.name))
+            with files.directories_for_enrollment():
+                enrolled = enroll_file(inviter, invitation, files.keys.signer_key, node.name)
+            files.prepare_further(node, *enrolled)
             options.progress(f"Received a certificate, the configuration and the passwords from {inviter.host}.")
             asyncio.run(_add_member(files, node, inviter, replace, preference, options))
             files.activate()
 
-    async def start() -> tuple[bool, Sequence[consensus_pb2.Member]]:
+    async def start() -> tuple[bool, JoinedAgent | None, Sequence[consensus_pb2.Member]]:
         async with _suite(files.config_file, inviter, node.address) as suite:
             if not await _is_member(suite, inviter, files.joining_id()):
                 raise CtlError(f"{node.name} is not a member of this group any more. {_empty(files)}", Exit.REFUSED)
-            return await _start(suite, node, options), (await _leader_status(suite)).members
+            serving = await _start(suite, node, options)
+            agent = await _add_agent(suite, files, node, agent_plan, options) if serving else None
+            return serving, agent, (await _leader_status(suite)).members
 
-    serving, group_members = asyncio.run(start())
+    serving, agent, group_members = asyncio.run(start())
     voters = sorted(member.name for member in group_members if member.kind == consensus_pb2.MEMBER_KIND_VOTER)
     lines = [line(strong(node.name), good(" is serving"), f" at {node.address_text}. Voters: {', '.join(voters)}.")]
     if len(voters) == 2:
         lines.append(line("Add a third node: two cannot continue if either is lost."))
-    output.show(lines if serving else [_not_started(node)], {**_value(files, node, serving), "voters": voters})
+    if not serving:
+        lines = [_not_started(node, is_incomplete=agent_plan is not None)]
+    output.show(lines, {**_value(files, node, serving, agent), "voters": voters})
 
 
 async def _add_member(
@@ -279,7 +371,10 @@ async def _add_member(
         member_id=files.joining_id(), name=node.name, site=node.site, preference=preference, **endpoints
     )
     async with _suite(files.pending_file, inviter) as suite:
-        if replaced := member_to_replace((await _leader_status(suite)).peers, member, replaced_name):
+        replaced = member_to_replace((await _leader_status(suite)).peers, member, replaced_name)
+        if options.checks_ports:
+            await require_reachable_from(suite, inviter, node.address)
+        if replaced:
             removal = consensus_pb2.RemoveMemberRequest(member_id=replaced.member_id)
             await suite.leader(GROUP.call(lambda stub: stub.RemoveMember, removal))
             options.progress(f"Removed {replaced.name} from the group.")
@@ -516,23 +611,6 @@ def _has_target() -> bool:
     return config_path_to_write(os.environ) == CONFIG_FILE and has_unit(_TARGET)
 
 
-def has_unit(unit: str) -> bool:
-    if not Path("/run/systemd/system").is_dir():
-        return False
-    return ask_systemd("cat", unit)
-
-
-def ask_systemd(query: str, unit: str) -> bool:
-    """Return whether a query of systemctl about a unit, such as `is-enabled`, succeeds."""
-    return subprocess.run(("systemctl", query, unit), check=False, capture_output=True).returncode == 0  # noqa: S603, S607
-
-
-def systemctl(unit: str, *arguments: str) -> None:
-    done = subprocess.run(("systemctl", *arguments, unit), check=False, capture_output=True, text=True)  # noqa: S603, S607
-    if done.returncode:
-        raise CtlError(f"systemctl {' '.join(arguments)} {unit}: {done.stderr.strip()}", Exit.REFUSED)
-
-
 def _require_unchanged(files: NodeFiles, node: NodeIdentity) -> None:
     """Raise `CtlError` if the options describe another node than the file: the group has the values of the file."""
     for key, value in (("node", node.name), ("site", node.site), ("address", node.address_text)):
@@ -551,9 +629,11 @@ def _empty(files: NodeFiles) -> str:
     return f"To set this host up again, stop the node, and move the content of {files.data_dir} elsewhere"
 
 
-def _not_started(node: NodeIdentity) -> Line:
+def _not_started(node: NodeIdentity, *, is_incomplete: bool) -> Line:
+    """Return how to start a node; `is_incomplete`: some options of the command need a running node."""
     start = f"systemctl enable --now {_TARGET}" if _has_target() else "primacy up"
-    return line(strong(node.name), f" is set up, but not running: `{start}` starts it.")
+    rest = " Then repeat this command." if is_incomplete else ""
+    return line(strong(node.name), f" is set up, but not running: `{start}` starts it.{rest}")
 
 
 def _redeeming_command(kind: str, address: str, token: str) -> str:
@@ -561,8 +641,9 @@ def _redeeming_command(kind: str, address: str, token: str) -> str:
     return f"primacy {_REDEEMERS[kind]} {address}{placeholder} --token {token}"
 
 
-def _value(files: NodeFiles, node: NodeIdentity, serving: bool) -> NodeSetUp:
-    return {"node": node.name, "address": node.address_text, "config_file": str(files.config_file), "serving": serving}
+def _value(files: NodeFiles, node: NodeIdentity, serving: bool, agent: JoinedAgent | None) -> NodeSetUp:
+    value = NodeSetUp(node=node.name, address=node.address_text, config_file=str(files.config_file), serving=serving)
+    return value if agent is None else {**value, "agent": agent}
 
 
 def parse_node(text: str) -> NodeAddress:

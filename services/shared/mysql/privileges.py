@@ -34,6 +34,7 @@ class Task(Enum):
     CLONE = "copy a server in a rebuild"
     RELAX_FLUSHING = "let a candidate apply its backlog without a flush at each commit"
     OPEN_MEMORY_TABLES = "keep a restarted replica from logging a TRUNCATE of its `MEMORY` tables"
+    REPLICATE = "let a former primary replicate from the new one"
 
 
 READER_TASKS: Final = (Task.PROBE, Task.LIST_EVENTS)
@@ -77,6 +78,7 @@ def _mysql_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
         Task.COMPARE_SCHEMA: ("SHOW VIEW", "TRIGGER"),
         Task.EXPORT: ("SELECT", "REPLICATION CLIENT", "REPLICATION SLAVE"),
         Task.INSTALL_PLUGINS: (INSERT_PLUGIN,),
+        Task.REPLICATE: ("REPLICATION SLAVE",),
     }
     if not dialect.divides_super:
         return {**common, Task.RECOVER: ("RELOAD", "SUPER"), Task.PURGE: ("SUPER",)}
@@ -105,6 +107,7 @@ def _mariadb_privileges(dialect: Dialect) -> dict[Task, tuple[str, ...]]:
         Task.PURGE: ("BINLOG ADMIN",),
         Task.RELAX_FLUSHING: ("BINLOG ADMIN",),  # For `sync_binlog`.
         Task.OPEN_MEMORY_TABLES: ("BINLOG ADMIN",),  # For `sql_log_bin`.
+        Task.REPLICATE: ("REPLICATION SLAVE",),
     }
 
 
@@ -167,14 +170,21 @@ def account_statements(account: str, password: str, tasks: Sequence[Task]) -> li
     ]
 
 
-def accounts_script(reader: tuple[str, str], recovery: tuple[str, str]) -> str:
-    """Return the SQL that creates both accounts on MySQL 5.7 or later, or on MariaDB.
+def accounts_script(
+    reader: tuple[str, str], recovery: tuple[str, str], replication: tuple[str, str] | None = None
+) -> str:
+    """Return the SQL that creates the accounts on MySQL 5.7 or later, or on MariaDB.
 
     Args:
         reader: Discovery's account as `user@host`, and its password.
         recovery: The same for recovery.
+        replication: The same for a former primary; None = primacy creates no replication account.
     """
-    statements = (*account_statements(*reader, READER_TASKS), *account_statements(*recovery, INSTALLED_TASKS))
+    statements = (
+        *account_statements(*reader, READER_TASKS),
+        *account_statements(*recovery, INSTALLED_TASKS),
+        *(account_statements(*replication, [Task.REPLICATE]) if replication else ()),
+    )
     if any("\\" in statement for statement in statements):  # The script runs in an operator's session.
         statements = ("SET SESSION sql_mode = 0", *statements)
     return "".join(f"{statement};\n" for statement in statements)

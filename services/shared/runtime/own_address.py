@@ -75,6 +75,20 @@ def address_towards(hosts: Sequence[str]) -> str:
     return (any(map(_is_own_name, hosts)) and _default_address()) or local_addresses[0]
 
 
+def is_own_host(host: str) -> bool:
+    """Return whether a name or an address means this machine; False if it cannot be resolved. It may hang.
+
+    A trial `bind` would not do: with `ip_nonlocal_bind`, as beside keepalived, it succeeds for any address.
+    """
+    with suppress(OSError):
+        for record in socket.getaddrinfo(host, None, type=socket.SOCK_DGRAM):
+            address = str(record[4][0])
+            with suppress(OSError):
+                if ip_address(address).is_loopback or _source_address(address) == address:
+                    return True
+    return False
+
+
 def _is_own_name(host: str) -> bool:
     name = host.lower().partition(".")[0]
     return name != "localhost" and name == socket.gethostname().lower().partition(".")[0]

@@ -129,8 +129,10 @@ def test_init_uses_drop_ins_without_copying_them(tmp_path: Path, monkeypatch: py
     files = NodeFiles.of(None)
     files.create_directories()
     with pytest.raises(CtlError, match="sets site = dc1, not dc2"):
-        files.prepare_first(NodeIdentity("a", "dc2", NodeAddress("127.0.0.1")), ["db1:3306"], "%")
-    files.prepare_first(NodeIdentity("a", "dc1", NodeAddress("127.0.0.1")), ["db1:3306"], "%")
+        files.prepare_first(
+            NodeIdentity("a", "dc2", NodeAddress("127.0.0.1")), ["db1:3306"], files.accounts("", None), "%"
+        )
+    files.prepare_first(NodeIdentity("a", "dc1", NodeAddress("127.0.0.1")), ["db1:3306"], files.accounts("", None), "%")
     assert files.data_dir == tmp_path / "data"
     assert "failover" in files.accounts_file.read_text()
     assert "user" not in tomllib.loads(files.pending_file.read_text())["mysql"]

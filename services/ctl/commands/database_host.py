@@ -1,0 +1,286 @@
+"""What `primacy init` and `primacy join` offer on a database host: the MySQL accounts, and the agent.
+
+Each offer is first planned, which asks all questions and changes nothing. Without a terminal, the answer is no.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+from primacy.discovery.v1.discovery_pb2 import GetTopologyRequest
+
+from services.agent.settings import ServerSettings
+from services.ctl import agent_files
+from services.ctl.agent_files import Permissions
+from services.ctl.arguments import password_of
+from services.ctl.client import DISCOVERY, Suite
+from services.ctl.failure import CtlError, Exit
+from services.ctl.local_servers import (
+    ANY_HOST,
+    AdminSession,
+    LocalServer,
+    find_servers,
+    missing_statements,
+    require_failover_settings,
+)
+from services.ctl.node_files import MysqlAccount, NodeFiles, NodeIdentity
+from services.ctl.output import OutputFormat
+from services.ctl.prompt import can_ask, confirm
+from services.ctl.session import OptionGroup
+from services.ctl.systemd import ask_systemd
+from services.shared.mysql.dialect import Statement
+from services.shared.mysql.errors import AccessDenied, MysqlError
+from services.shared.topology.convert import key_from_proto
+from services.shared.topology.key import InstanceKey
+
+_REPLICATION_USER: Final = "primacy_replication"
+_ROOT: Final = "root"
+
+AllowCopyOption = Annotated[
+    bool | None, typer.Option(help="MariaDB: let primacy copy the servers here, and replace their data with a copy.")
+]
+AllowOptionFileOption = Annotated[
+    bool | None,
+    typer.Option(help="MariaDB: let primacy keep the settings that the server needs in an option file of its own."),
+]
+
+
+@dataclass(frozen=True, slots=True)
+class AccountPlan:
+    """The accounts of a new group, and how the servers of this host get them.
+
+    Attributes:
+        sessions: One for each seed on this host; none if the operator creates the accounts.
+        statements: What each session still has to run.
+    """
+
+    accounts: Sequence[MysqlAccount]
+    sessions: Sequence[AdminSession] = ()
+    statements: Sequence[tuple[AdminSession, Sequence[Statement]]] = ()
+
+    def carry_out(self) -> Iterator[str]:
+        """Create the accounts, and yield a sentence for each changed server; raise `CtlError`."""
+        for session, statements in self.statements:
+            try:
+                for statement in statements:
+                    session.query(statement)
+            except MysqlError as error:
+                problem = f"the accounts are not complete: {error}; correct this, then repeat the command"
+                raise CtlError(problem, Exit.REFUSED) from None
+            if statements:
+                users = ", ".join(account.user for account in self.accounts if not account.is_imported)
+                yield f"Created the accounts {users} on {session.endpoint}."
+
+
+@dataclass(frozen=True, slots=True)
+class AccountOptions(OptionGroup):
+    """The options of `init` for the MySQL accounts."""
+
+    create: bool | None
+    host: str
+    admin_user: str
+    admin_password_file: Path | None
+    replication_user: str
+    replication_password_file: Path | None
+
+    @classmethod
+    def of(
+        cls,
+        create_accounts: Annotated[
+            bool | None,
+            typer.Option(
+                help="Create the MySQL accounts through the socket of the primary on this host. Default: ask; in a "
+                "script, no."
+            ),
+        ] = None,
+        account_host: Annotated[
+            str,
+            typer.Option(
+                metavar="PATTERN", help="Hosts from which the MySQL accounts may log in, such as 10.%. Default: any."
+            ),
+        ] = "",
+        admin_user: Annotated[str, typer.Option(metavar="USER", help="The account for that socket.")] = _ROOT,
+        admin_password_file: Annotated[
+            Path | None, typer.Option(metavar="FILE", help="Its password. Default: none; ask if the server needs one.")
+        ] = None,
+        replication_user: Annotated[
+            str,
+            typer.Option(
+                metavar="USER",
+                help="The account with which a former primary replicates; MariaDB and pairs need one. It is created "
+                f"with the others. Default with --create-accounts: {_REPLICATION_USER}.",
+            ),
+        ] = "",
+        replication_password_file: Annotated[
+            Path | None, typer.Option(metavar="FILE", help="Import that account instead: it exists with this password.")
+        ] = None,
+    ) -> AccountOptions:
+        if replication_password_file is not None and not replication_user:
+            raise CtlError("--replication-password-file needs --replication-user", Exit.USAGE)
+        return cls(
+            create_accounts, account_host, admin_user, admin_password_file, replication_user, replication_password_file
+        )
+
+    @property
+    def host_or_default(self) -> str:
+        return self.host or ANY_HOST
+
+    def plan(
+        self, files: NodeFiles, seeds: Sequence[str], output: OutputFormat, cleanup: contextlib.ExitStack
+    ) -> AccountPlan:
+        """Ask, log in, and read the accounts that exist; raise `CtlError` or `OSError`. `cleanup` ends the sessions."""
+        may_ask = self.create is None and not files.member_id and can_ask(output)
+        servers = _seeds_on_this_host(seeds) if self.create or may_ask else {}
+        if self.create and not servers:
+            raise CtlError(
+                "no seed runs on this host, so nothing was changed. Run this as root on the host of the primary, or "
+                "without --create-accounts",
+                Exit.REFUSED,
+            )
+        names = ", ".join(map(str, servers))
+        if may_ask and servers and not confirm(f"Create primacy's MySQL accounts through the socket of {names}?"):
+            servers = {}
+        accounts = self._accounts(files, creates=bool(servers))
+        sessions = []
+        for endpoint, server in servers.items():
+            sessions.append(session := self._log_in(server, endpoint, output))
+            cleanup.callback(session.close)
+        primaries = [session for session in sessions if not session.why_not_primary]
+        try:
+            statements = [(one, missing_statements(one, accounts, self.host)) for one in primaries or sessions]
+        except MysqlError as error:
+            raise CtlError(f"{error}; nothing was changed. Give another --admin-user", Exit.REFUSED) from None
+        return AccountPlan(accounts, sessions, statements)
+
+    def _accounts(self, files: NodeFiles, *, creates: bool) -> list[MysqlAccount]:
+        """Return the accounts. Once the node has a store, its configuration is fixed, and gets no further account."""
+        if files.has_store and not files.member_id:
+            files = files.as_pending()
+        mysql, user, file = files.config.get("mysql", {}), self.replication_user, self.replication_password_file
+        configured = mysql.get("replication_user", "")
+        if user and user != configured and (configured or files.member_id):
+            problem = f"this node is set up with mysql.replication_user = {configured or 'none'}, not {user}"
+            raise CtlError(f"{problem}; see {files.config_file}", Exit.REFUSED)
+        if creates and not user and not files.member_id and not mysql.get("replication_credentials_query"):
+            user = _REPLICATION_USER
+        return files.accounts(user, None if file is None else password_of(user, file, ""))
+
+    def _log_in(self, server: LocalServer, endpoint: InstanceKey, output: OutputFormat) -> AdminSession:
+        user, file = self.admin_user, self.admin_password_file
+        try:
+            try:
+                return AdminSession(server, endpoint, user, "" if file is None else password_of(user, file, ""))
+            except AccessDenied:
+                if file is not None or not can_ask(output):
+                    raise
+                return AdminSession(server, endpoint, user, password_of(user, None, ""))
+        except MysqlError as error:
+            raise CtlError(
+                f"{user} cannot log in through the socket of {error}, so nothing was changed. Give --admin-user and "
+                "--admin-password-file, or add --no-create-accounts",
+                Exit.REFUSED,
+            ) from None
+
+
+def _seeds_on_this_host(seeds: Sequence[str]) -> dict[InstanceKey, LocalServer]:
+    servers: dict[InstanceKey, LocalServer] = {}
+    for server in find_servers():
+        for endpoint in server.endpoints_among(map(InstanceKey.parse, seeds))[:1]:
+            if endpoint in servers:  # Any user could start the second one at another address, to get the passwords.
+                problem = f"two servers of this host listen at port {endpoint.port}; add --no-create-accounts"
+                raise CtlError(problem, Exit.REFUSED)
+            servers[endpoint] = server
+    return servers
+
+
+@dataclass(frozen=True, slots=True)
+class AgentPlan:
+    """The agent that a node sets up for the servers of its own host."""
+
+    servers: Sequence[LocalServer]
+    permissions: Permissions
+
+    def check_servers(self, node: NodeIdentity) -> None:
+        """Raise `CtlError` if a server is unfit for a failover. A server whose root needs a password is skipped."""
+        for server in self.servers:
+            endpoint = InstanceKey.of(node.name, server.likely_port)
+            with contextlib.suppress(MysqlError), contextlib.closing(AdminSession(server, endpoint, _ROOT, "")) as one:
+                if one.channels:  # Otherwise it may be a blank server, which `primacy add` prepares.
+                    require_failover_settings([one])
+
+    def hosts_and_servers(
+        self, endpoints: Sequence[InstanceKey], node: NodeIdentity, configured: Sequence[ServerSettings]
+    ) -> tuple[list[str], tuple[ServerSettings, ...]]:
+        """Return the names for the agent's certificate, and the servers for its file.
+
+        Args:
+            endpoints: Those of all servers that the group knows. If none is on this host, the agent gets the names
+                under which a server here is likely to be added.
+            configured: The servers in an existing `agent.toml`, which are kept.
+        """
+        own = [endpoint for server in self.servers for endpoint in server.endpoints_among(endpoints)]
+        hosts = [endpoint.host for endpoint in own] or [socket.gethostname().lower(), node.address.host]
+        ports = {endpoint.port for endpoint in own} or {server.likely_port for server in self.servers}
+        servers = configured or [ServerSettings(port) for port in sorted(ports)]
+        return sorted(set(hosts)), self.permissions.applied_to(servers)
+
+
+@dataclass(frozen=True, slots=True)
+class AgentOptions(OptionGroup):
+    """The options of `init` and `join` for the agent."""
+
+    agent: bool | None
+    permissions: Permissions
+
+    @classmethod
+    def of(
+        cls,
+        agent: Annotated[
+            bool | None,
+            typer.Option(help="Also set up the agent for the servers on this host. Default: ask; in a script, no."),
+        ] = None,
+        allow_copy: AllowCopyOption = None,
+        allow_option_file: AllowOptionFileOption = None,
+    ) -> AgentOptions:
+        if (allow_copy or allow_option_file) and not agent:
+            raise CtlError("--allow-copy and --allow-option-file need --agent", Exit.USAGE)
+        return cls(agent, Permissions(allow_copy, allow_option_file))
+
+    def plan(self, files: NodeFiles, output: OutputFormat) -> AgentPlan | None:
+        """Return the agent that the operator wants, None = none; raise `CtlError` if it cannot be set up."""
+        if self.agent is None:
+            is_offered = can_ask(output) and files.own_certificate is None and agent_files.is_installed()
+            if not is_offered or ask_systemd("is-active", agent_files.UNIT) or not (servers := find_servers()):
+                return None
+            if not confirm("A database server runs on this host. Set up primacy's agent for it?"):
+                return None
+        elif not self.agent:
+            return None
+        elif files.own_certificate is not None:
+            raise CtlError("--agent: this node has a certificate of another PKI, and cannot sign one", Exit.REFUSED)
+        elif not (servers := find_servers()):
+            raise CtlError(
+                "no database server runs on this host, so nothing was changed. Start it and run this as root, or "
+                "leave out --agent",
+                Exit.REFUSED,
+            )
+        allow_copy, allow_option_file = self.permissions.allow_copy, self.permissions.allow_option_file
+        if can_ask(output) and any(server.is_mariadb for server in servers):
+            if allow_copy is None:
+                allow_copy = confirm("May primacy copy this server, and replace its data when it must be rebuilt?")
+            if allow_option_file is None:
+                allow_option_file = confirm("May primacy keep the settings that it needs in an option file of its own?")
+        return AgentPlan(servers, Permissions(allow_copy, allow_option_file))
+
+
+async def known_endpoints(suite: Suite, seeds: Sequence[str]) -> list[InstanceKey]:
+    """Return the endpoints of the servers that discovery lists, and of the seeds, which it may not have read yet."""
+    topology = await suite.first(DISCOVERY.call(lambda stub: stub.GetTopology, GetTopologyRequest()))
+    listed = [key_from_proto(instance.endpoint) for instance in topology.snapshot.instances]
+    return list(dict.fromkeys((*map(InstanceKey.parse, seeds), *listed)))
