@@ -82,6 +82,7 @@ nav:
       - What primacy does: concepts/roles.md
       - When a replica is ready: concepts/readiness.md
       - Data drift: concepts/drift.md
+      - Failover without GTIDs: concepts/without-gtids.md
       - concepts/safety.md
       - concepts/limits.md
       - concepts/choice.md

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from services.recovery.controller.state import NodeState
 from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.servers.commit_times import Commit
 from services.recovery.core.servers.inventory import Effect, TableChange
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.execute.accounts import Credentials
@@ -108,6 +109,9 @@ class _ModelAdapter:
         """Every transaction of the model inserts into its only table."""
         if since.executed_gtid_set != until.executed_gtid_set:
             yield TableChange(Effect.FILLS, "", "")
+
+    def commits_backwards(self, key: InstanceKey, go_on: Callable[[], None]) -> Generator[Commit]:
+        raise NotImplementedError("the model has no replication without GTIDs")
 
     def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None], rewound: str) -> Export:
         return Export(key, primary)

@@ -395,6 +395,9 @@ class ModelSession(port.Session):
     def changes_data(self, since: BinlogPosition, until: BinlogPosition) -> bool:
         raise NotImplementedError("the model has no replication without GTIDs")
 
+    def read_log_settings(self, instance: Instance) -> Instance:
+        raise NotImplementedError("the model has no replication without GTIDs")
+
     def next_gtid(self) -> str | None:
         return self._look(lambda server: f"{server.data.server_uuid}:{server.next_number}")
 

@@ -185,9 +185,9 @@ async def relocate(
 ) -> Exit:
     """Move replicas to another source.
 
-    Uses GTID, or file and position for a sibling or the source's source. Refuses invalid moves with the reason: loops,
-    purged or errant transactions, incompatible versions or formats. A failed move is rolled back. Exit code 0 if done,
-    1 if refused or rolled back, 5 if only some of several replicas were moved.
+    Uses GTID, or file and position for a sibling or the source's source, or else commit times (experimental). Refuses
+    invalid moves with the reason: loops, purged or errant transactions, incompatible versions or formats. A failed move
+    is rolled back. Exit code 0 if done, 1 if refused or rolled back, 5 if only some of several replicas were moved.
     """
     if sum((bool(below), up, take_siblings, take_source, regroup, co_primary)) != 1:
         moves = "--below HOST:PORT, --up, --take-siblings, --take-source, --regroup, --co-primary"

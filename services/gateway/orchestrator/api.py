@@ -18,7 +18,7 @@ from services.gateway.orchestrator.reads import READS, Asked, Envelope
 log = logging.getLogger(__name__)
 
 PREFIX: Final = "/api/"
-_PSEUDO_GTID: Final = "Pseudo-GTID is not supported; with GTID, `relocate` and `relocate-replicas` do the same"
+_PSEUDO_GTID: Final = "Pseudo-GTID is not supported; `relocate` and `relocate-replicas` do the same"
 _VIRTUAL_NAMES: Final = "virtual host names are not supported; set report_host to the name that replicas should use"
 _INSTEAD: Final = {
     **dict.fromkeys(

@@ -7,6 +7,7 @@ from concurrent.futures import Future
 from datetime import timedelta
 from typing import Any, Protocol
 
+from services.recovery.core.servers.commit_times import Commit
 from services.recovery.core.servers.inventory import TableChange
 from services.recovery.execute.session import Session
 from services.recovery.execute.waiting import RetryPolicy
@@ -68,6 +69,13 @@ class Adapter(Protocol):
 
         Args:
             go_on: Called for each event; it may raise an exception to end the reading.
+        """
+
+    def commits_backwards(self, key: InstanceKey, go_on: Callable[[], None]) -> Generator[Commit]:
+        """Yield the anonymous transactions in a binary log, newest first, or raise `MysqlError` or `NoMatch`.
+
+        Args:
+            go_on: Called between requests; it may raise an exception to end the reading.
         """
 
     def export(self, key: InstanceKey, primary: InstanceKey, show: Callable[[str], None], rewound: str) -> Export:

@@ -10,6 +10,7 @@ from typing import Final
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import (
     ChangeSource,
+    ChangeSourceByCommitTimes,
     EndRescue,
     Operation,
     Operations,
@@ -26,6 +27,7 @@ from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import disable_wait
 from services.recovery.execute.channels import has_executed, rejoin_remedy, thread_errors
+from services.recovery.execute.commit_times import matched
 from services.recovery.execute.interpreter import await_replicating, copied_channel
 from services.recovery.execute.privileged_clients import release_as_replica, resume_after_foreign_writes
 from services.recovery.execute.relay_log import is_damaged
@@ -60,19 +62,21 @@ def attach(work: Work[AttachCommand]) -> StepResult:
     if work.command.recovery.kind is RecoveryKind.REBUILD or not any(
         channel.source == source and channel.replicating for channel in state.channels
     ):
-        operations = planned if _fits(planned, state) else attach_operations(state, source)
+        matches = bool(work.command.step.operations_of(ChangeSourceByCommitTimes))
+        operations = planned if _fits(planned, state) else attach_operations(state, source, matches=matches)
         *stop, change, start = operations
         assert isinstance(change, ChangeSource)
         try:
             if state.channels:
                 work.send_all(stop, (change.keeping(state), start))
                 _require_no_new_transactions(work, source)
+                change = matched(work, change, start) if matches else change
                 work.send_all((change.keeping(state),), (start,))
             else:
-                _create_channel(work, state, change, start)
+                _create_channel(work, state, matched(work, change, start) if matches else change, start)
             kept_out = _resume(work, as_found, start)
         except StepFailed as failed:
-            if not is_damaged(failed):
+            if matches or not is_damaged(failed):
                 raise
             # Not `renew_relay_log`: a clone or a damaged `master.info` may have left a channel without an account.
             reset = sequences.remove_channels(state) or (ResetReplica(),)

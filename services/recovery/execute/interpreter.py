@@ -14,6 +14,7 @@ from typing import Final
 
 from services.recovery.core.model.operations import (
     ChangeSource,
+    ChangeSourceByCommitTimes,
     ExpectPassword,
     ExpectSource,
     ObserveWorkload,
@@ -42,6 +43,7 @@ from services.recovery.core.servers.replicate_from import UNKNOWN_HOST, changed_
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import has_reached
 from services.recovery.execute.channels import change_to_address, has_executed, thread_errors, why_not_applying
+from services.recovery.execute.commit_times import matched
 from services.recovery.execute.relay_log import is_damaged, renew_relay_log
 from services.recovery.execute.upstream import expect_password, upstream_password
 from services.recovery.execute.waiting import polls
@@ -143,6 +145,8 @@ def _start(work: AnyWork, start: StartReplica) -> None:
 def _send(work: AnyWork, operation: Operation) -> None:
     """Send an operation with the position or the password that it needs."""
     match operation:
+        case ChangeSourceByCommitTimes() if not _keeps_source(work, operation):
+            work.send(matched(work, operation))
         case ChangeSource(needs_position=True, position_of=None):
             work.send(operation.at(_position(work, PositionOf(work.instance.key), operation.config.name)))
         case ChangeSource() | StartReplicaUntil() if operation.position_of is not None:
@@ -160,6 +164,12 @@ def _send(work: AnyWork, operation: Operation) -> None:
             work.send(operation)
         case _:
             work.send(operation)
+
+
+def _keeps_source(work: AnyWork, change: ChangeSource) -> bool:
+    """Return whether a channel already has the source of a change, as in the undo of a refused one."""
+    channel = channel_named(work.read(), change.config.name)
+    return channel is not None and change.config.source in (channel.source, channel.endpoint)
 
 
 def _password(work: AnyWork, attach: ChangeSource) -> str:

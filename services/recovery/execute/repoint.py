@@ -8,6 +8,7 @@ from dataclasses import replace
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import (
     ChangeSource,
+    ChangeSourceByCommitTimes,
     Operations,
     SetSemiSync,
     StartReplica,
@@ -104,6 +105,8 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
                 work.send_all((start,))
             case (_, ChangeSource() as change, _) if before is not None and before.name != change.config.name:
                 return work.failed(f"its channel from {source} is not the one of the plan", planned)
+            case (StopReplica() as stop, ChangeSourceByCommitTimes(), StartReplica()):
+                _repoint_by_commit_times(work, planned, state, stop.undo(state))
             case (StopReplica() as stop, ChangeSource(needs_position=True) as change, StartReplica() as start):
                 _repoint_from_promotion_position(work, stop, change.keeping(state), start)
             case (StopReplica(), ChangeSource() as change, StartReplica() as start) if keeps_applier:
@@ -263,6 +266,17 @@ def _apply_relay_log(work: Work[RepointCommand], state: Instance, new_source: In
             _end_blockers(work)
 
 
+def _repoint_by_commit_times(work: AnyWork, planned: Operations, replica: Instance, restart: Operations) -> None:
+    """Re-point a replica without GTID. If no position is found, it continues to apply its relay log."""
+    try:
+        interpret(work, planned, replica)
+    except StepFailed as failed:
+        if failed.refusal is None:
+            with suppress(StepFailed):
+                work.send_all(restart)
+        raise
+
+
 def _repoint_from_promotion_position(
     work: Work[RepointCommand], stop: StopReplica, change: ChangeSource, start: StartReplica
 ) -> None:
@@ -304,6 +318,8 @@ def connection_result(
         return work.failed(f"it was re-pointed to {source} but does not replicate: {thread_errors(channel)}")
     changed = changed_settings(before, channel) if before is not None else ()
     at = "" if channel.endpoint == source else f" at {channel.endpoint}"
+    if work.command.step.operations_of(ChangeSourceByCommitTimes):
+        at += ", from a position that was found by commit times (experimental)"
     return work.done(
         f"replicates from {source}{at}" + (f"; settings that changed: {', '.join(changed)}" if changed else "")
     )

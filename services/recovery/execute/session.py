@@ -570,6 +570,10 @@ class Session(ABC):
         """Return how a server that was just read flushes its logs."""
 
     @abstractmethod
+    def read_log_settings(self, instance: Instance) -> Instance:
+        """MySQL: read whether it logs replicated transactions, keeps their order, and flushes each commit."""
+
+    @abstractmethod
     def auth_plugins(self) -> tuple[AuthPlugin, ...]:
         """Return the plugins that its unlocked accounts use."""
 

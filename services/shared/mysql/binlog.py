@@ -93,6 +93,18 @@ class Gtid(NamedTuple):
         return f"{self.origin}{self.number}"
 
 
+def commit_times(event: bytes) -> tuple[int, int]:
+    """Return the first commit of a transaction, and that on this server, in microseconds since 1970; 0 = not known.
+
+    Args:
+        event: A whole `ANONYMOUS_GTID` event. That of MySQL 5.7 ends before the times.
+    """
+    if len(event) < 68:
+        return 0, 0
+    has_both, logged_us = divmod(int.from_bytes(event[61:68], "little"), 1 << 55)
+    return int.from_bytes(event[68:75], "little") if has_both else logged_us, logged_us
+
+
 def earlier_gtids(kind: int, body: bytes) -> GtidSet:
     """Return the transactions of all earlier files, from `PREVIOUS_GTIDS` or `GTID_LIST` at the start of a file."""
     fields = io.BytesIO(body)

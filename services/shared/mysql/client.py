@@ -186,9 +186,9 @@ class Client(_Connection):  # type: ignore[misc]
         names = [column.name for column in result.fields] if result.rows is not None else []
         return [dict(zip(names, row, strict=True)) for row in result.rows or ()]
 
-    def binary_log(self, file: str) -> Iterator[bytes]:
-        """Yield the events from the start of a file to the current end of the binary log."""
-        position, non_blocking, server_id = 4, 1, 0  # Any other ID would disconnect the replica that has it.
+    def binary_log(self, file: str, position: int) -> Iterator[bytes]:
+        """Yield the events from a position in a file to the current end of the binary log."""
+        non_blocking, server_id = 1, 0  # Any other ID would disconnect the replica that has it.
         request = struct.pack("<IHI", position, non_blocking, server_id) + file.encode()
         self._execute_command(COMMAND.COM_BINLOG_DUMP, request)
         self._longest = MAX_EVENT

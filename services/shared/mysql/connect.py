@@ -344,15 +344,15 @@ class MysqlConnection:
             raise self._translated(error) from None
         return answers
 
-    def binary_log(self, file: str) -> Iterator[bytes]:
-        """Yield the events from the start of a file to the end of the binary log, then close; errors as in `query`."""
+    def binary_log(self, file: str, position: int = 4) -> Iterator[bytes]:
+        """Yield the events from a position in a file to the end of the binary log, then close; errors as in `query`."""
         # A server sends checksums and MariaDB's GTID events only to a client that declares support for them.
         self.query(
             "SET @master_binlog_checksum = 'NONE', @source_binlog_checksum = 'NONE', @mariadb_slave_capability = 4"
         )
         assert self._link is not None
         try:
-            yield from self._link.binary_log(file)
+            yield from self._link.binary_log(file, position)
         except _CLIENT_FAILURES as error:
             raise self._translated(error) from None
         finally:

@@ -146,6 +146,11 @@ class Dialect:
         return self._since(8, 0)
 
     @property
+    def logs_commit_times(self) -> bool:
+        """Whether each transaction in a binary log has the time of its commit on the server that first wrote it."""
+        return self._since(8, 0)
+
+    @property
     def shows_filters(self) -> bool:
         """Whether the performance schema has a table of replication filters."""
         return self._since(8, 0)
@@ -254,6 +259,16 @@ class Dialect:
     def log_replica_updates_variable(self) -> str:
         """Name of the variable that shows whether replicated transactions are written to the binary log."""
         return "log_replica_updates" if self._since(8, 0, 26) else "log_slave_updates"
+
+    @property
+    def select_log_settings(self) -> str:
+        """Shows the variables of MySQL that decide whether its binary log has all its transactions, in order."""
+        word = "replica" if self._since(8, 0, 26) else "slave"
+        return (
+            f"SELECT @@log_bin AS log_bin, @@{self.log_replica_updates_variable} AS logs_updates,"
+            f" @@{word}_parallel_workers AS workers, @@{word}_preserve_commit_order AS keeps_order,"
+            " @@sync_binlog AS binlog, @@innodb_flush_log_at_trx_commit AS redo"
+        )
 
     def wait_for_gtids(self, gtids: str, timeout: timedelta) -> Statement:
         """Wait until the applier has executed a GTID set; column `done` is 0 on success, otherwise the wait timed out.

@@ -27,6 +27,7 @@ class Cause(enum.Enum):
     REUSED_GTIDS = "a server has lost transactions, and may have used their GTIDs again"
     DIFFERENT_ROWS = "a verification has found tables that differ"
     UNFLUSHED_BACKLOG = "it has restarted while it applied a backlog without a flush at each commit"
+    MATCHED_POSITION = "its position was found by commit times, and its rows have not been compared since"
     UNKNOWN = "a later version of primacy has recorded that"
 
 
@@ -72,6 +73,7 @@ HANDLING: Final[Mapping[Cause, Handling]] = {
     Cause.REUSED_GTIDS:     Handling(False, Use.NEVER, Use.NEVER, is_comparable=False),
     Cause.DIFFERENT_ROWS:   Handling(True,  Use.LAST,  Use.LAST),
     Cause.UNFLUSHED_BACKLOG: Handling(True, Use.LAST,  Use.LAST),
+    Cause.MATCHED_POSITION: Handling(True,  Use.LAST,  Use.LAST),
     Cause.UNKNOWN:          Handling(True,  Use.LAST,  Use.NEVER),
 }  # fmt: skip
 _WITHOUT_DRIFT: Final = Handling(True, Use.FREELY, Use.FREELY, hides_loss=False, needs_backup=False, is_alarm=False)

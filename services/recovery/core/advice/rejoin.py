@@ -25,6 +25,7 @@ from services.recovery.core.procedures.rebuild import (
 from services.recovery.core.procedures.rejoin import why_data_differs, why_not_attach
 from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.servers.commit_times import why_cannot_match
 from services.recovery.core.servers.positions import salvage
 from services.shared.advice.advice import (
     NO_ADVICE,
@@ -55,7 +56,7 @@ _SILENT: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST
 def attachment(known: DecisionInput, key: InstanceKey) -> Advice:
     """Return how a server becomes a replica of the primary: with its own data if it can, else with a copy."""
     server = instance_of(known.cluster.snapshot, key)
-    if server.allows_anonymous or known.cluster.primary is None:
+    if known.cluster.primary is None or (server.allows_anonymous and not _can_match(known, server)):
         return _by_hand_only(server)
     if key == known.primary.key:
         return NO_ADVICE
@@ -77,6 +78,11 @@ def attachment(known: DecisionInput, key: InstanceKey) -> Advice:
     if not steps and record is not None and record.failed_kind is RecoveryKind.REJOIN:
         steps = [ByHand(f"correct the error with which the last rejoin of {key} has failed")]
     return dry_runs.allowed(known, key, Advice.of(*steps, advised.rejoin(key)))
+
+
+def _can_match(known: DecisionInput, server: Instance) -> bool:
+    primary = instance_of(known.cluster.snapshot, known.primary.key)
+    return not why_cannot_match(server, primary, known.cluster.group_version)
 
 
 def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:

@@ -27,6 +27,7 @@ from services.recovery.core.cluster.drift import passed_on
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.cluster.stops import STOPPED
 from services.recovery.core.model.operations import Threads
+from services.recovery.core.servers.commit_times import why_cannot_match
 from services.recovery.core.servers.positions import (
     Held,
     applied_all,
@@ -419,7 +420,7 @@ def _why_lost(
     if refusal:
         return f"cannot replicate from {source.key}: {refusal}"
     if not replica_set.by_gtid:
-        return "" if replica_set.is_switchover else _why_elsewhere(replica, source, failed)
+        return "" if replica_set.is_switchover else _why_elsewhere(replica_set, replica, source)
     if diverged := why_diverged(replica_set.holdings[replica.key], Held(has, None), source):
         return diverged
     if only_relayed := only_in_relay_log(replica, failed, source if source.log_replica_updates else None):
@@ -443,12 +444,19 @@ def only_in_relay_log(replica: Instance, old_source: InstanceKey, new_source: In
     return common(left, gone) if left and gone is not None and type(gone) is type(left) else left
 
 
-def _why_elsewhere(replica: Instance, chosen: Instance, source: InstanceKey) -> str:
-    """Return why a replica without GTID has no known position in the binary log of the chosen one."""
+def _why_elsewhere(replica_set: ReplicaSet, replica: Instance, chosen: Instance) -> str:
+    """Return why a replica without GTID gets no position in the binary log of the chosen one; empty if it does."""
+    source = replica_set.failed.key
     mine, theirs = received_position(replica, source), received_position(chosen, source)
     if mine is not None and mine == theirs:
         return ""
-    return f"is at a different position than the new primary: its positions are not valid on {chosen.key} without GTID"
+    if mine is None or theirs is None:
+        why = "one of the two positions is not known"
+    elif theirs.follows(mine):
+        why = why_cannot_match(replica, chosen, replica_set.cluster.group_version)
+    else:
+        why = "it has received more"
+    return why and f"is at a different position than {chosen.key}, and cannot follow it without GTID: {why}"
 
 
 def why_diverged(mine: Held, theirs: Held, source: Instance) -> str:

@@ -17,6 +17,7 @@ from services.recovery.core.cluster.drift import drift_of, needs_row_check, pass
 from services.recovery.core.cluster.skips import expecting_start
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.operations import (
+    ChangeSourceByCommitTimes,
     InjectEmpty,
     RelaxFlushing,
     ResetReplica,
@@ -24,6 +25,7 @@ from services.recovery.core.model.operations import (
     SkipEventGroup,
     StartReplica,
     Threads,
+    sql_of,
 )
 from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
@@ -31,6 +33,7 @@ from services.recovery.core.model.step import RecoveryKind, Step, StepKind, Step
 from services.recovery.core.procedures.discarded_gtids import discarded_by_copy
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.safety.loss import unacknowledged_at
+from services.recovery.core.servers.commit_times import why_cannot_match
 from services.recovery.core.servers.positions import executed, own_transactions
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, StopCause
 from services.recovery.core.steps.catalogue import command_class
@@ -260,13 +263,31 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
         if changed != subject:
             notes[subject.server_uuid] = changed
     started = {step.instance for step in run.recovery.steps if step.operations_of(StartReplica)}
+    matched = {
+        run.server(step.instance).server_uuid
+        for step in run.recovery.steps
+        if step.instance and _may_have_matched(step)
+    }
     for recorded in record.members:
         member = notes.get(recorded.server_uuid, recorded)
+        if member.server_uuid in matched:
+            member = notes[member.server_uuid] = member.with_drift(Drift(Cause.MATCHED_POSITION))
         if member.endpoint in started and (expectant := expecting_start(member)) != member:
             member = notes[member.server_uuid] = expectant
         if errant := _found_waiting(member, recorded.errant, run):
             notes[member.server_uuid] = replace(member, errant=errant)
     return list(notes.values())
+
+
+def _may_have_matched(step: Step) -> bool:
+    """Return whether a step may have set a position that it has found by commit times.
+
+    The undo of such a step does not count: it finds a position only if the step itself has set one.
+    """
+    if step.kind is StepKind.UNDO or step.state in (StepState.PLANNED, StepState.SKIPPED):
+        return False
+    unsent = step.remaining_statements if step.state is StepState.FAILED else ()
+    return any(sql not in unsent for sql in sql_of(step.operations_of(ChangeSourceByCommitTimes), step.dialect))
 
 
 def _found_waiting(member: MemberRecord, earlier: ExtraTransactions | None, run: Run) -> ExtraTransactions | None:
@@ -384,7 +405,10 @@ def _role_after_fence(role: Role, run: Run) -> Role:
     if not is_compared or recovery.loss is None or role in (Role.REPLICA, Role.COPYING):
         return role
     comparison = compare(run.situation().as_writer(run.old_primary), run.successor)
-    if recovery.loss.gtid_set or isinstance(comparison, Unknown):
+    # Without GTIDs, the attachment compares the binary logs.
+    cannot_match = why_cannot_match(run.old_primary, run.successor, run.cluster.group_version)
+    is_doubtful = isinstance(comparison, Unknown) and (cannot_match or recovery.last_step(StepKind.ATTACH))
+    if recovery.loss.gtid_set or is_doubtful:
         return Role.DIVERGED
     if needs_row_check(run.cluster.record_at(recovery.failed), run.old_primary) and not run.is_done(
         StepKind.CHECK_ROWS

@@ -616,6 +616,10 @@ class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
         return not (self.config.keep_position and channel is not None and channel.sql_state is ThreadState.ON)
 
 
+class ChangeSourceByCommitTimes(ChangeSource, frozen=True, tag="ChangeSourceByCommitTimes"):
+    """Sets a source whose binary log is searched for the position, after the applier has stopped."""
+
+
 class ConnectUpstream(ChangeSource, frozen=True, kw_only=True, tag="ConnectUpstream"):
     """Creates a channel from outside the cluster, with the password that the nodes have under a name."""
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from services.recovery.core.model.operations import (
     ChangeSource,
+    ChangeSourceByCommitTimes,
     Operations,
     ResetReplica,
     SetSemiSync,
@@ -101,6 +102,11 @@ def repoint(
     change = ChangeSource.of(channel, new_source, position, sql_delay=delay if channel.sql_delay else None)
     stop, start = stop_and_start(instance, channel)
     return (stop, change, start)
+
+
+def by_commit_times(change: ChangeSource) -> ChangeSourceByCommitTimes:
+    """Return the same change of source, with a position that the executor finds by commit times."""
+    return ChangeSourceByCommitTimes(change.at(LATER).config)
 
 
 def stop_and_start(instance: Instance, channel: ReplicationChannel) -> tuple[StopReplica, StartReplica]:

@@ -34,7 +34,8 @@ from services.recovery.core.safety.degradation import may_degrade
 from services.recovery.core.safety.durability import acknowledges, before_writes, desired, enforced, should_acknowledge
 from services.recovery.core.safety.loss import why_crash_may_lose
 from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
-from services.recovery.core.servers.positions import executed, received, without
+from services.recovery.core.servers.commit_times import why_cannot_match
+from services.recovery.core.servers.positions import by_position, executed, received, received_position, without
 from services.recovery.core.steps.apply import ApplyCommand, apply_step
 from services.recovery.core.steps.catalogue import as_command
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
@@ -61,6 +62,7 @@ from services.recovery.core.steps.repoint import (
 )
 from services.recovery.core.steps.restore import restore_steps
 from services.recovery.core.steps.verify import DifferenceResult, Transfer, VerifyCommand, VerifyResult, verify_step
+from services.shared.mysql.change_source import LATER
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -472,7 +474,21 @@ def _repoint_step(run: Run, key: InstanceKey) -> Step:
         return as_replica(run, follow_step(server, successor, by_position=recovery.promotion_position is not None))
     source = recovery.source_after(key) or successor.key
     kept = run.situation().kept_stopped(server)
-    return as_replica(run, repoint_step(server, recovery.source_before(key), source, successor.key, kept))
+    matches = _needs_match(run, server)
+    return as_replica(
+        run, repoint_step(server, recovery.source_before(key), source, successor.key, kept, matches=matches)
+    )
+
+
+def _needs_match(run: Run, replica: Instance) -> bool:
+    """Return whether a replica without GTID cannot reach the position of the promotion, and commit times can help."""
+    position, failed = run.recovery.promotion_position, run.recovery.failed
+    if position is None or run.recovery.kind is RecoveryKind.SWITCHOVER or not by_position(replica, failed):
+        return False
+    promoted_at = received_position(run.successor, failed) if position.failed == LATER else position.failed
+    reached = received_position(replica, failed)
+    is_behind = promoted_at is not None and reached is not None and promoted_at.follows(reached)
+    return is_behind and not why_cannot_match(replica, run.successor, run.cluster.group_version)
 
 
 def _repoint_command(run: Run, key: InstanceKey, promoted: Instance) -> RepointCommand:

@@ -1,7 +1,8 @@
 """Attaches a server that came back to the primary, with its own data. Pure.
 
 A former primary or a lost replica becomes a replica of the current primary only if it has no errant transactions.
-Otherwise its rows differ, so it stays detached and read-only until it is rebuilt: see `rebuild.py`.
+Otherwise its rows differ, so it stays detached and read-only until it is rebuilt: see `rebuild.py`. Without GTIDs,
+the comparison is part of the attachment: see `servers/commit_times.py`.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.safety.durability import awaited_servers, before_writes
 from services.recovery.core.safety.loss import is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.servers.commit_times import why_cannot_match
 from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
 from services.recovery.core.steps.attach import attach_step
 from services.recovery.core.steps.configure import release_step
@@ -91,8 +93,10 @@ def plan_rejoin(situation: Situation) -> Plan:
     if refusal := why_not_attach(server, primary, situation) or why_data_differs(server, primary, situation):
         return refused(situation, (), *refusal)
     loss = Loss(LossState.PROVEN_NONE, proof="it has no errant transactions")
+    if server.allows_anonymous:
+        loss = Loss(LossState.UNKNOWN, proof="without GTIDs, only the last transactions of the server are compared")
     of_primary = replace(situation, failed=primary.key)
-    steps = [*_import_steps(server, of_primary), attach_step(server, primary.key)]
+    steps = [*_import_steps(server, of_primary), attach_step(server, primary.key, matches=server.allows_anonymous)]
     if _is_last_awaited_replica(server, of_primary):
         steps.append(release_step(primary))
     return situation.plan(primary.key, steps, loss, followers=(server.key,))
@@ -125,8 +129,10 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
         )
     if server.group is not None:
         return PlanRefusal.NOT_SUPPORTED, f"{server.key} is a member of a group, which provides its data"
-    if server.flavor is not primary.flavor or server.allows_anonymous or primary.allows_anonymous:
-        return PlanRefusal.NOT_SUPPORTED, f"{server.key} and {primary.key} have no comparable GTIDs: attach it by hand"
+    lacks_gtids = server.flavor is not primary.flavor or server.allows_anonymous or primary.allows_anonymous
+    if lacks_gtids and (no_match := why_cannot_match(server, primary, situation.cluster.group_version)):
+        reason = f"{server.key} and {primary.key} have no comparable GTIDs, and {no_match}: attach it by hand"
+        return PlanRefusal.NOT_SUPPORTED, reason
     if not situation.cluster.is_comparable(primary):
         return PlanRefusal.VETO, f"{primary.key} has used GTIDs a second time, and is not confirmed as the primary"
     for source in server.sources:
@@ -144,7 +150,7 @@ def why_data_differs(server: Instance, primary: Instance, situation: Situation) 
         drift = drift_text(situation.cluster.drift_of(server), server.key)
         return PlanRefusal.QUARANTINED, f"{drift}; {rebuild}, after a backup"
     match compare(server, situation.with_waiting_commits(primary, server)):
-        case Unknown(why):
+        case Unknown(why) if why_cannot_match(server, primary, situation.cluster.group_version):
             reason = f"the errant transactions of {server.key}, which {primary.key} lacks, cannot be determined"
             return PlanRefusal.QUARANTINED, f"{reason} ({why}): {rebuild}"
         case Has(extra) if not situation.without_imports(extra):

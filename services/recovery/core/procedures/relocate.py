@@ -29,7 +29,7 @@ from services.recovery.core.model.plan import (
 )
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.refusals import refused
-from services.recovery.core.procedures.repoint import why_orphan_cannot_move
+from services.recovery.core.procedures.repoint import can_match, why_orphan_cannot_move
 from services.recovery.core.procedures.run import Procedure, Run, Together, execute
 from services.recovery.core.servers.positions import executed, held, missing, received, received_position
 from services.recovery.core.servers.replicate_from import why_not_replicate_from
@@ -154,10 +154,7 @@ def plan_moves(
     for replica in lost:
         why = moves.why_not.get(replica.key, f"it {silence(replica)}")
         listed[replica.key] = PromotionCandidate(replica.key, CandidateVerdict.REFUSED, reason=f"lost: {why}")
-    steps = [
-        repoint_step(by_key[key], situation.failed, source, successor, situation.kept_stopped(by_key[key]))
-        for key, source in sorted(moves.sources.items())
-    ]
+    steps = [_move_step(situation, by_key[key], source, successor) for key, source in sorted(moves.sources.items())]
     return situation.plan(
         successor,
         steps,
@@ -166,6 +163,12 @@ def plan_moves(
         lost_replicas=tuple(sorted(replica.key for replica in lost)),
         followers=tuple(sorted(moves.sources)),
     )
+
+
+def _move_step(situation: Situation, replica: Instance, source: InstanceKey, successor: InstanceKey) -> Step:
+    target, kept = instance_of(situation.snapshot, source), situation.kept_stopped(replica)
+    matches = any(can_match(situation.cluster, replica, channel, target) for channel in replica.channels)
+    return repoint_step(replica, situation.failed, source, successor, kept, matches=matches)
 
 
 def plan_intermediate(situation: Situation) -> Plan:

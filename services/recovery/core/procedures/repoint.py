@@ -6,10 +6,10 @@ raises `Refused`. The replicas of a new primary are not checked here, but with i
 With GTID any source is possible. The replica is checked for errant transactions first: after the re-point they could
 spread. Its relay log must not have the only copy of a transaction, because a change of source deletes it.
 
-Without GTID, a replica can only move up beside its source, or below a sibling. Positions in one binary log are not
-valid in another, but the server in between knows both: its position in its source's binary log, and the end of its own.
-While its replication is stopped, both describe the same state. This requires that it is read-only: with other writes,
-its binary log has more than its source's.
+Without GTID, a replica can move up beside its source, or below a sibling. Positions in one binary log are not valid in
+another, but the server in between knows both: its position in its source's binary log, and the end of its own. While
+its replication is stopped, both describe the same state. This requires that it is read-only: with other writes, its
+binary log has more than its source's. Any other move needs a match by commit times: see `servers/commit_times.py`.
 
     up      stop the source, let the replica apply all of it, continue at the source's position in its own source's log
     below   stop both at the same position of their source's log, the sibling by `START ... UNTIL`; continue at the end
@@ -40,6 +40,7 @@ from services.recovery.core.model.operations import (
 )
 from services.recovery.core.model.step import Step
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
+from services.recovery.core.servers.commit_times import why_cannot_match
 from services.recovery.core.servers.positions import (
     channel_from,
     executed,
@@ -93,6 +94,23 @@ def steps_by_position(
         f"{replica.key} uses file and offset, which are not valid on {target.key}, so it can be moved "
         "only beside its source or below a sibling; or switch it to GTID first",
     )
+
+
+def can_match(cluster: Cluster, replica: Instance, channel: ReplicationChannel, target: Instance) -> bool:
+    """Return whether a channel uses file and offset, and may get its position at another source by commit times."""
+    return not channel.gtid_positioning and not why_cannot_match(replica, target, cluster.group_version)
+
+
+def steps_by_commit_times(
+    replica: Instance, channel: ReplicationChannel, target: Instance, kept_stopped: Threads
+) -> tuple[Step, ...]:
+    """Return the step that moves a replica without GTID below any server."""
+    check_settings(replica, channel)
+    if replica.read_only is not True:
+        raise Refused(ChangeRefusal.WRITABLE, f"{replica.key} is not read-only: make it read-only first")
+    change = sequences.by_commit_times(ChangeSource.of(channel, target.key))
+    purpose = f"replicate from {target.key} instead of {channel.source}, by a match of commit times (experimental)"
+    return (source_step(replica, channel, change, purpose, kept_stopped),)
 
 
 def _check_between(replica: Instance, channel: ReplicationChannel, between: Instance) -> None:
@@ -174,7 +192,10 @@ def why_orphan_cannot_move(situation: Situation, orphan: Instance, target: Insta
     assert channel is not None
     try:
         check_place(situation.cluster, orphan, target)
-        _check_positioning(orphan, target, channel)
+        if can_match(situation.cluster, orphan, channel, target):
+            check_relay_log(situation.snapshot, orphan, channel)
+        else:
+            _check_positioning(orphan, target, channel)
         check_sets(situation.snapshot, orphan, target, situation.failed, is_orphan=True)
     except Refused as refused:
         return refused.reason

@@ -46,6 +46,9 @@ def _with_new_drift(known: DecisionInput) -> DecisionInput:
             records.append(replace(member.record, drift=() if of_all else own))
             continue
         fed = [drift for source in _feeding(member, known) for drift in passed_on(shown[source.record.server_uuid])]
+        # A wrong match shows in the comparison of the source, which then passes on that cause. Without GTIDs, no
+        # comparison could end the drift of an indirect replica.
+        fed = [drift for drift in fed if drift.cause is not Cause.MATCHED_POSITION]
         records.append(_with_reading(member, own).with_drift(*fed, *of_all))
     return known.with_members(records)
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from services.recovery.core.model.operations import ChangeSource, Operations, StartReplica, StopReplica
-from services.recovery.core.model.sequences import new_channel
+from services.recovery.core.model.sequences import by_commit_times, new_channel
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.servers.record import EffectKind
 from services.recovery.core.steps.command import Command, Context
@@ -49,13 +49,16 @@ class AttachCommand(ChannelCommand):
             yield EffectKind.REASSIGNED
 
 
-def attach_step(server: Instance, primary: InstanceKey) -> Step:
-    return step_on(server, StepKind.ATTACH, attach_operations(server, primary), source=primary)
+def attach_step(server: Instance, primary: InstanceKey, *, matches: bool = False) -> Step:
+    return step_on(server, StepKind.ATTACH, attach_operations(server, primary, matches=matches), source=primary)
 
 
-def attach_operations(instance: Instance, source: InstanceKey) -> Operations:
-    """Return the operations that make a server replicate by GTID, with the channel that it has or with a new one."""
-    if not instance.channels:
-        return new_channel(instance, source), StartReplica(channel="")
-    name = instance.channels[0].name
-    return StopReplica(), ChangeSource.of(instance.channels[0], source), StartReplica(channel=name)
+def attach_operations(instance: Instance, source: InstanceKey, *, matches: bool = False) -> Operations:
+    """Return the operations that make a server replicate, with the channel that it has or with a new one.
+
+    Args:
+        matches: Its position is found by commit times, not by GTID.
+    """
+    change = ChangeSource.of(instance.channels[0], source) if instance.channels else new_channel(instance, source)
+    stop = (StopReplica(),) if instance.channels else ()
+    return *stop, by_commit_times(change) if matches else change, StartReplica(channel=change.config.name)

@@ -17,7 +17,7 @@ from services.recovery.core.model.operations import (
     dialect_of,
     leaving_stopped,
 )
-from services.recovery.core.model.sequences import repoint
+from services.recovery.core.model.sequences import by_commit_times, repoint
 from services.recovery.core.model.step import Step, StepKind, step_on
 from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.steps.applier import ApplierCommand
@@ -67,10 +67,16 @@ def repoint_step(
     source: InstanceKey,
     successor: InstanceKey,
     kept_stopped: Threads = NO_THREADS,
+    *,
+    matches: bool = False,
 ) -> Step:
-    """Return the re-point of a recovery; the step has a `source` only if that is not the successor."""
+    """Return the re-point of a recovery; the step has a `source` only if that is not the successor.
+
+    Args:
+        matches: Its position is found by commit times.
+    """
     stop, change, start = repoint(replica, failed, source)
-    operations = (stop, change, *leaving_stopped(kept_stopped, start))
+    operations = (stop, by_commit_times(change) if matches else change, *leaving_stopped(kept_stopped, start))
     return step_on(replica, StepKind.REPOINT, operations, source=None if source == successor else source)
 
 

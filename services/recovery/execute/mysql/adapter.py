@@ -9,9 +9,11 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Final
 
+from services.recovery.core.servers.commit_times import Commit
 from services.recovery.core.servers.inventory import TableChange
 from services.recovery.execute.executor import StepExecutor
 from services.recovery.execute.mysql import queries, tables
+from services.recovery.execute.mysql.commit_times import commits_backwards
 from services.recovery.execute.mysql.connection import SqlSession, end_statement
 from services.recovery.execute.mysql.hosts import answered_attempt
 from services.recovery.execute.settings import ExecutorSettings
@@ -40,6 +42,7 @@ class MysqlSession(SqlSession):
     read_semi_sync = queries.read_semi_sync
     read_configuration = queries.read_configuration
     read_flushing = queries.read_flushing
+    read_log_settings = queries.read_log_settings
     auth_plugins = queries.auth_plugins
     read_software = queries.read_software
     read_details = queries.read_details
@@ -141,6 +144,9 @@ class MysqlAdapter:
         self, key: InstanceKey, since: Instance, until: Instance, go_on: Callable[[], None]
     ) -> Generator[TableChange]:
         return table_changes(key, since, until, self._export_connection, go_on)
+
+    def commits_backwards(self, key: InstanceKey, go_on: Callable[[], None]) -> Generator[Commit]:
+        return commits_backwards(key, self._export_connection, go_on)
 
     @property
     def _export_connection(self) -> ConnectionSettings:

@@ -270,6 +270,19 @@ def read_flushing(session: SqlSession, instance: Instance) -> SavedFlushing:
     return SavedFlushing(instance.process, int(row["binlog"]), int(row["redo"]), bool(int(row["relay"])))
 
 
+def read_log_settings(session: SqlSession, instance: Instance) -> Instance:
+    (row,) = session.query(session.dialect.select_log_settings)[0]
+    settings = replace(
+        instance.settings or ServerSettings(),
+        parallel_workers=int(row["workers"]),
+        preserve_commit_order=bool(int(row["keeps_order"])),
+        sync_binlog=int(row["binlog"]),
+        flush_log_at_commit=int(row["redo"]),
+    )
+    log_bin, logs_updates = bool(int(row["log_bin"])), bool(int(row["logs_updates"]))
+    return replace(instance, log_bin=log_bin, log_replica_updates=logs_updates, settings=settings)
+
+
 def _new_word(row: Row) -> str:
     name = str(row["Variable_name"]).lower().removeprefix("rpl_semi_sync_")
     return name.replace("master_", "source_").replace("slave", "replica")

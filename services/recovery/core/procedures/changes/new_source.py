@@ -7,6 +7,7 @@ reattached.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from types import MappingProxyType
 
@@ -28,6 +29,7 @@ from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.replication import was_running
 from services.recovery.core.procedures.repoint import (
+    can_match,
     check_gtid,
     check_gtid_mode,
     check_place,
@@ -36,6 +38,7 @@ from services.recovery.core.procedures.repoint import (
     check_settings,
     check_source,
     source_step,
+    steps_by_commit_times,
     steps_by_gtid,
     steps_by_position,
 )
@@ -104,8 +107,8 @@ def plan_take_siblings(context: ChangeContext) -> ChangePlan:
 def plan_take_source(context: ChangeContext) -> ChangePlan:
     """Plan to swap a replica with its source: it moves up, then the source moves below it.
 
-    Both moves are in one lane, so a failure of the second undoes the first. That requires GTID: the position at which
-    the replica left is outdated by then.
+    Both moves are in one lane, so a failure of the second undoes the first. That requires GTID or commit times: the
+    position at which the replica left is outdated by then.
     """
     replica = context.instance
     channel = context.channel_of(replica)
@@ -212,12 +215,15 @@ def _move_steps(
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{replica.key} already replicates from {target.key}")
     check_place(context.cluster, replica, target)
     by_position = alone and not channel.gtid_positioning
-    if not by_position:
+    matches = can_match(context.cluster, replica, channel, target)
+    if not (by_position or matches):
         check_gtid(context.snapshot, replica, target, channel)
     check_relay_log(context.snapshot, replica, channel)
-    if by_position:
-        return steps_by_position(context.snapshot, replica, channel, target, context.request.timeout)
-    return steps_by_gtid(replica, channel, target, context.cluster.kept_stopped(replica, channel))
+    if by_position:  # An exact position is better than a match, which causes data drift.
+        with suppress(Refused) if matches else nullcontext():
+            return steps_by_position(context.snapshot, replica, channel, target, context.request.timeout)
+    steps = steps_by_commit_times if matches else steps_by_gtid
+    return steps(replica, channel, target, context.cluster.kept_stopped(replica, channel))
 
 
 def _moved(context: ChangeContext, target: InstanceKey) -> ChangePlan:

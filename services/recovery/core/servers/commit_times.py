@@ -1,0 +1,113 @@
+"""Finds where a replica without GTIDs continues in the binary log of another server. Experimental. Pure.
+
+Since MySQL 8.0, each transaction carries the microsecond of its first commit, and the ID of that server, through all
+binary logs. So the last transactions in the replica's own log can be found in the log of its new source:
+
+    replica  ... t5 t6 t7
+    source   ... t5 t6 t7 t8 t9      the replica continues at t8
+
+A wrong position would skip or repeat changes without an error, so each doubt is a refusal, and a matched replica has
+data drift until its rows have been compared. See `docs/concepts/without-gtids.md`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+from typing import Final, NamedTuple
+
+from services.recovery.core.model.operations import dialect_of
+from services.recovery.core.servers.replicate_from import has_filters
+from services.shared.group_version import GroupVersion
+from services.shared.topology.channel import BinlogPosition
+from services.shared.topology.instance import Instance
+
+ANCHOR_LENGTH: Final = 8
+"""The number of a replica's last transactions that the source must have logged in a row."""
+_CLOCK_SKEW_US: Final = 60_000_000
+
+
+class Commit(NamedTuple):
+    """A transaction in a binary log. Times are microseconds since 1970.
+
+    Attributes:
+        time_us: Its first commit, on the server `server_id`; 0 = not known, as for a transaction of MySQL 5.7.
+        logged_us: Its commit on the server that has this log.
+        end: The position of the next transaction, or the end of the log.
+    """
+
+    time_us: int
+    server_id: int
+    logged_us: int
+    end: BinlogPosition
+
+
+class NoMatch(Exception):
+    """The position of a replica is in doubt; the text says why."""
+
+
+class SourceBehind(NoMatch):
+    """All transactions of the source are older than the last one of the replica."""
+
+
+def why_cannot_match(replica: Instance, source: Instance, group_version: int) -> str:
+    """Return why the settings of two servers rule out a match by commit times; empty if the logs may be searched."""
+    if group_version < GroupVersion.V0_3:
+        return "the upgrade of primacy's nodes is not finished"
+    return why_log_unusable(replica) or why_log_unusable(source)
+
+
+def why_log_unusable(server: Instance) -> str:
+    """Return why a binary log may not show all transactions of the primary in their order; empty if it does."""
+    settings = server.settings
+    if not dialect_of(server).logs_commit_times:
+        return f"{server.key} is not MySQL 8.0 or later"
+    if server.gtid_mode.upper() != "OFF":
+        return f"gtid_mode of {server.key} is not OFF"
+    if not (server.log_bin and server.log_replica_updates):
+        return f"{server.key} does not log replicated changes"
+    if settings is None or not (settings.preserve_commit_order or settings.parallel_workers in (0, 1)):
+        return f"the applier of {server.key} is not known to preserve the commit order"
+    if len(server.channels) + len(server.upstreams) > 1 or server.group is not None:
+        return f"{server.key} has several sources"
+    return f"{server.key} has replication filters" if has_filters(server) else ""
+
+
+def find_continuation(anchor: Sequence[Commit], source_log: Iterable[Commit], replica_id: int) -> BinlogPosition:
+    """Return the position in a source's binary log that follows the last transaction of a replica.
+
+    The search continues after a match, back to the time of the first commit: a replay with `mysqlbinlog` logs
+    transactions again with their old times.
+
+    Args:
+        anchor: The last transactions of the replica, newest first.
+        source_log: The transactions of the source, newest first.
+        replica_id: The server ID of the replica.
+
+    Raises:
+        NoMatch: There is not exactly one such position, or the replica would skip a later transaction.
+    """
+    if not anchor or not all(commit.time_us for commit in anchor):
+        raise NoMatch("its binary log does not end with transactions that have commit times")
+    wanted = [(commit.time_us, commit.server_id) for commit in anchor]
+    oldest_us, newest_us = min(commit.time_us for commit in anchor), 0
+    window, positions, has_own = deque[Commit](), list[BinlogPosition](), False
+    for commit in source_log:
+        newest_us = max(newest_us, commit.time_us)
+        window.append(commit)
+        if len(window) == len(wanted):
+            last = window[0]
+            if last.time_us == anchor[0].time_us and [(seen.time_us, seen.server_id) for seen in window] == wanted:
+                positions.append(last.end)
+            has_own |= window.popleft().server_id == replica_id and not positions
+        if max(commit.time_us, commit.logged_us) < oldest_us - (0 if positions else _CLOCK_SKEW_US):
+            break
+    if not positions and newest_us < anchor[0].time_us:
+        raise SourceBehind("it has newer transactions than the source")
+    if not positions:
+        raise NoMatch("the source lacks its last transactions, or has purged them")
+    if len(positions) > 1:
+        raise NoMatch(f"the source has logged its last transactions {len(positions)} times")
+    if has_own:
+        raise NoMatch("it has lost transactions of its own, which its applier would skip")
+    return positions[0]
