@@ -78,9 +78,10 @@ def test_search_ends_before_the_start_of_the_log() -> None:
 
 def _by_position(name: str, offset: int, **changes: Any) -> Instance:
     position, ordered = BinlogPosition("binlog.000001", offset), ServerSettings(preserve_commit_order=True)
-    channel = {"gtid_positioning": False, "received_gtid_set": "", "read_position": position}
-    server = replica(name, executed_position=position, **channel)
-    return replace(server, **({"gtid_mode": "OFF", "executed_gtid_set": "", "settings": ordered} | changes))
+    server = replica(
+        name, gtid_positioning=False, received_gtid_set="", read_position=position, executed_position=position
+    )
+    return replace(replace(server, gtid_mode="OFF", executed_gtid_set="", settings=ordered), **changes)
 
 
 _PRIMARY = primary(gtid_mode="OFF", executed_gtid_set="")
