@@ -1,6 +1,6 @@
-# Everything a person runs is here; `make help` lists it. Needs Linux, Python 3.11 to 3.14 and make.
+# Everything a person runs is here; `make help-all` lists it. Needs Linux, Python 3.11 to 3.14 and make.
 ifneq ($(shell uname -s),Linux)
-ifneq ($(filter-out help setup format protos breaking clean,$(MAKECMDGOALS)),)
+ifneq ($(filter-out help help-all setup format protos breaking clean,$(MAKECMDGOALS)),)
 $(error this needs Linux. Use a virtual machine, or a container: docker run --rm -it -v "$$PWD":/src:ro python:3.13 \
   sh -c 'git config --global safe.directory "*" && git clone /src /primacy && make -C /primacy $(MAKECMDGOALS)')
 endif
@@ -8,12 +8,14 @@ endif
 
 SHELL := /bin/bash
 .DEFAULT_GOAL := help
-.PHONY: help python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-pythons test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks charts diagrams simulate transcripts simulate-raft mutants guard-mutants rule-mutants simulator-mutants consensus-mutants mutant-seeds chaos faults soak fuzz search release-check release-data release clean
+.PHONY: help help-all audit coverage lint-deploy python3-venv setup lab default-lab stores protos docs site format lint lint-api breaking test test-unit test-full test-versions test-pythons test-compose test-install test-helm packages demo playground demo-picture console-picture examples pools bench benchmarks charts diagrams simulate transcripts simulate-raft mutants guard-mutants rule-mutants simulator-mutants consensus-mutants mutant-seeds chaos faults soak fuzz search release-check release-data release clean
 
 UV_VERSION := 0.13.8
 API_LINTER_VERSION := 2.1.0
 NFPM_VERSION := 2.48.0
 MATPLOTLIB_VERSION := 3.11.2
+ACTIONLINT_VERSION := 1.7.12
+ANSIBLE_LINT_VERSION := 26.11.0
 TOOLS := .tools
 UV := $(TOOLS)/bin/uv
 VENV := .venv
@@ -47,15 +49,17 @@ OLDEST_AND_NEWEST_PYTHON := 3.11 3.14
 PYTHONS ?= $(OLDEST_AND_NEWEST_PYTHON)
 
 # Each title, and its targets. The text of a target is the comment after its name.
-HELP := "Try it: demo playground examples" \
-  "Develop: setup format lint lint-api breaking docs site clean" \
-  "Test: test test-unit test-full test-versions test-pythons test-compose test-install test-helm lab stores" \
+HELP := "Try it: demo playground" "Develop: test test-unit format lint docs" "Look further: simulate bench help-all"
+help-all: HELP := "Try it: demo playground examples" \
+  "Develop: setup format lint lint-api lint-deploy breaking docs site clean" \
+  "Test: test test-unit test-full test-versions test-pythons test-compose test-install test-helm coverage lab stores" \
   "Search for faults: simulate transcripts faults soak mutants mutant-seeds search" \
   "Search for faults in consensus alone: simulate-raft chaos fuzz" \
   "Measure and draw: bench benchmarks charts diagrams console-picture demo-picture" \
-  "Release: protos packages release-check release-data release"
+  "Release: protos audit packages release-check release-data release"
 
-help:
+help-all: ## List all targets
+help help-all:
 	@for group in $(HELP); do echo "$${group%%:*}"; for target in $${group#*:}; do \
 	  sed -n "s/^$$target:.*## /  $$target\t/p" $(MAKEFILE_LIST); done; echo; done | expand -t 19
 
@@ -126,6 +130,15 @@ endef
 $(API_LINTER):
 	$(call go-build,github.com/googleapis/api-linter/v2@v$(API_LINTER_VERSION),github.com/googleapis/api-linter/v2/cmd/api-linter)
 
+lint-deploy: setup ## Check the GitHub workflows with actionlint, and the Ansible role with ansible-lint
+	@echo "==> actionlint"; "$$($(PYTHON) -c 'import lab.conda as conda; print(conda.find_program("actionlint", "actionlint=$(ACTIONLINT_VERSION)"))')"
+	@echo "==> ansible-lint"; cd deploy/ansible && ../../$(UV) tool run --quiet ansible-lint@$(ANSIBLE_LINT_VERSION) --offline --strict --profile production
+
+# Without --strict, pip-audit skips each package that it cannot look up, and reports success.
+audit: $(UV) ## Look up known vulnerabilities of the locked packages; needs the internet
+	@mkdir -p build && $(UV) export --quiet --locked --no-dev --no-emit-local --output-file build/requirements.txt
+	@$(UV) tool run --quiet pip-audit --strict --disable-pip --requirement build/requirements.txt
+
 CONTRACTS := tests/testdata/contracts
 
 breaking: setup ## Refuse changes of the protos that break the clients of a release
@@ -138,6 +151,10 @@ test: setup default-lab ## Unit tests, and failovers on MySQL and MariaDB; or al
 
 test-unit: setup ## Unit tests only; installs no server
 	@TMPDIR=$(SCRATCH) $(PYTEST) tests/unit
+
+coverage: setup ## Show which lines of the services the unit tests run; details in build/coverage [TESTS=path]
+	@mkdir -p build && TMPDIR=$(SCRATCH) COVERAGE_FILE=build/.coverage PYTHONHASHSEED=0 $(UV) run --quiet --no-sync --with pytest-cov \
+	  python -m pytest --quiet --numprocesses $(JOBS) --cov services --cov-report term:skip-covered --cov-report html:build/coverage $(or $(TESTS),tests/unit)
 
 test-full: setup lab stores ## All tests that `make test` leaves out
 	@TMPDIR=$(SCRATCH) $(PYTEST) --durations 10 -m "not quick" $(TESTS)
@@ -260,8 +277,8 @@ NFPM := .cache/nfpm-$(NFPM_VERSION)/nfpm
 $(NFPM):
 	$(call go-build,github.com/goreleaser/nfpm/v2@v$(NFPM_VERSION),github.com/goreleaser/nfpm/v2/cmd/nfpm)
 
-packages: setup $(NFPM) ## Build the .deb, the .rpm and the wheels into dist/, and with Docker the image; needs Go [PYTHON_IMAGE=name]
-	@$(PYTHON) -m deploy.packages dist --nfpm $(NFPM) && ls -sh1 dist
+packages: setup $(NFPM) ## Build the .deb, the .rpm, the wheels, their SBOM and checksums into dist/, and with Docker the image; needs Go [PYTHON_IMAGE=name]
+	@$(PYTHON) -m deploy.packages dist --nfpm $(NFPM) && $(PYTHON) -m deploy.release_files dist && ls -sh1 dist
 	@if docker info >/dev/null 2>&1; then image=primacy:$$($(UV) version --short --frozen); echo "==> building $$image"; \
 	  docker build --quiet --build-arg PYTHON_IMAGE --tag $$image .; \
 	else echo "no image was built: no Docker engine is running"; fi
@@ -284,7 +301,7 @@ require-unreleased = grep -qxF "\#\# $(1) (unreleased)" CHANGELOG.md || { echo "
 
 RELEASE_RECORD = .ci/release/$(VERSION).jsonl
 RELEASE_CHECK = $(PYTHON) -m tests.ci.release $(RELEASE_RECORD) --versions $(SUPPORTED_VERSIONS) --pythons $(OLDEST_AND_NEWEST_PYTHON) \
-  --targets lint lint-api site test test-full mutants examples pools test-install test-compose test-helm soak
+  --targets lint lint-api lint-deploy site test test-full mutants examples pools test-install test-compose test-helm soak
 
 release-check: setup ## Run all that a release needs and has not passed yet: make release-check VERSION=1.0.0 [STAGES="test-helm mysql-8.0"]
 	@$(call require-unreleased,$(VERSION))

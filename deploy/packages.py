@@ -29,7 +29,7 @@ _LIBRARY: Final = Path("lib/python3.11")
 _GLIBC: Final = "2.28"
 """The oldest C library that the packages run on, as in nfpm.yaml."""
 
-_CONDA_PACKAGES: Final = {
+CONDA_PACKAGES: Final = {
     "python": "3.11.17",
     "bzip2": "1.0.8",
     "libexpat": "2.8.5",
@@ -84,9 +84,14 @@ def main() -> None:
                 )
 
 
+def export_dependencies(*options: str) -> str:
+    """Return the locked dependencies of the services, as `uv export` prints them with these options."""
+    return _run(_UV, "export", "--quiet", "--locked", "--no-dev", *options)
+
+
 def _runtime() -> Path:
     """Return a directory with Python and the locked dependencies, made to run at /opt/primacy."""
-    requirements = _run(_UV, "export", "--quiet", "--locked", "--no-dev", "--no-emit-local", "--no-header")
+    requirements = export_dependencies("--no-emit-local", "--no-header")
     runtime = _CACHE / f"runtime-{hashlib.sha256(requirements.encode() + Path(__file__).read_bytes()).hexdigest()[:12]}"
     if not runtime.exists():
         print("==> installing Python and the locked dependencies", flush=True)
@@ -104,7 +109,7 @@ def _runtime() -> Path:
 async def _install_python(prefix: Path) -> None:
     records = await rattler.solve(
         ["conda-forge"],
-        [f"{name}=={version}" for name, version in _CONDA_PACKAGES.items()],
+        [f"{name}=={version}" for name, version in CONDA_PACKAGES.items()],
         gateway=rattler.Gateway(cache_dir=_CACHE / "conda-index"),
         platforms=["linux-64", "noarch"],
         virtual_packages=[
@@ -112,7 +117,7 @@ async def _install_python(prefix: Path) -> None:
             for name, version in (("__unix", "0"), ("__glibc", _GLIBC))
         ],
     )
-    records = [record for record in records if record.name.normalized in _CONDA_PACKAGES]
+    records = [record for record in records if record.name.normalized in CONDA_PACKAGES]
     downloads = prefix.with_name("downloads")
     await rattler.install(
         records,

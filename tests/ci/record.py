@@ -23,6 +23,7 @@ _OWN_CODE: Final = {
     "lint": ("",),
     "site": ("",),
     "lint-api": ("protos/",),
+    "lint-deploy": (".github/", "deploy/ansible/"),
     "mutants": ("tests/simulation/", "tests/consensus/raft_simulation/"),
     "examples": ("tests/examples/", "examples/", "clients/"),
     "pools": ("tests/examples/", "examples/", "clients/"),
