@@ -37,6 +37,7 @@ nav:
       - how-to/troubleshooting.md
       - Install:
           - how-to/install.md
+          - how-to/ansible.md
           - how-to/configure.md
           - how-to/packages.md
           - how-to/agent.md

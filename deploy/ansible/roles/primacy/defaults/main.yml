@@ -1,0 +1,14 @@
+---
+# docs/how-to/ansible.md explains each variable. These have no default: primacy_component, primacy_package,
+# primacy_site, primacy_seeds.
+primacy_nodes: "{{ groups['primacy_nodes'] }}"
+primacy_cluster: ""
+primacy_create_accounts: true
+primacy_settings: ""
+primacy_init_options: []
+primacy_join_options: []
+primacy_agent_names: ["{{ inventory_hostname }}"]
+primacy_agent_options: []
+primacy_router_name: "{{ inventory_hostname }}{{ '-haproxy' if inventory_hostname in primacy_nodes else '' }}"
+primacy_router_clusters: "{{ [primacy_cluster] | select | list }}"
+primacy_router_options: []
