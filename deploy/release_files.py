@@ -11,14 +11,17 @@ from typing import Any, Final
 from deploy.packages import CONDA_PACKAGES, export_dependencies
 
 CHECKSUMS: Final = "SHA256SUMS"
+_UPLOT_VERSION: Final = "1.6.32"
+"""As in services/gateway/console/static/uplot.js."""
 
 
 def bill_of_materials() -> dict[str, Any]:
     """Return the contents of the .deb and the .rpm as CycloneDX 1.5: the locked packages, Python and its libraries."""
     bom: dict[str, Any] = json.loads(export_dependencies("--format=cyclonedx1.5"))
     root = next(entry for entry in bom["dependencies"] if entry["ref"] == bom["metadata"]["component"]["bom-ref"])
-    for name, version in CONDA_PACKAGES.items():
-        purl = f"pkg:conda/{name}@{version}?channel=conda-forge"
+    bundled = [(name, version, "conda", "?channel=conda-forge") for name, version in CONDA_PACKAGES.items()]
+    for name, version, registry, qualifiers in (*bundled, ("uplot", _UPLOT_VERSION, "npm", "")):
+        purl = f"pkg:{registry}/{name}@{version}{qualifiers}"
         bom["components"].append({"type": "library", "bom-ref": purl, "name": name, "version": version, "purl": purl})
         root["dependsOn"].append(purl)
     return bom

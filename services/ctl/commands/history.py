@@ -6,7 +6,7 @@ import asyncio
 import enum
 import json
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
@@ -25,6 +25,7 @@ from services.ctl.commands.recoveries import follow, list_recoveries, may_be_id,
 from services.ctl.failure import CtlError, Exit
 from services.ctl.output import PAGE_SIZE, ListT, OutputFormat, PageT
 from services.ctl.session import CommandSession, OptionGroup, command
+from services.ctl.views.audit import cluster_ids_in, is_dry_run
 from services.ctl.views.history import History, history_lines
 from services.ctl.views.recoveries import recoveries_lines, recovery_lines, summary_lines
 from services.shared.runtime.clock import wall_now
@@ -122,7 +123,7 @@ class _Query:
 
         def is_wanted(record: audit_pb2.AuditRecord) -> bool:
             return (
-                (with_dry_runs or '"validate_only":true' not in record.arguments.replace(" ", ""))
+                (with_dry_runs or not is_dry_run(record))
                 and (not names or _names_any(record, names))
                 and (not self.instance or _names_any(record, [self.instance]))
             )
@@ -267,10 +268,27 @@ async def history(
         entries["finding_changes"] = changes
     if not entries:
         raise failures[0]
-    session.show(lambda: history_lines(entries, query.limit), entries)
+    shown_calls = entries.get("calls", ()) if session.output is OutputFormat.TEXT else ()
+    cluster_names = await _cluster_names(session.suite, cluster_ids_in(shown_calls))
+    session.show(lambda: history_lines(entries, query.limit, cluster_names), entries)
     for failure in failures:
         sys.stderr.write(f"primacy: the list is not complete: {failure}\n")
     return Exit.UNAVAILABLE if failures else Exit.OK
+
+
+async def _cluster_names(suite: Suite, cluster_ids: Iterable[str]) -> dict[str, str]:
+    """Return the names of clusters by UUID, as far as a node responds and the clusters still exist."""
+    names = {}
+    for cluster_id in sorted(cluster_ids):
+        request = health_pb2.GetHealthRequest(cluster=cluster_id)
+        try:
+            response = await suite.first(HEALTH.call(lambda stub: stub.GetHealth, request))
+        except CtlError as error:
+            if error.exit_code is Exit.UNAVAILABLE:
+                break
+            continue
+        names |= {cluster.cluster_id: cluster.name for cluster in response.clusters}
+    return names
 
 
 def _time_ago(duration: str) -> Timestamp:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, Final
 
 from primacy.consensus.v1 import audit_pb2 as pb
@@ -12,24 +13,43 @@ from primacy.consensus.v1 import audit_pb2 as pb
 from services.ctl.text import Cell, Line, bad, columns, dim, good, line, second_text, strong
 from services.ctl.views.access import SHOWN_DIGITS
 
-_NOT_SHOWN: Final = frozenset(("request_id", "etag", "session_call", "log_index", "write_time", "issuer_key_id"))
+_NOT_SHOWN: Final = frozenset(
+    ("request_id", "validate_only", "update_mask", "etag", "session_call", "log_index", "write_time", "issuer_key_id")
+)
 """Fields that are omitted in text output; JSON output has them."""
 _MAX_VALUE: Final = 80
+_CLUSTER_ID: Final = re.compile(r'"cluster(?:_id)?": ?"([0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12})"')
 _DIGEST: Final = re.compile(r"[0-9a-f]{64}")
 """The ID of a key or of a token. Its first digits are shown, as in the lists of `primacy access`."""
 
 
-def audit_lines(records: Sequence[pb.AuditRecord]) -> list[Line]:
-    return columns([_cells(record) for record in records])
+def audit_lines(
+    records: Sequence[pb.AuditRecord], cluster_names: Mapping[str, str] = MappingProxyType({})
+) -> list[Line]:
+    """Return one line for each call; `cluster_names` replace the UUIDs of clusters."""
+    return columns([_cells(record, cluster_names) for record in records])
 
 
-def _cells(record: pb.AuditRecord) -> Sequence[Cell]:
+def is_dry_run(record: pb.AuditRecord) -> bool:
+    return '"validate_only":true' in record.arguments.replace(" ", "")
+
+
+def cluster_ids_in(records: Sequence[pb.AuditRecord]) -> set[str]:
+    """Return the UUIDs by which calls have named clusters, as the console does."""
+    return {cluster_id for record in records for cluster_id in _CLUSTER_ID.findall(record.arguments + record.replaced)}
+
+
+def _cells(record: pb.AuditRecord, cluster_names: Mapping[str, str]) -> Sequence[Cell]:
+    def named(text: str) -> str:
+        return _CLUSTER_ID.sub(lambda match: f'"cluster": {json.dumps(cluster_names.get(match[1], match[1]))}', text)
+
+    method = record.method.rpartition("/")[2]
     return (
         dim(second_text(record.start_time)),
         line(strong(record.caller or "?"), _claimed(record)),
-        record.method.rpartition("/")[2],
+        f"dry run of {method}" if is_dry_run(record) else method,
         _result(record),
-        line(_brief(record.arguments, without="owner"), _extra(record)),
+        line(_brief(named(record.arguments), without="owner"), _extra(record, named(record.replaced))),
     )
 
 
@@ -45,8 +65,8 @@ def _result(record: pb.AuditRecord) -> Cell:
     return bad(record.reason or record.status)
 
 
-def _extra(record: pb.AuditRecord) -> Line:
-    former = f"  formerly {_brief(record.replaced)}" if record.replaced else ""
+def _extra(record: pb.AuditRecord, replaced: str) -> Line:
+    former = f"  formerly {_brief(replaced)}" if replaced else ""
     recovery = f"  recovery {record.recovery_id}" if record.recovery_id else ""
     further = f"  and {record.further_refusals} further refused calls" if record.further_refusals else ""
     return line(dim(former + recovery + further))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TypedDict
 
 from google.protobuf.timestamp_pb2 import Timestamp
@@ -25,12 +25,12 @@ class History(TypedDict, total=False):
     finding_changes: Sequence[analysis_pb2.FindingChange]
 
 
-def history_lines(history: History, limit: int) -> list[Line]:
-    """Return at most `limit` entries, newest first."""
+def history_lines(history: History, limit: int, cluster_names: Mapping[str, str]) -> list[Line]:
+    """Return at most `limit` entries, newest first; `cluster_names` are by UUID."""
     calls, attempts = history.get("calls", ()), history.get("attempts", ())
     entries: list[tuple[Timestamp, Sequence[Line]]] = [
         *((recovery.start_time, recoveries_lines([recovery])) for recovery in history.get("recoveries", ())),
-        *((call.start_time, [row]) for call, row in zip(calls, audit_lines(calls), strict=True)),
+        *((call.start_time, [row]) for call, row in zip(calls, audit_lines(calls, cluster_names), strict=True)),
         *((attempt.begin_time, [row]) for attempt, row in zip(attempts, attempts_lines(attempts), strict=True)),
         *((change.change_time, [change_line(change)]) for change in history.get("finding_changes", ())),
     ]

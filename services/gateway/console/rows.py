@@ -83,6 +83,8 @@ def _source(channel: topology_pb2.ReplicationChannel) -> Row:
         lag=_whole_seconds(channel.lag) if channel.HasField("lag") else None,
         delay=_whole_seconds(channel.sql_delay) or None,
         stopped=None if runs else channel.io_error or channel.sql_error or "replication is stopped",
+        io=None if runs else _word(topology_pb2.ThreadState, channel.io_state, "THREAD_STATE_"),
+        sql=None if runs else _word(topology_pb2.ThreadState, channel.sql_state, "THREAD_STATE_"),
         positions=None if channel.gtid_positioning else True,
     )
 

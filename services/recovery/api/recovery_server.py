@@ -32,7 +32,6 @@ from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.export.errors import ExportFailed, ExportUnknown
 from services.recovery.health.monitor import HealthMonitor
-from services.recovery.health.routers import listed_routers
 from services.recovery.integrations.notifications.messages import Target
 from services.recovery.messages import convert, convert_requests
 from services.shared.advice.convert import advice_to_proto
@@ -156,9 +155,10 @@ class HealthServicer(health_pb2_grpc.HealthServiceServicer):
         page, following = page_of(clusters, lambda cluster: (cluster.cluster_id,), size, request.page_token)
         response = health_pb2.GetHealthResponse(fleet=self._monitor.fleet, clusters=page, next_page_token=following)
         if request.with_routers:
-            response.routers.extend(listed_routers(self._monitor.router_reports))
+            response.routers.extend(self._monitor.routers())
         if request.with_lag_history and request.cluster:
             response.lag_history.extend(self._monitor.lag_history(clusters[0].cluster_id))
+            response.write_history.extend(self._monitor.write_history(clusters[0].cluster_id))
         return response
 
     def _named(self, name: str) -> list[health_pb2.ClusterHealth]:

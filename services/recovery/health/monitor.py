@@ -16,7 +16,7 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from copy import copy, deepcopy
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from itertools import islice
 from types import MappingProxyType
 from typing import Final, NoReturn
@@ -44,10 +44,10 @@ from services.recovery.health.group import (
     with_cut_off_sites,
     without_quorum,
 )
-from services.recovery.health.lag_history import LagHistory, highest_lag
+from services.recovery.health.history import ClusterHistory
 from services.recovery.health.readiness import DryRun
 from services.recovery.health.replicas import replica_verdicts
-from services.recovery.health.routers import doubtful_routes, misrouted
+from services.recovery.health.routers import doubtful_routes, listed_routers, misrouted
 from services.recovery.health.story import ClusterFacts, story_of
 from services.recovery.health.verdict import (
     analysed_conditions,
@@ -168,7 +168,7 @@ class HealthMonitor:
         self._now = now
         self.fleet = pb.FleetHealth(verdict=pb.VERDICT_UNKNOWN)
         self.clusters: dict[str, pb.ClusterHealth] = {}
-        self.router_reports: Sequence[RouterReport] = ()
+        self._router_reports: Sequence[RouterReport] = ()
         self.assessment_count = self.dry_run_count = 0
         self._watchers = Watchers[pb.WatchHealthResponse](_MAX_UNREAD)
         self._is_late = False
@@ -191,7 +191,7 @@ class HealthMonitor:
         self._assessed: dict[str, _Assessed] = {}
         """The last assessment of each cluster, oldest first."""
         self._dry_runs: dict[str, _CachedDryRun] = {}
-        self._lags = defaultdict[str, LagHistory](LagHistory)
+        self._histories = defaultdict[str, ClusterHistory](ClusterHistory)
         self._waiting: dict[str, None] = {}
         """Clusters that wait for a dry run, longest first."""
         self._dry_run_budget, self._advice_budget = Budget(thread_cpu_s), Budget(monotonic_s)
@@ -220,10 +220,26 @@ class HealthMonitor:
             except WatchEnded:
                 return
 
+    def routers(self) -> list[pb.Router]:
+        """Return the routers that any node knows, by name."""
+        return list(listed_routers(self._router_reports, self._state.registry.routers))
+
     def lag_history(self, cluster_id: str) -> list[pb.LagSample]:
         """Return the lag of a known cluster in each minute of the last day, oldest first."""
-        samples = self._lags[cluster_id].samples()
-        return [pb.LagSample(begin_time=time_to_proto(begin), lag=duration_to_proto(lag)) for begin, lag in samples]
+        history = self._histories[cluster_id]
+        samples = {
+            begin: pb.LagSample(begin_time=time_to_proto(begin), lag=duration_to_proto(timedelta(seconds=lag_s)))
+            for begin, lag_s in history.highest_lag_s.samples()
+        }
+        for key, series in history.replica_lags_s.items():
+            for begin, lag_s in series.samples():
+                samples[begin].replica_lags[str(key)].FromTimedelta(timedelta(seconds=lag_s))
+        return list(samples.values())
+
+    def write_history(self, cluster_id: str) -> list[pb.WriteSample]:
+        """Return the write rate of a known cluster in each minute of the last day, oldest first."""
+        rates = self._histories[cluster_id].transactions_per_s.samples()
+        return [pb.WriteSample(begin_time=time_to_proto(begin), transactions_per_second=rate) for begin, rate in rates]
 
     async def advise(self, problems: Sequence[tuple[str, Problem]]) -> list[Advice]:
         """Return the advice for problems, each with the ID of its cluster; empty = that of its server.
@@ -301,7 +317,7 @@ class HealthMonitor:
         return self._is_late or self._app.has_new_clusters or self._state.is_failing_over(self._now())
 
     def _forget(self, cluster_id: str) -> None:
-        for results in (self.clusters, self._assessed, self._dry_runs, self._rejoining, self._lags):
+        for results in (self.clusters, self._assessed, self._dry_runs, self._rejoining, self._histories):
             results.pop(cluster_id, None)
         for queue in (self._waiting, self._unadvised):
             queue.pop(cluster_id, None)
@@ -350,7 +366,7 @@ class HealthMonitor:
         leaders = [report for report in view.reports if report.has_readings and view.may_lead(report.node)]
         self._logins = readiness.login_problems(leaders, topology.clusters)
         self._rebuild_refusals = {**self._hook_failures, **view.rebuild_refusals}
-        self.router_reports = [router for report in view.reports for router in report.routers]
+        self._router_reports = [router for report in view.reports for router in report.routers]
         self._routes = doubtful_routes(view.routers)
         self._blocked = blocked = defaultdict[str, list[BlockedFinding]](list)
         self._held = held = defaultdict[str, list[BlockedFinding]](list)
@@ -454,7 +470,8 @@ class HealthMonitor:
         if primary:
             health.replicas.extend(replica_verdicts(cluster, primary))
             health.agents_summary = agents_summary(reports, primary.key, members, policy)
-        self._lags[cluster_id].note(now, highest_lag(members) if shared.blindness is None else None)
+        if shared.blindness is None:
+            self._histories[cluster_id].record(now, members, primary)
         history = state.history_of(cluster_id)
         if cached and cached.summary:
             health.rehearsal.CopyFrom(cached.summary)

@@ -7,12 +7,13 @@ Several nodes report on a router. It follows if it follows one of them.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.consensus.v1.registry_pb2 import KnownRouter
 from primacy.recovery.v1.health_pb2 import Router
 from primacy.recovery.v1.node_report_pb2 import RouterReport
 
@@ -57,16 +58,23 @@ def chooses_writers(proxy: str, statements: str) -> Condition:
     return _not_ready("router-chooses-writers", evidence, f"run `{statements}` on its admin interface, one by one")
 
 
-def listed_routers(reports: Iterable[RouterReport]) -> Iterator[Router]:
-    """Yield each router once, by name, with its main problem according to the reports of all nodes."""
+def listed_routers(reports: Iterable[RouterReport], known: Mapping[str, KnownRouter]) -> Iterator[Router]:
+    """Yield each router once, by name, with its main problem according to the reports of all nodes.
+
+    Args:
+        known: The stored HAProxies by name. Their reports name only the clusters that have a problem.
+    """
     for of_router in _by_name(reports):
         report = _clearest(of_router)
         has_problem = report.state in (_FAILING, _UNMATCHED) or not _follows(of_router)
+        routes = known[report.name].routes if report.name in known else ()
+        cluster_ids = {route.cluster_id for route in routes} | {other.cluster_id for other in of_router}
         yield Router(
             name=report.name,
             kind=_KINDS.get(report.kind, ""),
             site=max(other.site for other in of_router),
             problem=_problem(report, "").evidence if has_problem else "",
+            cluster_ids=sorted(cluster_ids - {""}),
         )
 
 

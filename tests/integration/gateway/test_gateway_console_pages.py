@@ -15,7 +15,10 @@ import pytest_asyncio
 from google.protobuf.duration_pb2 import Duration
 from playwright.async_api import Browser, Page, expect
 from primacy.consensus.v1 import journal_pb2, primary_pb2
+from primacy.consensus.v1.audit_pb2 import AuditRecord, ListAuditRecordsResponse
+from primacy.discovery.v1.discovery_pb2 import GetTopologyResponse
 from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, topology_pb2
+from primacy.topology.v1.topology_pb2 import THREAD_STATE_OFF, TopologySnapshot
 
 from lab.browser import chromium
 from lab.nodes.certificates import Authority, bearer_token, trust_state
@@ -77,7 +80,7 @@ async def test_large_fleet_has_few_elements_and_texts_of_servers_stay_texts(page
         await first.get_by_role("link").press("Enter")
         await expect(page.locator(".is-primary .details")).to_have_text(_EVIL)
         await expect(page.get_by_text("19 replicas", exact=True)).to_be_visible()
-        assert await page.title() == "primacy"
+        assert await page.title() == "■ shop400 critical · primacy"
 
 
 async def test_search_keeps_the_focus_while_the_page_gets_the_fleet_again(page: Page) -> None:
@@ -224,10 +227,12 @@ async def test_timeline_shows_the_primaries_the_lag_and_the_failover(page: Page)
     async with node.behind_gateway() as port:
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
         await expect(page.locator(".timeline .term")).to_have_text(["shop-1:3306", "shop-2:3306"])
-        await expect(page.locator(".timeline .highest")).to_have_text("peak 12 s")
+        await expect(page.locator(".timeline .highest")).to_have_text(["not known yet", "peak 12 s"])
+        await page.locator(".chart .u-over").hover()
+        await expect(page.locator(".chart .tooltip")).to_contain_text("Highest lag: ")
         await expect(page.locator(".timeline .event")).to_have_attribute("href", "#/recovery/1")
         await page.get_by_role("button", name="Last day").click()
-        await expect(page.locator(".timeline .highest")).to_have_text("peak 40 s")
+        await expect(page.locator(".timeline .highest").last).to_have_text("peak 40 s")
 
 
 async def test_timeline_begins_with_the_cluster_and_routine_recoveries_are_folded(page: Page) -> None:
@@ -256,8 +261,53 @@ async def test_timeline_begins_with_the_cluster_and_routine_recoveries_are_folde
         await expect(page.locator(".line li")).to_contain_text("Durability settings applied")
 
         await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
-        await expect(page.locator(".timeline .term")).to_have_attribute("style", re.compile(r"left: 8\d"))
+        await expect(page.locator(".timeline .term")).to_have_attribute("style", re.compile(r"left: 0%"))
         await expect(page.locator(".past, .timeline .event")).to_have_count(0)
+
+
+async def test_table_has_the_figures_of_each_server_and_the_tree_its_routers(page: Page) -> None:
+    fleet = primary, receiving, stopped = cluster_named("shop", 2)
+    origin = primary.server_uuid
+    primary.executed_gtid_set = f"{origin}:1-900:import:1-5"
+    receiving.executed_gtid_set, receiving.channels[0].received_gtid_set = f"{origin}:1-97:99", f"{origin}:50-100"
+    stopped.executed_gtid_set, stopped.channels[0].io_error = f"{origin}:1-100", "access denied"
+    stopped.channels[0].io_state = THREAD_STATE_OFF
+    node, health = ScriptedNode(fleet), health_pb2.GetHealthResponse()
+    health.routers.add(name="web1", kind="HAProxy", cluster_ids=[primary.cluster_id])
+    health.routers.add(name="of another cluster", kind="HAProxy")
+    node.answers["GetHealth"] = lambda _: health
+    node.answers["GetTopology"] = lambda _: GetTopologyResponse(snapshot=TopologySnapshot(instances=fleet))
+    async with node.behind_gateway() as port:
+        await page.goto(f"http://127.0.0.1:{port}/#/cluster/shop")
+        rows = page.get_by_label("Servers").locator("tbody tr")
+        await expect(rows.locator("a")).to_have_text(["shop-1:3306", "shop-3:3306", "shop-2:3306"])
+        await expect(rows.locator("td:nth-child(5)")).to_have_text(["–", "805", "2"])
+        await rows.get_by_text("IO stopped, SQL runs").click()
+        await expect(rows.get_by_text("access denied")).to_be_visible()
+        await expect(page.locator(".card.router b")).to_have_text(["web1"])
+        await page.goto("about:blank")
+
+
+async def test_repeated_attempts_are_one_entry_and_the_audit_log_names_the_cluster(page: Page) -> None:
+    fleet, now = cluster_named("shop", 1), datetime.now(UTC)
+    node, records = ScriptedNode(fleet), journal_pb2.WatchRecordsResponse()
+    for age, state in ((90, "STATE_FAILED"), (3, "STATE_FAILED"), (2, "STATE_FAILED"), (1, "STATE_SUCCEEDED")):
+        moment = time_to_proto(now - timedelta(minutes=age))
+        record = records.changed.add(recovery_id=str(age), register_time=moment, close_time=moment)
+        record.cluster_id, record.failed_instance = fleet[1].cluster_id, fleet[1].endpoint
+        record.data = recovery_pb2.Recovery(kind=recovery_pb2.RECOVERY_KIND_REJOIN, state=state).SerializeToString()
+    node.first["WatchRecords"] = lambda: records
+    request = {"scope": {"cluster": fleet[0].cluster_id}, "policy": {"mode": "MODE_ACT"}, "validate_only": True}
+    call = AuditRecord(caller="cert:ann", method="/a.B/SetPolicy", status="OK", arguments=json.dumps(request))
+    call.start_time.GetCurrentTime()
+    node.answers["ListAuditRecords"] = lambda _: ListAuditRecordsResponse(records=[call])
+    async with node.behind_gateway() as port:
+        await page.goto(f"http://127.0.0.1:{port}/#/recoveries")
+        await expect(page.locator(".line .what .quiet")).to_have_text(["shop · 3 attempts", "shop · failed"])
+        await page.get_by_role("link", name="Audit").click()
+        cells = page.locator("td:not(:first-child)")
+        await expect(cells).to_have_text(["cert:ann", "Dry run: set policy", "shop", "ok", "mode: act"])
+        await page.goto("about:blank")
 
 
 async def _drag(page: Page, server: str, target: str) -> None:

@@ -248,7 +248,7 @@ def test_each_router_is_listed_once_with_its_main_problem() -> None:
         RouterReport(name="sql1", kind=proxysql, state=RouterReport.STATE_FOLLOWING),
         RouterReport(name="sql1", kind=proxysql, state=RouterReport.STATE_FAILING, error=f"cannot reach {DB1}"),
     ]
-    assert [(router.name, router.kind, router.site, router.problem) for router in listed_routers(reports)] == [
+    assert [(router.name, router.kind, router.site, router.problem) for router in listed_routers(reports, {})] == [
         ("sql1", "ProxySQL", "", f"the router sql1 cannot reach {DB1}"),
         ("web1", "HAProxy", "fra", ""),
         ("web2", "HAProxy", "", "the credential of the router web2 is refused"),

@@ -2,12 +2,15 @@
 
 import { call } from './api.js';
 import { h } from './dom.js';
+import { clusterId, get, shorten, summary } from './fleet.js';
 import { dayText, href, mark, table, timeText } from './show.js';
 import { answerTo, update } from './updates.js';
 
 const PAGE_SIZE = 100;
 const REFRESH_MS = 5_000;
-const HIDDEN_FIELDS = ['request_id', 'owner', 'etag'];
+const HIDDEN_FIELDS = ['request_id', 'owner', 'etag', 'cluster', 'cluster_id', 'validate_only', 'update_mask', 'digest'];
+/** These only modify a call, so `false` says nothing; unlike `read_only`. */
+const UNSET_FLAG = /^(force|skip_|accept_|allow_)/;
 
 let search = { text: '', page_token: '' };
 
@@ -28,7 +31,7 @@ export function auditView() {
       h('input', { id: 'search', type: 'search', placeholder: 'Server, cluster or reason', 'aria-label': 'Search the arguments of calls', value: search.text, oninput: (event) => show({ text: event.target.value }) }),
     ),
     error && h('p', { class: 'notice critical' }, error.message),
-    [...days].map(([day, records]) => h('section', { key: day }, h('h2', null, day), table(`Calls of ${day}`, ['Time', 'Caller', 'Call', 'Result', 'Arguments'], records.map(cells)))),
+    [...days].map(([day, records]) => h('section', { key: day }, h('h2', null, day), table(`Calls of ${day}`, ['Time', 'Who', 'Action', 'Cluster', 'Result', 'Details'], records.map(cells)))),
     value && !days.size && h('p', { class: 'empty' }, search.text ? 'No call on this page matches.' : 'No call was recorded yet.'),
     h(
       'div',
@@ -39,22 +42,42 @@ export function auditView() {
   ];
 }
 
-function cells({ startTime, caller, claimedName, method, status, reason, problem, recoveryId, arguments: request }) {
-  const name = method.split('/').at(-1);
+function cells({ startTime, caller, claimedName, method, status, reason, problem, recoveryId, arguments: json }) {
+  const request = parseRequest(json);
+  const words = method.split('/').at(-1).replace(/(?<=[a-z])[A-Z]/g, (letter) => ` ${letter.toLowerCase()}`);
+  const action = request.validate_only ? `Dry run: ${words.toLowerCase()}` : words;
+  const cluster = findField(request, 'cluster') ?? findField(request, 'cluster_id');
+  const id = clusterId(cluster ?? findField(request, 'instance')) ?? get('recovery', recoveryId)?.cluster;
   return [
     timeText(Date.parse(startTime)),
     caller || `${claimedName ?? 'unknown'} (not authenticated)`,
-    recoveryId ? h('a', { href: href('recovery', recoveryId) }, name) : name,
-    status === 'OK' ? [mark('good', ''), ' ok'] : [mark('critical', ''), ` ${reason || status}`],
-    [h('code', null, argumentsText(request)), problem && h('p', { class: 'error' }, problem)],
+    recoveryId && !request.validate_only ? h('a', { href: href('recovery', recoveryId) }, action) : action,
+    id ? h('a', { href: href('cluster', id) }, shorten(summary(id).alias)) : cluster,
+    status === 'OK' ? [mark('good', ''), ' ok'] : [mark('critical', ''), ` ${(reason || status).replaceAll('_', ' ').toLowerCase()}`],
+    [h('p', null, details(request).join(' · ')), problem && h('p', { class: 'error' }, problem)],
   ];
 }
 
-function argumentsText(json = '{}') {
+function parseRequest(json = '{}') {
   try {
-    const fields = Object.entries(JSON.parse(json)).filter(([name]) => !HIDDEN_FIELDS.includes(name));
-    return fields.map(([name, value]) => `${name}=${JSON.stringify(value)}`).join(' ');
+    return JSON.parse(json);
   } catch {
-    return json; // A long request was truncated.
+    return { request: json }; // A long request was truncated.
   }
+}
+
+/** Return the first field of a name in a request or its inner messages. */
+const findField = (message, name) => (message && typeof message === 'object' ? (message[name] ?? Object.values(message).map((inner) => findField(inner, name)).find(Boolean)) : undefined);
+
+/** Return the fields of a request in words, also those of inner messages: `durability: strict`. */
+function details(value, name = '') {
+  if (HIDDEN_FIELDS.includes(name) || value === '' || value === null) return [];
+  if (Array.isArray(value)) return value.flatMap((element) => details(element, name));
+  if (typeof value === 'object') return Object.entries(value).flatMap(([field, inner]) => details(inner, field));
+  const label = name.replaceAll('_', ' ');
+  if (typeof value === 'boolean') return value ? [label] : UNSET_FLAG.test(name) ? [] : [`${label}: no`];
+  // The value of an enum repeats the name of its type, which is usually that of the field: DURABILITY_STRICT.
+  const isEnum = /^[A-Z]+(_[A-Z]+)+$/.test(value);
+  const text = isEnum ? value.split(`${name.toUpperCase()}_`).at(-1).replaceAll('_', ' ').toLowerCase() : shorten(String(value));
+  return [`${label}: ${text}`];
 }

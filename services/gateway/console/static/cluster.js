@@ -1,14 +1,15 @@
-/** One cluster: its replication tree, live, what is wrong with it, and what a failover would do now. */
+/** One cluster: its servers and its replication tree, live, what is wrong with it, and what a failover would do now. */
 
 import { beginDowntime, detach, drain, endDowntime, failover, reattach, rejoin, relocate, setReadOnly, showPlan, startReplication, stopReplication, switchover, undrain, verify } from './actions.js';
 import { adviceView } from './advice.js';
 import { call } from './api.js';
 import { h } from './dom.js';
-import { all, asWords, clusterId, conditionOf, fleet, get, isReplica, isRoutine, serversOf, serverState, shorten, summary } from './fleet.js';
+import { all, asWords, capitalised, clusterId, conditionOf, finalAttempts, fleet, get, isReplica, isRoutine, serversOf, serverState, shorten, summary } from './fleet.js';
 import { metConditions, problem, story, unmetConditions } from './health.js';
 import { lossNotice } from './plan.js';
 import { policyFields } from './policy.js';
 import { recoveryLine } from './recoveries.js';
+import { roleOf, serverTable } from './servers.js';
 import { ago, duration, facts, href, longName, mark, plural, prose, span, STATES, unbroken } from './show.js';
 import { timeline } from './timeline.js';
 import { layout } from './tree.js';
@@ -16,6 +17,7 @@ import { answerTo, update } from './updates.js';
 
 const RECENT = 5;
 const MAX_ADVISED = 100;
+const MAX_ROUTERS = 3;
 const DRAG_FROM = 6;
 const COLOURS = 6;
 /** Size of the font, in pixels, for which the picture was drawn. */
@@ -30,8 +32,7 @@ export function clusterView(name, selected) {
   if (!id) return h('p', { class: 'empty' }, fleet.caller ? `There is no cluster ${name}.` : 'Connecting …');
   const cluster = summary(id);
   const servers = new Map(serversOf(id).map((each) => [each, get('server', each)]));
-  const recoveries = all('recovery').filter(([, each]) => each.cluster === id && !isRoutine(each));
-  recoveries.sort(([, one], [, other]) => other.start - one.start);
+  const recoveries = finalAttempts(all('recovery').filter(([, each]) => each.cluster === id)).filter(([, each]) => !isRoutine(each));
   return [
     h(
       'div',
@@ -48,11 +49,12 @@ export function clusterView(name, selected) {
       ),
     ),
     cluster.running && h('a', { class: 'notice working', href: href('recovery', cluster.running) }, h('b', null, cluster.remark), ' is running. ', h('span', { class: 'go' }, 'Watch the steps')),
+    promotionNotice(cluster.health),
     h('section', { class: 'problems', 'aria-label': 'State' }, problems(cluster)),
     h(
       'div',
       { class: selected ? 'with-panel' : '' },
-      h('div', { class: 'main' }, tree(id, servers, cluster, selected), timeline(id, cluster.primary, recoveries), h('div', { class: 'beside' }, rehearsal(cluster), verdicts(cluster.health), verifications(cluster.health), agents(cluster.health), past(recoveries), h('section', null, conditions(cluster.health), findings(id, servers)))),
+      h('div', { class: 'main' }, serverTable(id, cluster, servers), tree(id, servers, cluster, selected), timeline(id, cluster.primary, recoveries), h('div', { class: 'beside' }, rehearsal(cluster), verifications(cluster.health), agents(cluster.health), past(recoveries), h('section', null, conditions(cluster.health), findings(id, servers)))),
       selected && servers.has(selected) && panel(id, cluster, selected, servers),
     ),
   ];
@@ -70,6 +72,13 @@ function durability(id) {
   if (!policy) return '';
   const { durability: level = 'not managed', 'degrade after': degradeAfter } = Object.fromEntries(policyFields(policy));
   return ` · durability: ${level}${duration(policy.degradeAfter) ? `, degrades after ${degradeAfter}` : ''}`;
+}
+
+/** Return the last promotion, for a day. A recent one is the first thing that a reader needs to know. */
+function promotionNotice(health) {
+  const { story: { earlier, nothingLost } = {}, lastPromotion: promotion } = health ?? {};
+  const link = promotion && href('recovery', promotion.recoveryId);
+  return earlier && h('a', { class: nothingLost ? 'notice promotion' : 'notice promotion lossy', href: link }, h('b', null, prose(capitalised(earlier))), link && [' ', h('span', { class: 'go' }, 'See the steps')]);
 }
 
 function problems({ health, state }) {
@@ -104,9 +113,10 @@ function findings(id, servers) {
 function tree(id, servers, cluster, selected) {
   const stateOf = (name) => serverState(servers.get(name), get('findings', name));
   const kindOf = (name) => (name === selected || drag ? '' : stateOf(name) === 'good' ? 'good' : details(servers.get(name)));
-  const room = document.querySelector('.main')?.clientWidth || Math.min(innerWidth - 32, 1_200);
+  const room = document.querySelector('.main')?.clientWidth || Math.max(0, Math.min(innerWidth - 32, 1_200));
   const scale = parseFloat(getComputedStyle(document.documentElement).fontSize) / DESIGNED_AT;
-  const picture = layout(servers, cluster.primary, room, scale, kindOf, unfolded);
+  const routers = routersOf(id);
+  const picture = layout(servers, cluster.primary, [...routers.keys()], room, scale, kindOf, unfolded);
   const colours = dataCenters(servers);
   return h(
     'section',
@@ -122,12 +132,31 @@ function tree(id, servers, cluster, selected) {
       h(
         'ul',
         null,
+        picture.routers.map((node) => routerCard(node, routers.get(node.name))),
         picture.nodes.map((node) => (node.folded ? foldedCard(node, servers, stateOf) : card(id, node, servers, cluster, stateOf(node.name), colours, selected))),
       ),
     ),
     colours.size > 1 && h('p', { class: 'legend' }, [...colours].map(([name, colour]) => h('span', { key: name, class: `dc dc${colour}` }, name))),
   );
 }
+
+/** Return the routers of a cluster by name, those with a problem first. The last entry may stand for many. */
+function routersOf(id) {
+  const listed = answerTo(`routers ${id}`, Math.floor(Date.now() / 5_000), () => call('HealthService/GetHealth', { cluster: id, with_routers: true })).value?.routers ?? [];
+  const routers = listed.filter(({ clusterIds }) => clusterIds?.includes(id)).sort((first, second) => Boolean(second.problem) - Boolean(first.problem));
+  if (routers.length > MAX_ROUTERS) {
+    const rest = routers.splice(MAX_ROUTERS - 1);
+    routers.push({ name: `${rest.length} more routers`, problem: rest[0].problem });
+  }
+  return new Map(routers.map((router) => [router.name, router]));
+}
+
+const routerCard = (node, { name, kind, problem: text }) =>
+  h(
+    'li',
+    { key: `router ${name}`, class: text ? 'card router warning' : 'card router', style: place(node) },
+    h('a', { href: href('group') }, mark(text ? 'warning' : 'good'), h('b', null, longName(name)), h('span', { class: 'role' }, kind), h('span', { class: 'details', title: text }, text ?? 'routes to the primary')),
+  );
 
 function edgeClass(edge, servers) {
   const replica = servers.get(edge.name);
@@ -174,19 +203,11 @@ function card(id, node, servers, cluster, state, colours, selected) {
       server.dataCenter && h('i', { class: `dc dc${colours.get(server.dataCenter)}`, title: server.dataCenter }),
       mark(state, state === 'good' ? 'no findings' : undefined),
       h('b', null, longName(server.alias || name)),
-      h('span', { class: 'role' }, role(name, server, cluster)),
+      h('span', { class: 'role' }, roleOf(name, server, cluster)),
       h('span', { class: 'details', title: details(server) }, details(server)),
       server.sources?.map((source) => h('span', { key: source.at, class: 'unseen' }, `replicates from ${source.at}`)),
     ),
   );
-}
-
-function role(name, server, cluster) {
-  if (name === cluster.primary) return server.readOnly ? 'primary, read-only' : 'primary';
-  if (server.readOnly === false && !server.down) return 'writable';
-  if (server.groupRole) return server.groupRole;
-  if (cluster.health?.roles?.[name]) return cluster.health.roles[name];
-  return isReplica(server) ? (cluster.health?.replicas?.[name]?.grade ?? '') : 'no source';
 }
 
 function details(server) {
@@ -272,13 +293,6 @@ function rehearsal({ health, primary, running, loss: outlook }) {
   );
 }
 
-/** Return the replicas whose verdict has a reason. */
-function verdicts(health) {
-  const remarked = Object.entries(health?.replicas ?? {}).filter(([, verdict]) => verdict.reasons);
-  const entry = ([name, { grade, reasons }]) => h('p', { key: name }, h('b', null, shorten(name)), `: ${grade} (${reasons})`);
-  return remarked.length > 0 && h('section', { key: 'verdicts' }, h('h2', null, 'Readiness of replicas'), remarked.map(entry));
-}
-
 const VERIFIED = { STATE_EQUAL: 'equal', STATE_DIFFERENT: 'different', STATE_INCOMPLETE: 'not fully compared' };
 
 /** Return the last comparison of each replica's rows with the primary. */
@@ -306,13 +320,12 @@ function lastPromotion(health) {
 /** Return the servers whose hosts have an agent, and what that changes for a failover. */
 function agents(health) {
   if (!health?.agents) return null;
-  const facts = ({ silent, running, gateClosed, stalled, freePercent, virtualIps, problems }) =>
+  const facts = ({ silent, running, gateClosed, stalled, virtualIps, problems }) =>
     silent
       ? ['its agent does not respond']
       : [
           running ? 'running' : 'not running',
           ...Object.keys(virtualIps ?? {}).filter((address) => virtualIps[address]).map((address) => `has ${address}`),
-          freePercent && `${Math.min(...Object.values(freePercent))} % of its disk free`,
           stalled && 'waits for its disk',
           gateClosed && 'port closed',
           ...(problems ?? []),

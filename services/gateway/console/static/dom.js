@@ -8,7 +8,7 @@
 const SVG = 'http://www.w3.org/2000/svg';
 
 /** Describe an element. `key` identifies it among its siblings, `on…` are listeners, `style` is an object,
- * `initial` is the value of a field until somebody changes it. */
+ * `initial` is the value of a field until the user changes it, and `draw(element)` lets a library fill it. */
 export function h(tag, properties, ...children) {
   const { key, ...rest } = properties ?? {};
   return { tag, key, properties: rest, children: shown(children) };
@@ -69,10 +69,12 @@ function update(node, child) {
   for (const name of Object.keys(before)) if (!(name in child.properties)) set(node, name, null, before[name]);
   for (const [name, value] of Object.entries(child.properties)) set(node, name, value, before[name]);
   node.properties = child.properties;
-  render(node, ...child.children);
+  if (child.properties.draw) child.properties.draw(node);
+  else render(node, ...child.children);
 }
 
 function set(node, name, value, before) {
+  if (name === 'draw') return;
   if (name === 'style') {
     for (const property of Object.keys(before ?? {})) if (!(property in (value ?? {}))) node.style.removeProperty(property);
     for (const [property, text] of Object.entries(value ?? {})) {

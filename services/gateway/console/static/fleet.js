@@ -233,10 +233,34 @@ export const kindWords = (recovery) =>
 /** Return whether a recovery has only kept settings as the policy wants them, which follows most other ones. */
 export const isRoutine = ({ kind, state, by }) => kind === 'reconcile' && state === 'succeeded' && by === 'automatic';
 
+const RETRY_GAP_MS = 10 * 60_000;
+
+/**
+ * Return entries `[id, recovery]`, newest first. Failed attempts that were repeated are left out, and the last attempt
+ * has their number as `attempts`.
+ */
+export function finalAttempts(recoveries) {
+  const entries = [];
+  const latest = new Map();
+  for (const [id, recovery] of recoveries.toSorted(([, first], [, second]) => second.start - first.start)) {
+    const subject = [recovery.cluster, recovery.kind, recovery.change, recovery.failed, recovery.by].join();
+    const later = latest.get(subject);
+    if (later && recovery.state === 'failed' && later.firstStart - recovery.end < RETRY_GAP_MS) {
+      later.attempts += 1;
+      later.firstStart = recovery.start;
+      continue;
+    }
+    latest.set(subject, { ...recovery, attempts: 1, firstStart: recovery.start });
+    entries.push([id, latest.get(subject)]);
+  }
+  return entries;
+}
+
 /** Return what a recovery did or does, in a sentence. */
 export function sentence(recovery) {
   const { failed, successor, source } = recovery;
   const to = successor ?? source;
+  if (recovery.kind === 'reconcile' && recovery.state === 'failed') return `Could not apply the durability settings: ${shorten(failed)}`;
   if (!to || to === failed || WITHOUT_MOVE.includes(recovery.kind)) return `${kindWords(recovery)}: ${shorten(failed)}`;
   return `${kindWords(recovery)}: ${shorten(failed)} → ${shorten(to)}`;
 }

@@ -26,17 +26,22 @@ export const problem = ({ key, state, title, code, since, evidence, advice }) =>
     advice && h('div', { class: 'body quiet' }, advice),
   );
 
-/** Return the story of a cluster: the present, why, the one recommended action, and what happened earlier. */
-export function story({ now, why = [], action, advice, earlier }, state) {
+/** Return the headline of a cluster with its main reason, and the one recommended action. Further reasons unfold. */
+export function story({ now, why = [], action, advice }, state) {
   const options = (advice?.options ?? []).slice(action ? 1 : 0);
+  const [reason, ...furtherReasons] = why;
   return h(
     'article',
     { class: `story-of-cluster ${state}` },
     h('h2', null, prose(capitalised(now))),
-    why.map((text, index) => h('p', { key: index }, prose(text))),
-    action ? h('div', { class: 'action' }, h('b', null, 'To do'), optionsView(advice.options.slice(0, 1))) : state !== 'good' && h('p', { class: 'action' }, h('b', null, 'Nothing to do.')),
-    options.length > 0 && h('details', { key: 'options' }, h('summary', null, action ? 'Other options' : 'Optional'), optionsView(options)),
-    earlier && h('p', { key: 'earlier', class: 'earlier quiet' }, 'Earlier: ', prose(earlier)),
+    reason && h('p', null, prose(reason)),
+    action && h('div', { class: 'action' }, h('b', null, 'To do'), optionsView(advice.options.slice(0, 1))),
+    h(
+      'div',
+      { class: 'more' },
+      furtherReasons.length > 0 && h('details', { key: 'reasons' }, h('summary', null, `More details (${furtherReasons.length})`), furtherReasons.map((text) => h('p', null, prose(text)))),
+      options.length > 0 && h('details', { key: 'options' }, h('summary', null, action ? 'Other options' : 'Optional'), optionsView(options)),
+    ),
   );
 }
 

@@ -1,21 +1,22 @@
 /** Routes, the frame of the page, and the feed with what happens when it breaks. */
 
-import { feed, forgetToken, hasToken, keepToken, sameViewAt, takeToken } from './api.js';
+import { call, feed, forgetToken, hasToken, keepToken, sameViewAt, takeToken } from './api.js';
 import { actionDialog } from './actions.js';
 import { auditView } from './audit.js';
 import { clusterView } from './cluster.js';
 import { h, render } from './dom.js';
-import { all, fleet, take, withdrawVerdict } from './fleet.js';
+import { all, clusterId, fleet, shorten, stateOfVerdict, summary, take, withdrawVerdict } from './fleet.js';
 import { fleetView } from './overview.js';
 import { groupView } from './group.js';
 import { preflightView } from './preflight.js';
 import { recoveriesView, recoveryView } from './recoveries.js';
-import { ago, href, prose, timeText } from './show.js';
+import { ago, enumWords, href, prose, STATES, timeText } from './show.js';
 import { onChange, update } from './updates.js';
 
 const SILENT_MS = 1_800;
 const PROBE_MS = 1_000;
 const AGAIN_MS = 500;
+const HIDDEN_TITLE_MS = 10_000;
 
 const connection = { heard: Date.now(), broken: null, problem: '', refusal: '' };
 
@@ -58,6 +59,26 @@ function page() {
     h('main', { key: name, class: `view ${name || 'fleet'}`, id: 'main', tabindex: -1 }, isStranger ? signIn() : view(...parts)),
     actionDialog(),
   ];
+}
+
+const TITLE_SIGNS = { good: '●', warning: '▲', critical: '■' };
+
+/** Return the UUID of the cluster that the page shows, if any. */
+const shownCluster = ([name, subject] = route()) => (name === 'cluster' ? clusterId(subject) : undefined);
+
+function showStateInTitle(state) {
+  const id = shownCluster();
+  const name = id ? `${shorten(summary(id).alias)} ` : '';
+  document.title = fleet.caller ? `${TITLE_SIGNS[state] ?? '○'} ${name}${STATES[state]} · primacy` : 'primacy';
+}
+
+/** A hidden page reads no feed, but its title is all that a user sees of it. */
+async function refreshHiddenTitle() {
+  if (!document.hidden || !fleet.caller) return;
+  const id = shownCluster();
+  const health = await call('HealthService/GetHealth', { cluster: id, page_size: 1 }).catch(() => null);
+  const verdict = id ? health?.clusters?.[0]?.verdict : health?.fleet?.verdict;
+  if (document.hidden) showStateInTitle(stateOfVerdict({ state: enumWords(verdict, 'VERDICT_') }));
 }
 
 const link = (text, to, current) => h('a', { href: to, 'aria-current': current && 'page' }, text);
@@ -159,7 +180,12 @@ const responds = (url) =>
 
 takeToken();
 setTheme(localStorage.getItem('primacy-theme'));
-onChange(() => render(document.body, ...page()));
+onChange(() => {
+  render(document.body, ...page());
+  const id = shownCluster();
+  showStateInTitle(id ? summary(id).state : stateOfVerdict(fleet.verdict));
+});
+setInterval(refreshHiddenTitle, HIDDEN_TITLE_MS);
 addEventListener('hashchange', () => {
   update();
   document.querySelector('main')?.focus({ preventScroll: true });

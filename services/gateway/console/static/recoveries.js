@@ -4,7 +4,7 @@ import { cancel } from './actions.js';
 import { adviceView } from './advice.js';
 import { call } from './api.js';
 import { h } from './dom.js';
-import { all, asWords, fleet, get, isRoutine, sentence, shorten } from './fleet.js';
+import { all, asWords, finalAttempts, fleet, get, isRoutine, sentence, shorten } from './fleet.js';
 import { problem } from './health.js';
 import { candidates, lossNotice, stepList } from './plan.js';
 import { ago, dayText, duration, facts, href, mark, prose, span, timeText, unbroken } from './show.js';
@@ -39,7 +39,7 @@ export function recoveryLine([id, recovery], ofCluster = false) {
       { href: href('recovery', id) },
       h('time', null, ofCluster ? ago(recovery.start) : timeText(recovery.start)),
       mark(state, word),
-      h('span', { class: 'what' }, h('b', null, unbroken(sentence(recovery))), h('span', { class: 'quiet' }, [!ofCluster && clusterName(recovery), recovery.by && recovery.by !== 'automatic' && `by ${recovery.by}`, state !== 'good' && word].filter(Boolean).join(' · ')), recovery.successor && ['bounded', 'unknown'].includes(recovery.loss) && h('b', { class: 'weak' }, 'Transactions may be lost')),
+      h('span', { class: 'what' }, h('b', null, unbroken(sentence(recovery))), h('span', { class: 'quiet' }, [!ofCluster && clusterName(recovery), recovery.by && recovery.by !== 'automatic' && `by ${recovery.by}`, state !== 'good' && word, recovery.attempts > 1 && `${recovery.attempts} attempts`].filter(Boolean).join(' · ')), recovery.successor && ['bounded', 'unknown'].includes(recovery.loss) && h('b', { class: 'weak' }, 'Transactions may be lost')),
       h('span', { class: 'took' }, took(recovery)),
     ),
   );
@@ -55,8 +55,9 @@ const clusterName = (recovery) => get('cluster', recovery.cluster)?.alias ?? rec
 
 export function recoveriesView() {
   const { held, since } = attempts();
-  const routineCount = all('recovery').filter(([, each]) => isRoutine(each)).length;
-  const shown = all('recovery').filter(([, each]) => showsRoutine || !isRoutine(each));
+  const recoveries = finalAttempts(all('recovery'));
+  const routineCount = recoveries.filter(([, each]) => isRoutine(each)).length;
+  const shown = recoveries.filter(([, each]) => showsRoutine || !isRoutine(each));
   const found = [...shown.map((each) => [each[1].start, () => recoveryLine(each)]), ...held.map((each) => [Date.parse(each.beginTime), () => attemptLine(each)])];
   found.sort(([one], [other]) => other - one);
   const days = Map.groupBy(found.slice(0, shownCount), ([start]) => dayText(start));

@@ -1,8 +1,9 @@
-/** The last minutes, hour or day of a cluster: which server was the primary, the lag of its replicas, and what happened. */
+/** The last minutes, hour or day of a cluster: its primaries, its writes, the lag of its replicas, and what happened. */
 
 import { call } from './api.js';
+import { chartView } from './chart.js';
 import { h } from './dom.js';
-import { asWords, get, sentence, shorten } from './fleet.js';
+import { asWords, get, kindWords, sentence, shorten } from './fleet.js';
 import { duration, href, longName, mark, span, timeText } from './show.js';
 import { answerTo, update } from './updates.js';
 
@@ -10,37 +11,69 @@ const MINUTE = 60_000;
 const RANGES = { 'Last 10 min': 10 * MINUTE, 'Last hour': 60 * MINUTE, 'Last day': 24 * 60 * MINUTE };
 const PROMOTIONS = ['dead_primary', 'dead_co_primary', 'forced_failover', 'forced_takeover', 'switchover'];
 const MARKS = { running: 'working', succeeded: 'good', failed: 'critical', cancelled: 'paused' };
-const TICKS = 4;
-/** The scale of the lag does not magnify less than this, in milliseconds. */
-const LEAST_SCALE = 5_000;
+const MIN_RANGE = 5 * MINUTE;
+/** Further replicas are left out of the chart: those with the lowest lag. */
+const MAX_LINES = 8;
 
 let chosen = 'Last hour';
 
 /** Return the timeline; `recoveries` are the entries of the cluster, newest first. */
 export function timeline(id, primary, recoveries) {
   const end = Date.now();
-  const start = end - RANGES[chosen];
-  const at = (moment) => Math.min(100, Math.max(0, (100 * (moment - start)) / (end - start)));
   const version = `${Math.floor(end / (MINUTE / 4))} ${recoveries.length}`;
-  const samples = answerTo(`lag ${id}`, version, () => call('HealthService/GetHealth', { cluster: id, with_lag_history: true })).value?.lagHistory ?? [];
+  const { lagHistory = [], writeHistory = [] } = answerTo(`history of ${id}`, version, () => call('HealthService/GetHealth', { cluster: id, with_lag_history: true })).value ?? {};
   const changes = answerTo(`changes ${id}`, version, () => call('AnalysisService/ListChanges', { cluster: id, page_size: 200 })).value?.changes ?? [];
-  const lags = samples.map(({ beginTime, lag }) => [Date.parse(beginTime), duration(lag) ?? 0]).filter(([moment]) => moment + MINUTE > start);
-  const highest = Math.max(0, ...lags.map(([, lag]) => lag));
+  const firstKnown = Math.min(end, recoveries.at(-1)?.[1].start ?? end, ...[lagHistory[0], writeHistory[0]].filter(Boolean).map(({ beginTime }) => Date.parse(beginTime)));
+  const start = Math.max(end - RANGES[chosen], Math.min(firstKnown - MINUTE, end - MIN_RANGE));
+  const at = (moment) => Math.min(100, Math.max(0, (100 * (moment - start)) / (end - start)));
   const choose = (name) => () => {
     chosen = name;
     update();
+  };
+  const promotions = recoveries.map(([, recovery]) => recovery).filter((recovery) => hasPromoted(recovery) && recovery.end >= start);
+  const firstMinute = Math.ceil(start / MINUTE);
+  const times = Array.from({ length: Math.floor(end / MINUTE) - firstMinute + 1 }, (_, index) => (firstMinute + index) * MINUTE);
+  const common = {
+    times,
+    range: [start, end],
+    outages: promotions.filter(({ outage }) => outage).map(({ outage, end: to }) => ({ from: to - outage, to })),
+    promotions: promotions.map((recovery) => ({ moment: recovery.end, label: `${kindWords(recovery)} to ${shorten(recovery.successor)}` })),
+  };
+  const writes = [line('Transactions', times, writeHistory, (sample) => sample.transactionsPerSecond ?? 0)];
+  const chart = (name, lines, format, minTop) => {
+    const highest = Math.max(-1, ...lines.map(peakOf));
+    const peak = highest < 0 ? 'not known yet' : `peak ${format(highest)}`;
+    return [h('h3', null, name, ' ', h('span', { class: 'highest quiet' }, peak)), highest >= 0 && chartView({ ...common, name, description: `${name}, ${peak}`, lines, format, minTop })];
   };
   const row = (title, ...content) => [h('span', { class: 'quiet' }, title), h('div', { class: 'track' }, content)];
   return h(
     'section',
     { class: 'timeline', 'aria-label': 'Timeline' },
     h('header', null, h('h2', null, 'Timeline'), Object.keys(RANGES).map((name) => h('button', { key: name, type: 'button', class: 'chip', 'aria-pressed': String(name === chosen), onclick: choose(name) }, name))),
-    row('Primary', terms(primary, recoveries, Math.max(start, knownSince(id, recoveries, samples)), end).map(({ server, from, to }, index) => h('span', { class: `term term${index % 2}`, title: `${server} until ${timeText(to)}`, style: { left: `${at(from)}%`, width: `${at(to) - at(from)}%` } }, longName(server)))),
-    row('Lag', lagChart(lags, Math.max(highest, LEAST_SCALE), at), h('span', { class: 'highest quiet' }, lags.length ? (highest ? `peak ${span(highest)}` : 'none') : 'not known')),
+    row('Primary', terms(primary, recoveries, Math.max(start, knownSince(id, recoveries, lagHistory)), end).map(({ server, from, to }, index) => h('span', { class: `term term${index % 2}`, title: `${server} until ${timeText(to)}`, style: { left: `${at(from)}%`, width: `${at(to) - at(from)}%` } }, longName(server)))),
     row('Events', events(recoveries, changes).filter(({ moment }) => moment >= start).map(({ moment, state, text, link }) => h('a', { class: 'event', href: link, title: `${timeText(moment)} ${text}`, style: { left: `${at(moment)}%` } }, mark(state, text)))),
-    h('span'),
-    h('div', { class: 'ticks quiet' }, Array.from({ length: TICKS + 1 }, (_, index) => h('span', null, index === TICKS ? 'now' : timeText(start + ((end - start) * index) / TICKS).slice(0, 5)))),
+    chart('Transactions per second', writes, (rate) => rate.toLocaleString('en', { notation: 'compact' }), 1),
+    chart('Replication lag', lagLines(times, lagHistory), (seconds) => (seconds < 600 ? `${Number(seconds.toFixed(1))} s` : span(1_000 * seconds)), 5),
   );
+}
+
+/** Return a line of a chart, with a value for each of `times`; `valueOf` may return undefined. */
+function line(label, times, samples, valueOf) {
+  const byMinute = new Map(samples.map((sample) => [Math.round(Date.parse(sample.beginTime) / MINUTE) * MINUTE, sample]));
+  return { label, values: times.map((moment) => (byMinute.has(moment) ? (valueOf(byMinute.get(moment)) ?? null) : null)) };
+}
+
+const peakOf = ({ values }) => Math.max(-1, ...values.filter((value) => value !== null));
+
+/** Return the lag in seconds of each replica. Beyond the last hour, only the highest lag is kept. */
+function lagLines(times, samples) {
+  const seconds = (text) => text && duration(text) / 1_000;
+  const highest = line('Highest lag', times, samples, (sample) => seconds(sample.lag));
+  const replicas = [...new Set(samples.flatMap((sample) => Object.keys(sample.replicaLags ?? {})))].sort();
+  const lines = replicas.map((name) => line(shorten(name), times, samples, (sample) => seconds(sample.replicaLags?.[name])));
+  if (!lines.length || (times.length > 60 && highest.values.slice(0, -60).some((value) => value !== null))) return [highest];
+  const shown = lines.toSorted((first, second) => peakOf(second) - peakOf(first)).slice(0, MAX_LINES);
+  return lines.filter((candidate) => shown.includes(candidate));
 }
 
 /** Return the earliest moment at which the cluster is known to have had a primary; nothing is drawn before it. */
@@ -63,12 +96,6 @@ function terms(primary, recoveries, start, end) {
     [server, to] = [failed, moment];
   }
   return server && start < end ? [...periods, { server, from: start, to }] : periods;
-}
-
-/** Return a bar for each minute with a known lag; a lag of zero is a thin line, and an unknown one a gap. */
-function lagChart(lags, scale, at) {
-  const bar = ([moment, lag]) => `M${at(moment)} 100V${97 - (97 * lag) / scale}H${at(moment + MINUTE)}V100Z`;
-  return h('svg', { class: 'lags', viewBox: '0 0 100 100', preserveAspectRatio: 'none', 'aria-hidden': true }, h('path', { d: lags.map(bar).join('') }));
 }
 
 /** Return the findings that began, then the recoveries, which are drawn above them. */

@@ -16,12 +16,13 @@ const OUTLINE = { x: 20, y: 76 };
  *
  * @param {Map<string, object>} servers - By endpoint.
  * @param {string} primary - The published primary: the first root.
+ * @param {string[]} routers - Their names; they stand before the primary.
  * @param {number} room - Width of the page; too little for columns gives an outline.
  * @param {number} scale - Of everything, for larger fonts.
  * @param {(name: string) => string} kindOf - What many replicas must have in common to be folded; empty = it is shown.
  * @param {Set<string>} open - Sources whose replicas are all shown.
  */
-export function layout(servers, primary, room, scale, kindOf, open) {
+export function layout(servers, primary, routers, room, scale, kindOf, open) {
   const sourcesOf = (name) => (servers.get(name)?.sources ?? []).map((each) => each.at).filter((at) => servers.has(at));
   const replicas = new Map();
   const placed = new Set();
@@ -55,11 +56,15 @@ export function layout(servers, primary, room, scale, kindOf, open) {
     node.children.forEach((child) => list(child, node.name));
   };
   trees.forEach((each) => list(each, null));
-  const columns = 1 + Math.max(0, ...nodes.map((node) => node.depth));
+  const routerColumns = routers.length ? 1 : 0;
+  const columns = routerColumns + 1 + Math.max(0, ...nodes.map((node) => node.depth));
   const cardWidth = Math.max(CARD.width, ...[...servers].map(([name, server]) => shorten(server.alias || name).length * NAME.character + NAME.beside));
   const fullWidth = columns * (cardWidth + GAP) - GAP;
   const isOutline = fullWidth > width;
-  const at = isOutline ? outline(nodes, width) : inColumns(trees, cardWidth);
+  const at = isOutline ? outline(nodes, width, routers.length) : inColumns(trees, cardWidth, routerColumns);
+  const firstRouterY = Math.max(0, (at.get(primary)?.y ?? 0) - (ROW * (routers.length - 1)) / 2);
+  const routerPlaces = routers.map((name, row) => (isOutline ? { name, x: 0, y: row * OUTLINE.y, width } : { name, x: 0, y: firstRouterY + row * ROW, width: cardWidth }));
+  const routes = isOutline || !at.has(primary) ? [] : routerPlaces.map((place) => ({ key: `route ${place.name}`, isExtra: true, path: path(place, at.get(primary), false) }));
   const edges = nodes.flatMap((node) =>
     node.folded ? [[node.of, node.name, 0, node.folded[0]]] : sourcesOf(node.name).map((source, index) => [source, node.name, index]),
   );
@@ -67,31 +72,33 @@ export function layout(servers, primary, room, scale, kindOf, open) {
   return {
     isOutline,
     nodes: nodes.map((node) => ({ ...node, ...scaled(at.get(node.name)) })),
+    routers: routerPlaces.map((place) => ({ ...place, ...scaled(place) })),
     edges: edges
       .filter(([source]) => at.has(source))
-      .map(([source, name, index, leaf]) => ({ key: `${source} ${name}`, name: leaf ?? name, isExtra: index > 0, path: path(at.get(source), at.get(name), isOutline) })),
+      .map(([source, name, index, leaf]) => ({ key: `${source} ${name}`, name: leaf ?? name, isExtra: index > 0, path: path(at.get(source), at.get(name), isOutline) }))
+      .concat(routes),
     width: scale * (isOutline ? width : fullWidth),
-    height: scale * (Math.max(0, ...[...at.values()].map((place) => place.y)) + CARD.height),
+    height: scale * (Math.max(0, ...[...at.values(), ...routerPlaces].map((place) => place.y)) + CARD.height),
   };
 }
 
-function outline(nodes, width) {
+function outline(nodes, width, firstRow) {
   return new Map(
     nodes.map((node, row) => {
       const x = Math.min(node.depth, 5) * OUTLINE.x;
-      return [node.name, { x, y: row * OUTLINE.y, width: width - x }];
+      return [node.name, { x, y: (firstRow + row) * OUTLINE.y, width: width - x }];
     }),
   );
 }
 
-function inColumns(trees, width) {
+function inColumns(trees, width, firstColumn) {
   const at = new Map();
   let row = 0;
   const put = (node) => {
     const rows = node.children.map(put);
     // In the middle of its replicas, but in sight together with the first ones.
     const y = rows.length ? Math.min((rows[0] + rows.at(-1)) / 2, rows[0] + 3 * ROW) : row++ * ROW;
-    at.set(node.name, { x: node.depth * (width + GAP), y, width });
+    at.set(node.name, { x: (firstColumn + node.depth) * (width + GAP), y, width });
     return y;
   };
   trees.forEach(put);
