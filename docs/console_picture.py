@@ -8,6 +8,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Final
 
+from google.protobuf.duration_pb2 import Duration
 from playwright.async_api import expect
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import journal_pb2, registry_pb2
@@ -52,7 +53,7 @@ def _failover(failed: topology_pb2.Instance, successor: topology_pb2.Instance) -
         kind=recovery_pb2.RECOVERY_KIND_DEAD_PRIMARY,
         state=recovery_pb2.Recovery.STATE_SUCCEEDED,
         successor=successor.endpoint,
-        outage=timedelta(seconds=0.4),
+        outage=Duration(nanos=400_000_000),
     )
     record = journal_pb2.RecoveryRecord(
         recovery_id="1",
@@ -66,7 +67,9 @@ def _failover(failed: topology_pb2.Instance, successor: topology_pb2.Instance) -
 
 
 def _health(servers: list[topology_pb2.Instance]) -> health_pb2.WatchHealthResponse:
-    cluster = health_pb2.ClusterHealth(cluster_id=servers[0].cluster_id, verdict="VERDICT_HEALTHY", story=_STORY)
+    cluster = health_pb2.ClusterHealth(
+        cluster_id=servers[0].cluster_id, verdict=health_pb2.VERDICT_HEALTHY, story=_STORY
+    )
     cluster.conditions.add(type=Condition.TYPE_MONITORED, status=Condition.STATUS_TRUE)
     cluster.last_promotion.recovery_id = "1"
     for number, server in enumerate(servers):

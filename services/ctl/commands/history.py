@@ -278,7 +278,7 @@ async def history(
 
 async def _cluster_names(suite: Suite, cluster_ids: Iterable[str]) -> dict[str, str]:
     """Return the names of clusters by UUID, as far as a node responds and the clusters still exist."""
-    names = {}
+    names: dict[str, str] = {}
     for cluster_id in sorted(cluster_ids):
         request = health_pb2.GetHealthRequest(cluster=cluster_id)
         try:

@@ -291,7 +291,8 @@ async def test_table_has_the_figures_of_each_server_and_the_tree_its_routers(pag
 async def test_repeated_attempts_are_one_entry_and_the_audit_log_names_the_cluster(page: Page) -> None:
     fleet, now = cluster_named("shop", 1), datetime.now(UTC)
     node, records = ScriptedNode(fleet), journal_pb2.WatchRecordsResponse()
-    for age, state in ((90, "STATE_FAILED"), (3, "STATE_FAILED"), (2, "STATE_FAILED"), (1, "STATE_SUCCEEDED")):
+    failed, succeeded = recovery_pb2.Recovery.STATE_FAILED, recovery_pb2.Recovery.STATE_SUCCEEDED
+    for age, state in ((90, failed), (3, failed), (2, failed), (1, succeeded)):
         moment = time_to_proto(now - timedelta(minutes=age))
         record = records.changed.add(recovery_id=str(age), register_time=moment, close_time=moment)
         record.cluster_id, record.failed_instance = fleet[1].cluster_id, fleet[1].endpoint
