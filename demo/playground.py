@@ -113,7 +113,7 @@ def _print_event(narrator: Narrator, fleet: Fleet, event: dict[str, Any]) -> Non
         recovery.successor = names.get(recovery.successor, recovery.successor)
         narrator.show(columns([(f"recovery {recovery.recovery_id[:8]}", *recovery_cells(recovery)[1:5])]))
     elif event["event"] in {"crashed", "misconfigured"}:
-        narrator.say(bad(f"{event['node']} {event['service']} ended"), f": {event['last_words']}")
+        narrator.say(bad(f"{event['node']} ended"), f": {event['last_words']}")
 
 
 async def _play(narrator: Narrator, fleet: Fleet, writer: Writer) -> None:

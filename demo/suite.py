@@ -139,7 +139,7 @@ async def _follow(
         if event["event"] == "ready":
             ready.set_result(parse_nodes(event["nodes"]))
         elif event["event"] == "crashed":
-            name = f"{event['node']} {event['service']}"
+            name = event["node"]
             crashes[name] += 1
             if crashes[name] == _CRASHES_AT_MOST:
                 ready.set_exception(CtlError(f"{name} does not stay up: {event['last_words']}", Exit.UNAVAILABLE))

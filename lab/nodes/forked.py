@@ -1,7 +1,7 @@
 """Processes of the product that start with everything imported: a suite of fifteen starts in a second, not in ten.
 
 A server imports the modules once and forks each of them (`fork_server.py`). They are processes like any other, with
-ports, files and a death of their own. `primacy up` starts them as users do.
+ports, files and a death of their own.
 """
 
 from __future__ import annotations

@@ -46,7 +46,7 @@ from lab.ports import ports_in_a_row
 from lab.process import ServerProcess
 from lab.proxy import TcpProxy
 from lab.uplink import Uplink
-from services.ctl.up.layout import PORT_STEP, ProcessSpec, SuiteOptions, nodes_of, suite_processes
+from services.ctl.up.layout import PORT_STEP, ServiceSpec, SuiteOptions, nodes_of, suite_services
 from services.discovery.publisher import GATHER_S
 from services.shared.registry.items import FLEET
 from services.shared.runtime.config.nodes import LAST_OFFSET, RAFT_OFFSET, NodeAddress, Service
@@ -72,7 +72,7 @@ class ServiceProcess:
     """One service of one node."""
 
     def __init__(
-        self, spec: ProcessSpec, environment: Mapping[str, str], *, forked: bool = True, checkout: Path = REPOSITORY
+        self, spec: ServiceSpec, environment: Mapping[str, str], *, forked: bool = True, checkout: Path = REPOSITORY
     ) -> None:
         self.spec = spec
         self.checkout = checkout
@@ -83,7 +83,7 @@ class ServiceProcess:
     @property
     def log(self) -> str:
         """Everything it wrote, in all its lives."""
-        file = self.spec.log_file.parent / self.spec.service.label / "output.log"
+        file = self.spec.directory / self.spec.service.label / "output.log"
         return file.read_text(encoding="utf-8", errors="replace") if file.exists() else ""
 
     @property
@@ -101,16 +101,14 @@ class ServiceProcess:
         """Start it; a no-op while it runs."""
         if self.running:
             return
-        directory = self.spec.log_file.parent / self.spec.service.label
+        directory, module = self.spec.directory / self.spec.service.label, f"services.{self.spec.service.label}"
         directory.mkdir(parents=True, exist_ok=True)
         inherited = {name: value for name, value in os.environ.items() if not name.startswith(_PREFIX)}
         if self._forked:
-            self._process = ForkedProcess(
-                self.spec.program[-1], {**inherited, **self._environment}, directory, checkout=self.checkout
-            )
+            self._process = ForkedProcess(module, {**inherited, **self._environment}, directory, checkout=self.checkout)
         else:
             variables = (f"{name}={value}" for name, value in {**inherited, **self._environment}.items())
-            self._process = ServerProcess(("env", "-i", *variables, *PYTHON, *self.spec.program), directory=directory)
+            self._process = ServerProcess(("env", "-i", *variables, *PYTHON, "-m", module), directory=directory)
 
     def signal(self, number: signal.Signals) -> None:
         """Send a signal; a no-op when it does not run."""
@@ -481,7 +479,7 @@ class Suite:
             self._uplinks[sender] = await self._stack.enter_async_context(Uplink(reached))
 
     def _make_nodes(self) -> tuple[SuiteNode, ...]:
-        specs = suite_processes(self._options)
+        specs = suite_services(self._options)
         return tuple(
             SuiteNode(
                 f"node{number}",
@@ -491,7 +489,7 @@ class Suite:
             for number, node in enumerate(nodes_of(self._options), start=1)
         )
 
-    def _process(self, number: int, spec: ProcessSpec) -> ServiceProcess:
+    def _process(self, number: int, spec: ServiceSpec) -> ServiceProcess:
         prefix = f"{_PREFIX}{spec.service.name}_"
         environment = {
             name: value

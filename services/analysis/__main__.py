@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from functools import partial
 
 from services.analysis.assemble import AnalysisPorts, assemble
@@ -16,21 +17,19 @@ from services.analysis.settings import AnalysisSettings
 from services.analysis.store import ChangelogStore
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.config.nodes import Service
-from services.shared.runtime.config.settings import start_service
 from services.shared.runtime.config.values import EXIT_CONFIG
-from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.rpc.audit_trail import to_consensus
 from services.shared.runtime.rpc.grpc_client import open_channel, open_wide_channel
-from services.shared.runtime.rpc.grpc_server import GrpcServer, UnsafeListener, stop_signal
+from services.shared.runtime.rpc.grpc_server import GrpcServer, UnsafeListener
 from services.shared.runtime.rpc.trust_source import TrustFollower
+from services.shared.runtime.service import Serve, ServiceFailed, run_alone
 from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable, load_or_rebuild
 from services.shared.runtime.telemetry.providers import Telemetry
 
 log = logging.getLogger(__name__)
 
 
-async def serve(settings: AnalysisSettings, store: ChangelogStore, past: Past) -> int:
-    stop = stop_signal()
+async def serve(settings: AnalysisSettings, store: ChangelogStore, past: Past, stop: asyncio.Event) -> None:
     telemetry = Telemetry(settings, "analysis")
     thread = ThreadPoolExecutor(1, thread_name_prefix="changelog")
 
@@ -59,13 +58,11 @@ async def serve(settings: AnalysisSettings, store: ChangelogStore, past: Past) -
         try:
             port = server.listen(settings.listen)
         except (UnsafeListener, RuntimeError, OSError) as error:
-            sys.stderr.write(f"cannot listen on {settings.listen}: {error}\n")
-            return EXIT_CONFIG
+            raise ServiceFailed(EXIT_CONFIG, f"cannot listen on {settings.listen}: {error}") from None
         try:
             await telemetry.listen()
         except OSError as error:
-            sys.stderr.write(f"{error}\n")
-            return EXIT_CONFIG
+            raise ServiceFailed(EXIT_CONFIG, str(error)) from None
         make_gauges(telemetry.meter, app)
         await server.start()
         log.info("analysis.serving", extra={"port": port, "discovery": settings.discovery_endpoint})
@@ -80,21 +77,22 @@ async def serve(settings: AnalysisSettings, store: ChangelogStore, past: Past) -
         thread.shutdown()
         telemetry.close()
     log.info("analysis.stopped")
-    return 0
 
 
-def main(internal: Mapping[str, object] | None = None) -> int:
-    settings = start_service(AnalysisSettings, "analysis", internal)
+@contextmanager
+def prepared(settings: AnalysisSettings) -> Iterator[Serve]:
     try:
         store, past = load_or_rebuild(settings, Service.ANALYSIS, ChangelogStore.open, ChangelogStore.load)
     except StoreUnusable as error:
-        sys.stderr.write(f"analysis: {error}\n")
-        return EXIT_STORE
+        raise ServiceFailed(EXIT_STORE, str(error)) from None
     try:
-        tune_for_latency()
-        return asyncio.run(serve(settings, store, past))
+        yield partial(serve, settings, store, past)
     finally:
         store.close()
+
+
+def main(internal: Mapping[str, object] | None = None) -> int:
+    return run_alone("analysis", AnalysisSettings, prepared, internal)
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ import os
 import sys
 import threading
 from collections.abc import Iterator, Mapping
+from functools import partial
 from typing import NoReturn
 
 from services.consensus.core.raft.model import InvariantViolated
@@ -28,28 +29,31 @@ from services.consensus.store.loading import StoreIdentity
 from services.consensus.store.store import StoreOptions, open_store
 from services.consensus.store_health import StoreStatistics
 from services.shared.runtime.config.nodes import Service
-from services.shared.runtime.config.settings import PRIVATE, load_settings
 from services.shared.runtime.config.values import EXIT_CONFIG
-from services.shared.runtime.logs import start_logging
-from services.shared.runtime.rpc.grpc_server import UnsafeListener, stop_signal
+from services.shared.runtime.rpc.grpc_server import UnsafeListener
+from services.shared.runtime.service import Serve, ServiceFailed, run_alone
 
 log = logging.getLogger("services.consensus")
 
 
-def main(internal: Mapping[str, object] | None = None) -> None:
+def main(internal: Mapping[str, object] | None = None) -> int:
     """Run a member until SIGTERM, a store failure or a broken invariant."""
-    os.umask(PRIVATE)
-    settings = load_settings(ConsensusSettings, os.environ, internal)
-    start_logging("consensus", settings.node, settings.log_level)
+    only_creates = sys.argv[1:] == ["--create-store"]  # For `primacy init`.
+    return run_alone("consensus", ConsensusSettings, _created if only_creates else prepared, internal)
+
+
+@contextlib.contextmanager
+def prepared(settings: ConsensusSettings) -> Iterator[Serve]:
     statistics = StoreStatistics()
-    store, stored = _open(settings, statistics)
-    if sys.argv[1:] == ["--create-store"]:  # For `primacy init`.
-        store.close()
-        return
-    try:
-        asyncio.run(_serve(settings, store, stored, statistics))
-    except InvariantViolated as violation:
-        _refuse(EXIT_HALTED, f"the store violates invariant {violation}")
+    yield partial(_serve, settings, *_open(settings, statistics), statistics)
+
+
+@contextlib.contextmanager
+def _created(settings: ConsensusSettings) -> Iterator[Serve]:
+    """Create the store, and serve nothing."""
+    store, _ = _open(settings, StoreStatistics())
+    store.close()
+    yield lambda _stop: asyncio.sleep(0)
 
 
 def _open(settings: ConsensusSettings, statistics: StoreStatistics) -> tuple[Store, StoredState]:
@@ -84,12 +88,15 @@ def _log_stored_state(settings: ConsensusSettings, stored: StoredState) -> None:
         log.info("consensus.audit", extra={"time_ms": record.time_ms, "action": record.action, "detail": record.detail})
 
 
-async def _serve(settings: ConsensusSettings, store: Store, stored: StoredState, statistics: StoreStatistics) -> None:
+async def _serve(
+    settings: ConsensusSettings, store: Store, stored: StoredState, statistics: StoreStatistics, stopped: asyncio.Event
+) -> None:
     """Serve until asked to stop."""
-    stopped = stop_signal()
     _log_stored_state(settings, stored)
     try:
         node = Node(settings, store, stored, statistics)
+    except InvariantViolated as violation:
+        _refuse(EXIT_HALTED, f"the store violates invariant {violation}")
     except (OSError, ValueError) as error:
         _refuse(EXIT_CONFIG, f"cannot use a file of this node: {error}")
     try:
@@ -98,6 +105,8 @@ async def _serve(settings: ConsensusSettings, store: Store, stored: StoredState,
         _refuse(EXIT_CONFIG, f"cannot listen on {settings.listen} or {settings.raft_listen}: {error}")
     try:
         await node.start()
+    except InvariantViolated as violation:
+        _refuse(EXIT_HALTED, f"the store violates invariant {violation}")
     except OSError as error:
         _refuse(EXIT_CONFIG, f"cannot serve metrics on {settings.metrics_listen}: {error.strerror or error}")
     log.info("consensus.serving", extra={"port": port, "raft_port": raft_port, "member": node.app.identity.member_id})
@@ -106,9 +115,7 @@ async def _serve(settings: ConsensusSettings, store: Store, stored: StoredState,
     if node.halted.done():
         exit_code, why = node.halted.result()
         log.critical("consensus.halted", extra={"problem": why})
-        # The process has stopped responding, and a failed store must not be written to again.
-        logging.shutdown()
-        os._exit(exit_code)
+        _refuse(exit_code, why)
     with _exit_on_timeout(STOP_S):
         await node.stop()
     log.info("consensus.stopped")
@@ -131,9 +138,8 @@ def _exit_on_timeout(within_s: float) -> Iterator[None]:
 
 
 def _refuse(exit_code: int, why: str) -> NoReturn:
-    sys.stderr.write(f"consensus: {why}\n")
-    sys.exit(exit_code)
+    raise ServiceFailed(exit_code, why) from None
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

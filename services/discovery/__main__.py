@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 
@@ -22,13 +23,12 @@ from services.discovery.settings import DiscoverySettings
 from services.discovery.store import SqlStore, StoreWriter
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.config.nodes import Service
-from services.shared.runtime.config.settings import start_service
 from services.shared.runtime.config.values import EXIT_CONFIG
-from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.rpc.audit_trail import to_consensus
 from services.shared.runtime.rpc.grpc_client import open_channel
-from services.shared.runtime.rpc.grpc_server import GrpcServer, UnsafeListener, stop_signal
+from services.shared.runtime.rpc.grpc_server import GrpcServer, UnsafeListener
 from services.shared.runtime.rpc.trust_source import TrustFollower
+from services.shared.runtime.service import Serve, ServiceFailed, run_alone
 from services.shared.runtime.sql_store import EXIT_STORE, StoreUnusable, load_or_rebuild
 from services.shared.runtime.system import SYSTEM
 from services.shared.runtime.telemetry.providers import Telemetry
@@ -43,14 +43,13 @@ def genuine_servers(settings: DiscoverySettings) -> Callable[[InstanceKey], bool
 
 
 async def serve(
-    settings: DiscoverySettings, probing: ConnectionSettings, store: SqlStore, remembered: Remembered
+    settings: DiscoverySettings,
+    probing: ConnectionSettings,
+    store: SqlStore,
+    remembered: Remembered,
+    stop: asyncio.Event,
 ) -> None:
-    """Serve until SIGTERM.
-
-    Raises:
-        UnsafeListener, RuntimeError: The listener cannot be opened.
-    """
-    stopped, clock = stop_signal(), SYSTEM.get()
+    clock = SYSTEM.get()
     writer = StoreWriter(store, settings.store_delay, history=settings.history)
     connection = replace(probing, read_timeout=settings.preflight_timeout, program_name="primacy-preflight")
     inspections = OperatorQueries(connection, settings.query_pool_size, server_defaults=False)
@@ -102,11 +101,13 @@ async def serve(
                 await server.start()
                 log.info("discovery.serving", extra={"port": port, "remembered": len(remembered.instances)})
                 running = [tasks.create_task(part) for part in (discovery.run(), telemetry.run())]
-                await stopped.wait()
+                await stop.wait()
                 discovery.app.end_watches()
                 await server.stop()
                 for task in running:
                     task.cancel()
+    except (UnsafeListener, RuntimeError, OSError) as error:
+        raise ServiceFailed(EXIT_CONFIG, f"cannot listen on {settings.listen}: {error}") from None
     finally:
         await queries.close()
         await writes.close()
@@ -118,28 +119,24 @@ async def serve(
         await asyncio.to_thread(writer.close)
 
 
-def main(internal: Mapping[str, object] | None = None) -> int:
-    """Run the service; return its exit code."""
-    settings = start_service(DiscoverySettings, "discovery", internal)
+@contextmanager
+def prepared(settings: DiscoverySettings) -> Iterator[Serve]:
     try:
         probing = settings.probe_connection()
     except (OSError, ValueError) as error:
-        sys.stderr.write(f"discovery: {error}\n")
-        return EXIT_CONFIG
+        raise ServiceFailed(EXIT_CONFIG, str(error)) from None
     try:
         store, remembered = load_or_rebuild(settings, Service.DISCOVERY, SqlStore.open, SqlStore.load)
     except StoreUnusable as error:
-        sys.stderr.write(f"discovery: {error}\n")
-        return EXIT_STORE
-    tune_for_latency()
+        raise ServiceFailed(EXIT_STORE, str(error)) from None
     try:
-        asyncio.run(serve(settings, probing, store, remembered))
-    except (UnsafeListener, RuntimeError, OSError) as error:
-        sys.stderr.write(f"discovery: cannot listen on {settings.listen}: {error}\n")
-        return EXIT_CONFIG
+        yield partial(serve, settings, probing, store, remembered)
     finally:
         store.close()
-    return 0
+
+
+def main(internal: Mapping[str, object] | None = None) -> int:
+    return run_alone("discovery", DiscoverySettings, prepared, internal)
 
 
 if __name__ == "__main__":

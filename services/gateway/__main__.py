@@ -6,8 +6,8 @@ import asyncio
 import logging
 import os
 import sys
-from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from typing import Final
 
@@ -22,13 +22,12 @@ from services.gateway.orchestrator.client import ServiceClient
 from services.gateway.rpc import Calls, public_methods
 from services.gateway.settings import GatewaySettings
 from services.shared.runtime.config.nodes import Service
-from services.shared.runtime.config.settings import start_service
 from services.shared.runtime.config.values import EXIT_CONFIG, config_path
-from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.rpc.grpc_client import open_channel, open_wide_channel
-from services.shared.runtime.rpc.grpc_server import UnsafeListener, stop_signal
+from services.shared.runtime.rpc.grpc_server import UnsafeListener
 from services.shared.runtime.rpc.peers import Peers
 from services.shared.runtime.rpc.trust_source import TrustFollower, TrustSource
+from services.shared.runtime.service import Serve, ServiceFailed, run_alone
 from services.shared.runtime.telemetry.providers import tracing_of
 
 log = logging.getLogger(__name__)
@@ -83,24 +82,24 @@ async def serving(settings: GatewaySettings, trust: TrustSource) -> AsyncIterato
                     follower.cancel()
 
 
-async def serve(settings: GatewaySettings) -> int:
-    stop = stop_signal()
+async def serve(settings: GatewaySettings, stop: asyncio.Event) -> None:
     try:
         async with serving(settings, TrustFollower(settings.consensus_endpoint, settings)) as port:
             log.info("gateway.serving", extra={"port": port})
             await stop.wait()
     except (UnsafeListener, OSError) as error:
-        sys.stderr.write(f"cannot listen on {settings.listen}: {error}\n")
-        return EXIT_CONFIG
+        raise ServiceFailed(EXIT_CONFIG, f"cannot listen on {settings.listen}: {error}") from None
     log.info("gateway.stopped")
-    return 0
+
+
+@contextmanager
+def prepared(settings: GatewaySettings) -> Iterator[Serve]:
+    yield partial(serve, settings)
 
 
 def main(internal: Mapping[str, object] | None = None) -> int:
     os.nice(_NICENESS)
-    settings = start_service(GatewaySettings, "gateway", internal)
-    tune_for_latency()
-    return asyncio.run(serve(settings))
+    return run_alone("gateway", GatewaySettings, prepared, internal)
 
 
 if __name__ == "__main__":

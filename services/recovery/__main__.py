@@ -46,13 +46,13 @@ from services.shared.mysql.connect import ConnectionSettings, KeyPins
 from services.shared.runtime.config.configuration import drop_in_files, read_settings
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.reloading import Reloading
-from services.shared.runtime.config.settings import start_service, store_directory
+from services.shared.runtime.config.settings import store_directory
 from services.shared.runtime.config.values import EXIT_CONFIG, config_path, read_secret
-from services.shared.runtime.process import tune_for_latency
 from services.shared.runtime.rpc.audit_trail import to_consensus
 from services.shared.runtime.rpc.grpc_client import open_blocking_channel, open_channel
-from services.shared.runtime.rpc.grpc_server import GrpcServer, UnsafeListener, stop_signal
+from services.shared.runtime.rpc.grpc_server import GrpcServer, UnsafeListener
 from services.shared.runtime.rpc.trust_source import TrustFollower
+from services.shared.runtime.service import Serve, ServiceFailed, run_alone
 from services.shared.runtime.telemetry.providers import Telemetry
 
 log = logging.getLogger(__name__)
@@ -154,8 +154,7 @@ class Inputs:
         )
 
 
-async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
-    stop = stop_signal()
+async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event) -> None:
     telemetry = Telemetry(settings, "recovery")
 
     def reach(node_state: NodeState, keys: KeyPins) -> ExecutorSettings:
@@ -216,13 +215,11 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
         try:
             port = server.listen(settings.listen)
         except (UnsafeListener, RuntimeError, OSError) as error:
-            sys.stderr.write(f"cannot listen on {settings.listen}: {error}\n")
-            return EXIT_CONFIG
+            raise ServiceFailed(EXIT_CONFIG, f"cannot listen on {settings.listen}: {error}") from None
         try:
             await telemetry.listen()
         except OSError as error:
-            sys.stderr.write(f"{error}\n")
-            return EXIT_CONFIG
+            raise ServiceFailed(EXIT_CONFIG, str(error)) from None
         checks = LeaseChecks(recovery.holder, lambda: open_blocking_channel(settings.consensus_endpoint, settings))
         await server.start()
         log.info("recovery.serving", extra={"port": port, "policy": settings.policy.value})
@@ -234,24 +231,24 @@ async def serve(settings: RecoverySettings, inputs: Inputs) -> int:
             await asyncio.wait((running,))  # No statement is sent to a server after the lease is released.
             await recovery.stop()
             await server.stop()
-        checks.stop()
+        await asyncio.to_thread(checks.stop)  # Its last call may need this event loop, if consensus shares it.
     telemetry.close()
     log.info("recovery.stopped")
-    return 0
 
 
-def main(internal: Mapping[str, object] | None = None) -> int:
-    settings = start_service(RecoverySettings, "recovery", internal)
+@contextmanager
+def prepared(settings: RecoverySettings) -> Iterator[Serve]:
     try:
         inputs = Inputs.read(settings, os.environ)
     except UnusableFile as error:
-        sys.stderr.write(f"{error}\n")
-        return EXIT_CONFIG
+        raise ServiceFailed(EXIT_CONFIG, str(error)) from None
     except OSError as error:
-        sys.stderr.write(f"cannot read {error.filename}: {error.strerror}\n")
-        return EXIT_CONFIG
-    tune_for_latency()
-    return asyncio.run(serve(settings, inputs))
+        raise ServiceFailed(EXIT_CONFIG, f"cannot read {error.filename}: {error.strerror}") from None
+    yield partial(serve, settings, inputs)
+
+
+def main(internal: Mapping[str, object] | None = None) -> int:
+    return run_alone("recovery", RecoverySettings, prepared, internal)
 
 
 if __name__ == "__main__":

@@ -7,9 +7,14 @@ import contextlib
 import enum
 import os
 import signal
-from collections.abc import Mapping, Sequence
+import sys
+import time
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import replace
+from datetime import timedelta
+from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, NoReturn
 
 import typer
 from primacy.recovery.v1 import recovery_pb2
@@ -27,23 +32,27 @@ from services.ctl.text import good, line, strong
 from services.ctl.up.layout import (
     PORT_STEP,
     START_ORDER,
-    ProcessSpec,
+    NodeSpec,
+    ServiceSpec,
     SuiteOptions,
     check_password_file,
     check_ports,
     check_shape,
     claimed,
     default_data,
+    node_specs,
     nodes_of,
-    process_of,
-    suite_processes,
+    service_spec,
+    suite_services,
 )
-from services.ctl.up.processes import Fork, fork_services
-from services.ctl.up.supervisor import Event, Supervisor, UpEvent, event_json, event_line
+from services.ctl.up.node import prepared_services, serve_all, stop_signal
+from services.ctl.up.processes import open_log
+from services.ctl.up.supervisor import Backoff, Event, EventKind, Supervisor, UpEvent, announce, event_json, event_line
 from services.ctl.views.recoveries import recoveries_lines
 from services.shared.runtime.config.nodes import DEFAULT_BASE_PORT, LAST_OFFSET, NodeAddress, Service
 from services.shared.runtime.config.settings import load_settings
-from services.shared.runtime.config.values import CONFIG_VARIABLE, config_path
+from services.shared.runtime.config.values import CONFIG_VARIABLE, EXIT_CONFIG, config_path
+from services.shared.runtime.service import Serve, ServiceFailed
 
 
 class Policy(enum.StrEnum):
@@ -54,6 +63,7 @@ class Policy(enum.StrEnum):
 
 
 _CALL_TIMEOUT_S = 5.0
+_CRASHES_VARIABLE = "_PRIMACY_UP_CRASHES"
 _POLL_S = 2.0
 _RECENT_RECOVERIES = 20
 _MAX_NODES = 7
@@ -94,9 +104,9 @@ def up(
 ) -> None:
     """Run a node on this machine, or several: --nodes 3.
 
-    A node consists of all five services, with SQLite stores; nothing else needs to be installed. Prints the address
-    of the web console, and a line for each recovery. Restarts services that crash, writes their logs to the data
-    directory, and stops everything on Ctrl-C. Other settings of the services are taken from the environment
+    A node is one process with all five services and SQLite stores; nothing else needs to be installed. Prints the
+    address of the web console, and a line for each recovery. Restarts a node if a service fails, writes logs to the
+    data directory, and stops everything on Ctrl-C. Other settings of the services are taken from the environment
     (PRIMACY_DISCOVERY_POLL=1s), or in a file that PRIMACY_CONFIG names. Exits if they are invalid.
 
     After `primacy init` or `primacy join`, and without options, it runs that node in place of systemd.
@@ -139,10 +149,10 @@ def _run_node(files: NodeFiles, output: Output[UpEvent]) -> bool:
             raise CtlError(f"{files.data_dir} belongs to another user: start the node as that user", Exit.REFUSED)
     settings = load_settings(CtlSettings, os.environ)
     specs = [
-        process_of(settings.node, settings.address, service, files.data_dir / "logs", {}) for service in START_ORDER
+        service_spec(settings.node, settings.address, service, files.data_dir / "logs", {}) for service in START_ORDER
     ]
     check_ports(specs, "if this node is already running, `primacy status` shows it")
-    return asyncio.run(_supervise((settings.address,), specs, fork_services(specs), output))
+    return _run((settings.address,), specs, output)
 
 
 def _run_local_group(options: SuiteOptions, output: Output[UpEvent]) -> bool:
@@ -153,54 +163,123 @@ def _run_local_group(options: SuiteOptions, output: Output[UpEvent]) -> bool:
     check_password_file("--mysql-password-file", options.mysql_password_file)
     check_password_file("--reader-password-file", options.reader_password_file)
     with claimed(options):
-        specs = suite_processes(options)
+        specs = suite_services(options)
         check_ports(specs)
         check_shape(options)
-        return asyncio.run(_supervise(nodes_of(options), specs, fork_services(specs), output))
+        return _run(nodes_of(options), specs, output)
 
 
 def _absolute(path: Path | None) -> Path | None:
     return None if path is None else path.expanduser().absolute()
 
 
-async def _supervise(
-    nodes: Sequence[NodeAddress], specs: Sequence[ProcessSpec], forks: Mapping[str, Fork], output: Output[UpEvent]
-) -> bool:
-    def report(event: Event) -> None:
-        output.show([event_line(event)], event_json(event))
+def _run(addresses: Sequence[NodeAddress], specs: Sequence[ServiceSpec], output: Output[UpEvent]) -> bool:
+    """Run one node in this process, or several as its children; return False if one could not start."""
+    nodes, suite = node_specs(specs), Suite(addresses, _CALL_TIMEOUT_S, load_ctl_settings())
+    if len(nodes) > 1:
+        has_started = asyncio.run(_supervise(nodes, suite, output))
+    else:
+        has_started = True
+        _OwnNode(nodes[0], suite, output).run()
+    _print_stopped(output)
+    return has_started
 
-    suite = Suite(nodes, _CALL_TIMEOUT_S, load_ctl_settings())
-    supervisor = Supervisor(specs, report, forks)
+
+def _print_event(output: Output[UpEvent], event: Event) -> None:
+    output.show([event_line(event)], event_json(event))
+
+
+def _print_stopped(output: Output[UpEvent]) -> None:
+    output.show([line("stopped")], {"event": "stopped"})
+
+
+class _OwnNode:
+    """A node in this process. After the failure of a service, the process replaces itself with the same command."""
+
+    def __init__(self, node: NodeSpec, suite: Suite, output: Output[UpEvent]) -> None:
+        self._node = node
+        self._suite = suite
+        self._output = output
+        self._backoff = Backoff(int(os.environ.pop(_CRASHES_VARIABLE, "0")))
+        self._environment = dict(os.environ)
+        self._stop = asyncio.Event()
+        self._start_s = time.monotonic()
+
+    def run(self) -> None:
+        time.sleep(self._backoff.delay.total_seconds())
+        self._start_s = time.monotonic()
+        os.environ.update(self._node.environment)
+        with file_errors():
+            log_stream = open_log(self._node.log_file)  # It stays open: threads may log until the process ends.
+        with prepared_services(self._fail, log_stream) as services:
+            asyncio.run(self._serve(services))
+
+    async def _serve(self, services: Mapping[Service, Serve]) -> None:
+        stop_signal(self._stop, hurry=lambda: self._exit(Exit.OK))
+        listening = partial(announce, self._node, os.getpid(), partial(_print_event, self._output))
+        printing = asyncio.create_task(_print_progress(listening, self._suite, self._output))
+        serving = asyncio.create_task(serve_all(services, self._stop, self._fail))
+        await self._stop.wait()
+        printing.cancel()
+        await asyncio.wait([printing, serving])
+
+    def _fail(self, service: Service, failure: ServiceFailed) -> NoReturn:
+        (spec,) = (spec for spec in self._node.services if spec.service is service)
+        event = Event(EventKind.CRASHED, self._node, os.getpid(), failure.exit_code, None, str(failure), spec)
+        backoff = self._backoff.after_crash(timedelta(seconds=time.monotonic() - self._start_s))
+        restarts = failure.exit_code != EXIT_CONFIG and not self._stop.is_set()
+        if restarts:
+            event = replace(event, restart_in=backoff.delay)
+        elif failure.exit_code == EXIT_CONFIG:
+            event = replace(event, kind=EventKind.MISCONFIGURED)
+        with contextlib.suppress(OSError):  # The reader of the output may have ended.
+            _print_event(self._output, event)
+            sys.stdout.flush()
+        if not restarts:
+            self._exit(Exit.REFUSED)
+        environment = {**self._environment, _CRASHES_VARIABLE: str(backoff.crashes)}
+        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)  # noqa: S606
+
+    def _exit(self, code: Exit) -> NoReturn:
+        with contextlib.suppress(OSError):
+            _print_stopped(self._output)
+            sys.stdout.flush()
+        os._exit(code)
+
+
+async def _supervise(nodes: Sequence[NodeSpec], suite: Suite, output: Output[UpEvent]) -> bool:
+    supervisor = Supervisor(nodes, partial(_print_event, output))
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         loop.add_signal_handler(number, supervisor.stop)
-    printing = asyncio.create_task(_print_progress(supervisor, suite, output))
+    printing = asyncio.create_task(_print_progress(supervisor.all_listen, suite, output))
     try:
         return await supervisor.run()
     finally:
         printing.cancel()
         await asyncio.wait([printing])
-        output.show([line("stopped")], {"event": "stopped"})
 
 
-async def _print_progress(supervisor: Supervisor, suite: Suite, output: Output[UpEvent]) -> None:
+async def _print_progress(all_listen: Callable[[], Awaitable[None]], suite: Suite, output: Output[UpEvent]) -> None:
     """Print how to use the nodes once they listen, then each recovery when it has ended; runs until cancelled."""
     request = recovery_pb2.ListRecoveriesRequest(page_size=_RECENT_RECOVERIES)
     request.since_time.GetCurrentTime()
-    await supervisor.all_listen()
+    await all_listen()
     _print_ready(suite, output)
     listing = RECOVERY.call(lambda stub: stub.ListRecoveries, request)
     printed_ids: set[str] = set()
     async with suite:
         while True:
-            with contextlib.suppress(CtlError):  # The supervisor reports a service that is down.
+            with contextlib.suppress(CtlError):  # A node that is down has its own event.
                 for listed in reversed((await suite.first(listing, suite.nodes)).recoveries):
                     if ended(listed) and listed.recovery_id not in printed_ids:
                         wanted = recovery_pb2.GetRecoveryRequest(recovery_id=listed.recovery_id)
                         call = RECOVERY.call(lambda stub: stub.GetRecovery, wanted)
                         recovery = (await suite.first(call, suite.nodes)).recovery
                         printed_ids.add(recovery.recovery_id)
-                        output.show(recoveries_lines([recovery]), {"event": "recovery", "recovery": recovery})
+                        event: UpEvent = {"event": "recovery", "recovery": recovery}
+                        # A pipe that is not read would block the event loop, and with it the node.
+                        await asyncio.to_thread(output.show, recoveries_lines([recovery]), event)
             await asyncio.sleep(_POLL_S)
 
 

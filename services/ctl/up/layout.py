@@ -1,7 +1,7 @@
-"""The processes of each node, their settings, and the data directory.
+"""The services of each node, their settings, and the data directory.
 
 Node k listens on `base_port + 10 * (k - 1)` and the five ports after it: discovery, analysis, recovery, consensus,
-consensus for the other members, and gateway. A node has one process for each service, with its own SQLite file. The
+consensus for the other members, and gateway. Each service has its own SQLite file. The
 data directory belongs to one deployment, and is used by one `primacy up` at a time.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import itertools
 import json
 import os
 import socket
@@ -24,7 +25,7 @@ HOST: Final = "127.0.0.1"
 PORT_STEP: Final = 10
 _ACKNOWLEDGED_FILE: Final = "PRIMACY_CONSENSUS_ACKNOWLEDGED_FILE"
 START_ORDER: Final = (Service.CONSENSUS, Service.DISCOVERY, Service.ANALYSIS, Service.RECOVERY, Service.GATEWAY)
-"""In an order in which each service can connect to those before it; other orders work, too, but start more slowly."""
+"""In an order in which each service can connect to those before it. They stop in the reverse order."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,24 +58,22 @@ class SuiteOptions:
 
 
 @dataclass(frozen=True, slots=True)
-class ProcessSpec:
-    """A process to supervise.
+class ServiceSpec:
+    """One service of a node.
 
     Attributes:
-        program: Arguments of Python: `-m` and the module.
         listen: Address on which it listens.
         ports: All ports that it binds.
         environment: Settings, in addition to the environment of `up`.
-        log_file: File for its output.
+        directory: The directory for the log of its node.
     """
 
     node: str
     service: Service
-    program: tuple[str, ...]
     listen: str
     ports: tuple[int, ...]
     environment: Mapping[str, str] = field(repr=False)
-    log_file: Path
+    directory: Path
 
     @property
     def name(self) -> str:
@@ -82,16 +81,40 @@ class ProcessSpec:
         return f"{self.node} {self.service.label}"
 
 
+@dataclass(frozen=True, slots=True)
+class NodeSpec:
+    """The process of one node; `program` has the arguments with which Python runs it as a child process."""
+
+    services: tuple[ServiceSpec, ...]
+    program: tuple[str, ...] = ("-m", "services.ctl.up.node")
+
+    @property
+    def name(self) -> str:
+        return self.services[0].node
+
+    @property
+    def log_file(self) -> Path:
+        return self.services[0].directory / "node.log"
+
+    @property
+    def environment(self) -> dict[str, str]:
+        return {name: value for service in self.services for name, value in service.environment.items()}
+
+
+def node_specs(services: Sequence[ServiceSpec]) -> list[NodeSpec]:
+    return [NodeSpec(tuple(of_node)) for _, of_node in itertools.groupby(services, lambda service: service.node)]
+
+
 def nodes_of(options: SuiteOptions) -> tuple[NodeAddress, ...]:
     """Return the nodes, in order."""
     return tuple(NodeAddress(HOST, options.base_port + PORT_STEP * number) for number in range(options.node_count))
 
 
-def suite_processes(options: SuiteOptions) -> tuple[ProcessSpec, ...]:
-    """Return the processes of all nodes in the order in which they are started."""
+def suite_services(options: SuiteOptions) -> tuple[ServiceSpec, ...]:
+    """Return the services of all nodes in the order in which they are started."""
     members = _members(options)
     return tuple(
-        _process(options, name, node, service, members)
+        _local_service(options, name, node, service, members)
         for name, node in _named_nodes(options)
         for service in START_ORDER
     )
@@ -116,7 +139,7 @@ def _members(options: SuiteOptions) -> str:
     )
 
 
-def _process(options: SuiteOptions, name: str, node: NodeAddress, service: Service, members: str) -> ProcessSpec:
+def _local_service(options: SuiteOptions, name: str, node: NodeAddress, service: Service, members: str) -> ServiceSpec:
     settings = {"NODE": name, "ADDRESS": str(node), "DATA_DIR": str(options.data / name)}
     settings |= {key: str(value) for key, value in _own_settings(options, service, members).items() if value}
     prefix = f"PRIMACY_{service.name}_"
@@ -126,24 +149,23 @@ def _process(options: SuiteOptions, name: str, node: NodeAddress, service: Servi
         and (file := options.environment.get(_ACKNOWLEDGED_FILE))
     ):
         settings["ACKNOWLEDGED_FILE"] = str(Path(file).with_stem(f"{Path(file).stem}-{name}"))
-    return process_of(
+    return service_spec(
         name, node, service, options.data / name, {prefix + key: value for key, value in settings.items()}
     )
 
 
-def process_of(
+def service_spec(
     name: str, node: NodeAddress, service: Service, logs: Path, environment: Mapping[str, str]
-) -> ProcessSpec:
-    """Return the process of one service of a node, with its log in the directory `logs`."""
+) -> ServiceSpec:
+    """Return one service of a node, with its log in the directory `logs`."""
     raft = (node.base_port + RAFT_OFFSET,) if service is Service.CONSENSUS else ()
-    return ProcessSpec(
+    return ServiceSpec(
         node=name,
         service=service,
-        program=("-m", f"services.{service.label}"),
         listen=node.endpoint(service),
         ports=(node.base_port + service.value, *raft),
         environment=environment,
-        log_file=logs / f"{service.label}.log",
+        directory=logs,
     )
 
 
@@ -220,7 +242,7 @@ def _kept_shape(file: Path) -> dict[str, object]:
     return kept if isinstance(kept, dict) else {}
 
 
-def check_ports(specs: Sequence[ProcessSpec], remedy: str = "stop its listener, or choose another --base-port") -> None:
+def check_ports(specs: Sequence[ServiceSpec], remedy: str = "stop its listener, or choose another --base-port") -> None:
     """Raise `CtlError` unless all ports are free."""
     for spec in specs:
         for port in spec.ports:

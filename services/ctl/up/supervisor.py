@@ -1,8 +1,8 @@
-"""Keeps the processes of `primacy up` running until asked to stop.
+"""The events of `primacy up`, and the supervisor of several nodes, each of which is a child process.
 
 Each process has a task: it starts the process, waits until it listens, then until it ends, and restarts it, with a
 longer delay after every consecutive crash. If a process is misconfigured at its first start, all are stopped. Once it
-has listened, it is always retried: a mistake in an edited file must not end the other services. Processes end with
+has listened, it is always retried: a mistake in an edited file must not end the other nodes. Processes end with
 their parent, and are stopped with SIGTERM before SIGKILL.
 """
 
@@ -12,7 +12,8 @@ import asyncio
 import contextlib
 import enum
 import time
-from collections.abc import Callable, Mapping, Sequence
+from asyncio.subprocess import Process
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -21,8 +22,9 @@ from typing import Final, Required, TypedDict
 from primacy.recovery.v1 import recovery_pb2
 
 from services.ctl.text import Line, bad, dim, good, line, span_text, strong, warn
-from services.ctl.up.layout import ProcessSpec
-from services.ctl.up.processes import Process, start, stop
+from services.ctl.up.layout import NodeSpec, ServiceSpec
+from services.ctl.up.node import STOP_S
+from services.ctl.up.processes import start, stop
 from services.shared.runtime.config.values import EXIT_CONFIG
 
 _TAIL_BYTES: Final = 4096
@@ -99,22 +101,25 @@ class Event:
     Attributes:
         exit_code: Exit code; negative = killed by this signal; None = running.
         restart_in: Time until the restart; None = no restart.
-        last_words: Last line of its log.
+        last_words: The reason for its end, or the last line of its log.
+        service: The service that listens or has failed; None = it is not known.
     """
 
     kind: EventKind
-    process: ProcessSpec
+    node: NodeSpec
     pid: int
     exit_code: int | None = None
     restart_in: timedelta | None = None
     last_words: str = ""
+    service: ServiceSpec | None = None
 
 
 def event_line(event: Event) -> Line:
-    who = strong(f"{event.process.name:<16}")
+    who = strong(f"{(event.service or event.node).name:<16}")
     match event.kind:
         case EventKind.LISTENING:
-            return line(who, " ", good("listens"), f" on {event.process.listen}  ", dim(f"{event.process.log_file}"))
+            assert event.service is not None
+            return line(who, " ", good("listens"), f" on {event.service.listen}  ", dim(f"{event.node.log_file}"))
         case EventKind.CRASHED:
             return line(who, " ", bad("ended"), f" {_how(event)}{_again(event)}", dim(_log_hint(event)))
         case EventKind.MISCONFIGURED:
@@ -134,13 +139,13 @@ def _how(event: Event) -> str:
 
 
 def _log_hint(event: Event) -> str:
-    return f": {event.last_words}" if event.last_words else f": see {event.process.log_file}"
+    return f": {event.last_words}" if event.last_words else f": see {event.node.log_file}"
 
 
 class UpEvent(TypedDict, total=False):
     """One line for each event. `ready` has `nodes` and `console`, `recovery` has `recovery`, `stopped` has no more.
 
-    The events of a process have all other fields.
+    The events of a node have all other fields; `service` and `listen` are empty if the failed service is not known.
     """
 
     event: Required[str]
@@ -160,33 +165,32 @@ class UpEvent(TypedDict, total=False):
 def event_json(event: Event) -> UpEvent:
     return {
         "event": event.kind.value,
-        "node": event.process.node,
-        "service": event.process.service.label,
-        "listen": event.process.listen,
+        "node": event.node.name,
+        "service": event.service.service.label if event.service else "",
+        "listen": event.service.listen if event.service else "",
         "pid": event.pid,
-        "log": str(event.process.log_file),
+        "log": str(event.node.log_file),
         "exit_code": event.exit_code,
         "restart_in_s": None if event.restart_in is None else event.restart_in.total_seconds(),
         "last_words": event.last_words,
     }
 
 
-STOP_GRACE_S: Final = 10.0
-"""Longer than the five seconds that a service allows for running calls."""
 _LOOK_AGAIN_S: Final = 0.1
+
+
+async def announce(node: NodeSpec, pid: int, report: Callable[[Event], None]) -> None:
+    """Report each service of a node once it listens."""
+    for service in node.services:
+        while not await listens(service.listen):  # noqa: ASYNC110  There is no event for a port.
+            await asyncio.sleep(_LOOK_AGAIN_S)
+        report(Event(EventKind.LISTENING, node, pid, service=service))
 
 
 class Supervisor:
     """Runs processes. `stop` stops them all; a second `stop` kills them."""
 
-    def __init__(
-        self,
-        specs: Sequence[ProcessSpec],
-        report: Callable[[Event], None],
-        running: Mapping[str, Process] | None = None,
-    ) -> None:
-        """Create a supervisor of processes, which `run` starts in this order unless they are `running`, by name."""
-        self._running = dict(running or {})
+    def __init__(self, specs: Sequence[NodeSpec], report: Callable[[Event], None]) -> None:
         self._specs = tuple(specs)
         self._report = report
         self._stopping = asyncio.Event()
@@ -212,12 +216,12 @@ class Supervisor:
                 tasks.create_task(self._keep_running(spec))
         return not self._unable
 
-    async def _keep_running(self, spec: ProcessSpec) -> None:
+    async def _keep_running(self, spec: NodeSpec) -> None:
         backoff = Backoff()
-        while spec.name in self._running or not self._stopping.is_set():
+        while not self._stopping.is_set():
             started = time.monotonic()
             try:
-                process = self._running.pop(spec.name, None) or await start(spec)
+                process = await start(spec)
             except OSError as error:  # The log cannot be written, or there are too many processes.
                 backoff = backoff.after_crash(timedelta())
                 words = f"{error.strerror}: {error.filename}" if error.filename else str(error)
@@ -229,7 +233,7 @@ class Supervisor:
                 self._report(self._ended(spec, process, backoff))
             await self._pause(backoff.delay.total_seconds())
 
-    async def _until_end(self, spec: ProcessSpec, process: Process) -> bool:
+    async def _until_end(self, spec: NodeSpec, process: Process) -> bool:
         """Wait for the end of a process; return False if it was stopped on request."""
         waits = [asyncio.create_task(process.wait()), asyncio.create_task(self._stopping.wait())]
         announcing = asyncio.create_task(self._announce(spec, process))
@@ -243,26 +247,24 @@ class Supervisor:
             for task in (*waits, announcing):
                 task.cancel()
 
-    async def _end(self, spec: ProcessSpec, process: Process) -> None:
-        if process.returncode is None and not await stop(process, STOP_GRACE_S, self._hurry):
+    async def _end(self, spec: NodeSpec, process: Process) -> None:
+        if process.returncode is None and not await stop(process, STOP_S + 1, self._hurry):
             self._report(Event(EventKind.KILLED, spec, process.pid, process.returncode))
 
-    async def _announce(self, spec: ProcessSpec, process: Process) -> None:
-        while not await listens(spec.listen):  # noqa: ASYNC110  there is no event for another process's port
-            await asyncio.sleep(_LOOK_AGAIN_S)
-        self._report(Event(EventKind.LISTENING, spec, process.pid))
+    async def _announce(self, spec: NodeSpec, process: Process) -> None:
+        await announce(spec, process.pid, self._report)
         self._unable.discard(spec.name)
         self._listening.add(spec.name)
         if len(self._listening) == len(self._specs):
             self._all_listen.set()
 
-    def _ended(self, spec: ProcessSpec, process: Process, backoff: Backoff) -> Event:
+    def _ended(self, spec: NodeSpec, process: Process, backoff: Backoff) -> Event:
         words = last_words(spec.log_file)
         if process.returncode == EXIT_CONFIG:
             return self._misconfigured(spec, process.pid, process.returncode, backoff, words)
         return Event(EventKind.CRASHED, spec, process.pid, process.returncode, backoff.delay, words)
 
-    def _misconfigured(self, spec: ProcessSpec, pid: int, exit_code: int | None, backoff: Backoff, words: str) -> Event:
+    def _misconfigured(self, spec: NodeSpec, pid: int, exit_code: int | None, backoff: Backoff, words: str) -> Event:
         self._unable.add(spec.name)
         if spec.name not in self._listening:
             self._stopping.set()

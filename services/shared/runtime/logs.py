@@ -17,7 +17,7 @@ from contextvars import ContextVar, copy_context
 from datetime import UTC, datetime
 from threading import Barrier
 from types import MappingProxyType
-from typing import Any, Final, Self
+from typing import Any, Final, Self, TextIO
 
 _STANDARD: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 _common: Final[ContextVar[Mapping[str, str]]] = ContextVar("common_log_fields", default=MappingProxyType({}))
@@ -72,7 +72,8 @@ class JsonFormatter(logging.Formatter):
         line: dict[str, object] = {
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
             "level": record.levelname,
-            "service": self._service,
+            # Tasks name their service with `log_with`. A thread has only the name of its module, `services.NAME.…`.
+            "service": self._service or record.name.removeprefix("services.").partition(".")[0],
             "node": self._node,
             "event": record.getMessage(),
         }
@@ -94,10 +95,10 @@ class TextFormatter(logging.Formatter):
         return "\n".join((line, *map(_escaped, traceback)))
 
 
-def start_logging(service: str, node: str, level: str) -> None:
-    """Send all logs of this process to standard error."""
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(TextFormatter() if sys.stderr.isatty() else JsonFormatter(service, node))
+def start_logging(service: str, node: str, level: str, stream: TextIO | None = None) -> None:
+    """Send all logs of this process to a stream, by default standard error; `service` is empty if it runs several."""
+    handler = logging.StreamHandler(stream or sys.stderr)
+    handler.setFormatter(TextFormatter() if handler.stream.isatty() else JsonFormatter(service, node))
     logging.basicConfig(level=level, handlers=[handler], force=True)
     configured = logging.getLogger().level
 

@@ -8,12 +8,11 @@ import os
 import signal
 import sys
 from collections.abc import AsyncIterator
-from dataclasses import replace
 from pathlib import Path
 
 from lab.eventually import eventually
 from lab.nodes.suite import free_base_port
-from services.ctl.up.layout import ProcessSpec
+from services.ctl.up.layout import NodeSpec, ServiceSpec
 from services.ctl.up.supervisor import Event, EventKind, Supervisor
 from services.shared.runtime.config.nodes import Service
 
@@ -26,22 +25,15 @@ while True:
 DEAF = "import signal; signal.signal(signal.SIGTERM, signal.SIG_IGN)" + LISTEN
 
 
-def spec(directory: Path, *program: str) -> ProcessSpec:
-    """Return a process that stands for a service."""
+def spec(directory: Path, *program: str, node: str = "node1") -> NodeSpec:
+    """Return a process that stands for a node."""
     port = free_base_port(2)
-    return ProcessSpec(
-        node="node1",
-        service=Service.ANALYSIS,
-        program=("-c", *program, str(port)),
-        listen=f"127.0.0.1:{port}",
-        ports=(port,),
-        environment={},
-        log_file=directory / "analysis.log",
-    )
+    service = ServiceSpec(node, Service.ANALYSIS, f"127.0.0.1:{port}", (port,), {}, directory)
+    return NodeSpec((service,), ("-c", *program, str(port)))
 
 
 @contextlib.asynccontextmanager
-async def supervised(*processes: ProcessSpec) -> AsyncIterator[tuple[Supervisor, list[Event], asyncio.Task[bool]]]:
+async def supervised(*processes: NodeSpec) -> AsyncIterator[tuple[Supervisor, list[Event], asyncio.Task[bool]]]:
     """Run a supervisor over processes; whatever happens, end it."""
     events: list[Event] = []
     supervisor = Supervisor(processes, events.append)
@@ -95,7 +87,7 @@ async def test_crash_is_told_with_the_last_line_of_the_log(tmp_path: Path) -> No
 
 async def test_process_that_is_misconfigured_at_its_first_start_ends_all(tmp_path: Path) -> None:
     program = "import sys; print('setting X: wrong', file=sys.stderr); sys.exit(78)"
-    unable = replace(spec(tmp_path, program), node="node2")
+    unable = spec(tmp_path, program, node="node2")
     async with supervised(unable, spec(tmp_path, LISTEN)) as (_, events, task):
         assert not await asyncio.wait_for(asyncio.shield(task), 60)
 

@@ -6,15 +6,18 @@ import asyncio
 import contextlib
 import json
 import os
-import signal
+import resource
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
+import psutil
+
 from lab.eventually import eventually
 from lab.nodes.command_line import primacy
 from lab.nodes.suite import free_base_port
+from services.shared.runtime.config.nodes import Service
 
 
 class Up:
@@ -36,12 +39,12 @@ class Up:
 
 
 @contextlib.asynccontextmanager
-async def up(data: Path, base_port: int) -> AsyncIterator[Up]:
+async def up(data: Path, base_port: int, **settings: str) -> AsyncIterator[Up]:
     """Run one node; whatever happens, end it."""
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "services.ctl", "up", "--data", str(data)),
         *("--base-port", str(base_port), "--output", "json"),
-        env={**os.environ, "PRIMACY_CONSENSUS_ALLOW_VOLATILE_STORE": "true"},  # Test directories may be on tmpfs.
+        env={**os.environ, "PRIMACY_CONSENSUS_ALLOW_VOLATILE_STORE": "true", **settings},
         stdout=asyncio.subprocess.PIPE,
     )
     running = Up(process)
@@ -55,37 +58,62 @@ async def up(data: Path, base_port: int) -> AsyncIterator[Up]:
         await following
 
 
-async def test_node_comes_up_heals_and_stops_leaving_nothing(tmp_path: Path) -> None:
+async def test_node_is_one_process_whose_services_stop_in_order(tmp_path: Path) -> None:
     base_port = free_base_port(2)
     nodes = f"127.0.0.1:{base_port}"
     async with up(tmp_path, base_port) as node:
         await eventually(lambda: node.said("ready"), within=60, message=lambda: node.events)
         await eventually(lambda: _leads(nodes), within=30, message="one node leads itself")
 
-        commands = {command_of(event["pid"]) for event in node.said("listening")}
-        assert commands == {command_of(node.process.pid)}, "the services are forks"
+        assert {event["pid"] for event in node.said("listening")} == {node.process.pid}
+        assert not psutil.Process(node.process.pid).children()
 
-        victim = next(event for event in node.said("listening") if event["service"] == "analysis")
-        os.kill(victim["pid"], signal.SIGKILL)
-        await eventually(lambda: len(node.said("listening")) == 6, within=30, message=lambda: node.events)
-        assert b"services.analysis" in command_of(node.said("listening")[-1]["pid"]), "it imports what is installed now"
-
+        await eventually(lambda: _is_logged(tmp_path, "recovery.lease_acquired"), within=60)
         node.process.terminate()
         assert await asyncio.wait_for(node.process.wait(), 30) == 0
 
-    assert [event["service"] for event in node.said("crashed")] == ["analysis"]
     assert node.said("ready")[0]["console"] == f"http://127.0.0.1:{base_port + 5}/"
-    assert node.events[-1] == {"event": "stopped"}
-    assert not [event for event in node.said("listening") if exists(event["pid"])]
+    assert [event["event"] for event in node.events] == [*["listening"] * 5, "ready", "stopped"]
+    stops = [(line["service"], line["event"]) for line in _log(tmp_path) if line["event"].endswith(".stopped")]
+    assert stops == [(name, f"{name}.stopped") for name in ("gateway", "recovery", "analysis", "consensus")]
+    assert {line["service"] for line in _log(tmp_path)} == {service.label for service in Service}
 
 
-def command_of(pid: int) -> bytes:
-    return Path(f"/proc/{pid}/cmdline").read_bytes()
+async def test_node_restarts_as_a_whole_when_a_service_fails(tmp_path: Path) -> None:
+    base_port = free_base_port(2)
+    nodes = f"127.0.0.1:{base_port}"
+    async with up(tmp_path, base_port) as node:
+        await eventually(lambda: node.said("ready"), within=120, message=lambda: node.events)
+        await eventually(lambda: _is_logged(tmp_path, "recovery.lease_acquired"), within=60)
+        _, hard_limit = resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE)
+        resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (0, hard_limit))  # Each write to a file fails.
+        change = asyncio.create_task(primacy("setting", "set", "recoveries", "off", "--reason=test", "--nodes", nodes))
+        await eventually(lambda: node.said("crashed"), within=120, message=lambda: node.events)
+        resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (hard_limit, hard_limit))
+        await eventually(lambda: len(node.said("ready")) == 2, within=120, message=lambda: node.events)
+        await eventually(lambda: _leads(nodes), within=60)
+        await change
+
+    assert node.said("crashed")[0]["service"] == "consensus"
 
 
-def exists(pid: int) -> bool:
-    """Return whether there is a process with this id."""
-    return Path(f"/proc/{pid}").exists()
+async def test_invalid_setting_of_one_service_ends_the_node(tmp_path: Path) -> None:
+    async with up(tmp_path, free_base_port(2), PRIMACY_DISCOVERY_POLL="soon") as node:
+        assert await asyncio.wait_for(node.process.wait(), 120) == 1
+
+    assert [(event["event"], event.get("service")) for event in node.events] == [
+        ("misconfigured", "discovery"),
+        ("stopped", None),
+    ]
+    assert "PRIMACY_DISCOVERY_POLL" in node.events[0]["last_words"]
+
+
+def _log(data: Path) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in (data / "node1/node.log").read_text(encoding="utf-8").splitlines()]
+
+
+def _is_logged(data: Path, event: str) -> bool:
+    return event in (data / "node1/node.log").read_text(encoding="utf-8")
 
 
 def nodes_in(data: Path) -> list[Path]:

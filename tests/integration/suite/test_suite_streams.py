@@ -249,8 +249,8 @@ async def test_commands_pass_over_a_first_node_that_is_cut_off_or_wiped(lab: Lab
 
         member = first.processes[Service.CONSENSUS]
         member.kill()
-        shutil.rmtree(member.spec.log_file.parent / "consensus")
-        for file in member.spec.log_file.parent.glob("consensus*"):
+        shutil.rmtree(member.spec.directory / "consensus")
+        for file in member.spec.directory.glob("consensus*"):
             file.unlink()
         member.start()
         await eventually(first.status, within=30, retry_on=grpc.aio.AioRpcError)

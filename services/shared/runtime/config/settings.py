@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from datetime import timedelta
 from importlib.metadata import entry_points
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, Final, Self, TypeVar
+from typing import Annotated, Any, ClassVar, Final, Self, TextIO, TypeVar
 
 from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator, model_validator
 from pydantic_settings import BaseSettings, NoDecode, PydanticBaseSettingsSource, SettingsConfigDict
@@ -314,14 +314,16 @@ def store_directory(service: Service, environ: Mapping[str, str]) -> Path | None
     return Path(values["data_dir"]) if "data_dir" in values else None
 
 
-def start_service(kind: type[SettingsT], service: str, internal: Mapping[str, Any] | None = None) -> SettingsT:
-    """Prepare this process for a service, and return its settings; exit with code 78 if one is invalid."""
+def start_process(service: str, settings: ServiceSettings, log_stream: TextIO | None = None) -> None:
+    """Prepare this process for a service, or for all services of a node if `service` is empty.
+
+    Args:
+        log_stream: Receives the logs; None = standard error.
+    """
     os.umask(PRIVATE)
     raise_file_limit()
     ssl.SSLContext.sslsocket_class = TlsSocket  # Also for the contexts that libraries create.
-    settings = load_settings(kind, os.environ, internal)
     RESOLVER.node_host = settings.address.host
-    start_logging(service, settings.node, settings.log_level)
+    start_logging(service, settings.node, settings.log_level, log_stream)
     for library in ("alembic", "uvicorn"):  # They log each of their steps.
         logging.getLogger(library).setLevel(logging.WARNING)
-    return settings

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import signal
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NoReturn
@@ -341,12 +340,3 @@ def server_credentials(settings: ServiceSettings) -> grpc.ServerCredentials:
         return configuration(*latest)
 
     return grpc.dynamic_ssl_server_credentials(configuration(*present), changed, require_client_authentication=True)  # type: ignore[arg-type]  # None = unchanged.
-
-
-def stop_signal() -> asyncio.Event:
-    """Return an event that is set by SIGTERM and SIGINT; call this once, in the running loop."""
-    stopped = asyncio.Event()
-    loop = asyncio.get_running_loop()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        loop.add_signal_handler(number, stopped.set)
-    return stopped

@@ -16,7 +16,7 @@ from services.ctl.up.layout import (
     check_ports,
     check_shape,
     claimed,
-    suite_processes,
+    suite_services,
 )
 
 
@@ -64,7 +64,7 @@ def test_taken_port_is_named(tmp_path: Path) -> None:
         listener.bind(("127.0.0.1", 0))
         listener.listen()
         port = listener.getsockname()[1]
-        specs = [replace(suite_processes(SuiteOptions(tmp_path))[0], ports=(port,))]
+        specs = [replace(suite_services(SuiteOptions(tmp_path))[0], ports=(port,))]
 
         with pytest.raises(CtlError, match=f"port {port} of node1 consensus is in use"):
             check_ports(specs)

@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from services.consensus.settings import ConsensusSettings
-from services.ctl.up.layout import ProcessSpec, SuiteOptions, suite_processes
+from services.ctl.up.layout import ServiceSpec, SuiteOptions, suite_services
 from services.discovery.settings import DiscoverySettings
 from services.gateway.settings import GatewaySettings
 from services.recovery.settings import RecoverySettings
@@ -26,14 +26,14 @@ OPTIONS = SuiteOptions(
 )
 
 
-def process(options: SuiteOptions, node: str, service: Service) -> ProcessSpec:
+def process(options: SuiteOptions, node: str, service: Service) -> ServiceSpec:
     """Return one process of a suite."""
-    (found,) = (spec for spec in suite_processes(options) if (spec.node, spec.service) == (node, service))
+    (found,) = (spec for spec in suite_services(options) if (spec.node, spec.service) == (node, service))
     return found
 
 
 def test_suite_has_five_services_a_node_on_ports_of_their_own() -> None:
-    specs = suite_processes(OPTIONS)
+    specs = suite_services(OPTIONS)
 
     assert len(specs) == 15
     ports = [port for spec in specs for port in spec.ports]
@@ -63,7 +63,7 @@ def test_discovery_has_an_account_that_only_reads_where_one_is_given(tmp_path: P
 def test_every_member_is_told_of_all_members() -> None:
     members = {
         spec.environment["PRIMACY_CONSENSUS_MEMBERS"]
-        for spec in suite_processes(OPTIONS)
+        for spec in suite_services(OPTIONS)
         if spec.service is Service.CONSENSUS
     }
 
@@ -86,7 +86,7 @@ def test_what_was_not_asked_for_is_left_to_the_services() -> None:
 
 
 def test_seeds_go_to_discovery_alone() -> None:
-    for spec in suite_processes(OPTIONS):
+    for spec in suite_services(OPTIONS):
         seeds = [value for name, value in spec.environment.items() if name.endswith("SEEDS")]
         assert seeds == (["db1:3306,db2:3306"] if spec.service is Service.DISCOVERY else [])
 
