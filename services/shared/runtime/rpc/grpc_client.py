@@ -284,6 +284,7 @@ class _ClockStepped(DependencyUnavailable):
 def _expiring_when(timeout: asyncio.Timeout, is_due: Callable[[], bool]) -> Iterator[None]:
     """Let a timeout expire within a second after a condition has become true; a quiet stream wakes no reader."""
     loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
 
     def check() -> None:
         nonlocal timer
