@@ -9,10 +9,12 @@ time. MariaDB has no server UUID, so there the process itself must be identified
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Final
 
 from services.discovery.core.model import ProbeResult
+from services.shared.mysql.gtid import GtidFormatError, difference
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import ProcessMatch, match_readings, started_after_reading
@@ -263,3 +265,20 @@ def is_from(result: ProbeResult, known: Instance | None) -> bool:
     """Return whether a probe reached the server `known`, and not another one to which a virtual IP has moved."""
     outcome = result.outcome
     return isinstance(outcome, Instance) and known is not None and identity_of(outcome) == identity_of(known)
+
+
+def is_overtaken(known: Instance, result: ProbeResult) -> bool:
+    """Return whether a successful probe has read a server earlier than the known reading, over another connection.
+
+    Example:
+    1. The server responds at its name with the GTIDs 1-100, and the network loses that packet.
+    2. A probe at its virtual IP returns 1-102.
+    3. TCP repeats the first response. If it were applied, the server would seem to have lost 101-102.
+    """
+    probed, seen_time = result.outcome, known.reading.last_seen_time
+    if not known.other_endpoints or seen_time is None or seen_time <= result.finish_time - result.latency:
+        return False
+    if isinstance(probed, Instance) and probed.server_uuid == known.server_uuid:
+        with suppress(GtidFormatError):
+            return bool(difference(probed.flavor, known.executed_gtid_set, probed.executed_gtid_set))
+    return False

@@ -40,7 +40,7 @@ from services.discovery.core.topology.change import (
     shows_new_positions,
     shows_same_shape,
 )
-from services.discovery.core.topology.endpoints import Endpoints
+from services.discovery.core.topology.endpoints import Endpoints, is_overtaken
 from services.discovery.core.topology.feed import Gathered
 from services.discovery.core.topology.naming import LookupResult, Names, Naming, leads_elsewhere
 from services.shared.registry.items import FLEET, Registry, scopes_of
@@ -174,6 +174,8 @@ class Topology:
         if isinstance(result.outcome, ProbeFailure):
             reading = freshness.after_failure(old.reading, now, result.outcome, self._limits, result.latency)
             return self._update(old, now, reading)
+        if is_overtaken(old, result):
+            return Delta()
         if (continued := with_membership(old, result.outcome)) is not result.outcome:
             return self._apply(replace(result, outcome=continued))
         self._comparison.note_read(key, result.started_ns, result.finished_ns)

@@ -352,3 +352,17 @@ def test_new_node_takes_the_identity_from_the_record(server_id: int, is_member: 
 def test_mariadb_server_is_recognized_by_a_probe_that_has_left_out_its_settings() -> None:
     topology, _ = taken(mariadb_at("p", "p"), altered(mariadb_at("vip", "p"), settings=None))
     assert list(topology.instances) == [key("p")]
+
+
+@pytest.mark.parametrize(("took_s", "is_set_back"), [(2, False), (0.1, True)], ids=["overlapping", "later"])
+def test_response_that_another_endpoint_has_overtaken_is_no_setback(took_s: float, is_set_back: bool) -> None:
+    def at_position(name: str, number: int) -> Instance:
+        position = BinlogPosition("binlog.000001", 10 * number)
+        return read(name, of="p", at_s=5, executed_gtid_set=f"{uuid('p')}:1-{number}", binlog_position=position)
+
+    topology, merging = taken(*FLEET)
+    merging.apply_elsewhere(key("p"), result(at_position("vip", 102), at_s=5))
+    merging.apply(result(at_position("p", 100), at_s=5.2, took_s=took_s))
+    primary = topology.instances[key("p")]
+    assert (primary.setback is not None) is is_set_back
+    assert primary.executed_gtid_set.endswith("100" if is_set_back else "102")
