@@ -22,6 +22,7 @@ from services.discovery.resolver import SystemResolver
 from services.discovery.settings import DiscoverySettings
 from services.discovery.store import SqlStore, StoreWriter
 from services.shared.mysql.connect import ConnectionSettings
+from services.shared.mysql.tcp import ADDRESSES
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.values import EXIT_CONFIG
 from services.shared.runtime.rpc.audit_trail import to_consensus
@@ -84,6 +85,7 @@ async def serve(
     try:
         async with assemble(settings, ports) as discovery:
             api = discovery.api
+            ADDRESSES.known_server = discovery.app.last_reading
             await telemetry.listen()
             make_gauges(telemetry.meter, discovery.app, settings.metrics_server_limit)
             server: GrpcServer = GrpcServer(

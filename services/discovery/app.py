@@ -335,6 +335,10 @@ class DiscoveryApp:
         """Return the main endpoint of the server at an endpoint; the same endpoint if the server is unknown."""
         return self._topology.endpoints.known_as(key)
 
+    def last_reading(self, key: InstanceKey) -> Instance | None:
+        """Return the instance with a main endpoint, without parsing a kept response; callable in any thread."""
+        return self._topology.instances.get(key)
+
     def names(self) -> list[HostName]:
         """Return the cached DNS results of all hosts, by name."""
         return self._topology.names.all()

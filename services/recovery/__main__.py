@@ -43,6 +43,7 @@ from services.recovery.ports import Executor
 from services.recovery.settings import RecoverySettings
 from services.recovery.verify.comparer import MysqlComparer
 from services.shared.mysql.connect import ConnectionSettings, KeyPins
+from services.shared.mysql.tcp import ADDRESSES
 from services.shared.runtime.config.configuration import drop_in_files, read_settings
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.reloading import Reloading
@@ -193,6 +194,7 @@ async def serve(settings: RecoverySettings, inputs: Inputs, stop: asyncio.Event)
     )
     async with assemble(settings, ports) as recovery:
         api, node_state = recovery.api, recovery.app.node.state
+        ADDRESSES.known_server = lambda key: node_state.snapshot.instances.get(key)
         server: GrpcServer = GrpcServer(
             settings,
             api.domain,

@@ -22,6 +22,7 @@ from pymysql.constants import CLIENT, COMMAND
 from services.shared.mysql.client import Client
 from services.shared.mysql.dialect import flavor_of
 from services.shared.mysql.errors import (
+    UNKNOWN_HOST,
     AccessDenied,
     ConnectionLost,
     InvalidResponse,
@@ -29,6 +30,7 @@ from services.shared.mysql.errors import (
     NotMysql,
     ResultTooLong,
     ServerTimeout,
+    ServerUnreachable,
     error_kind,
     os_error,
     translated,
@@ -45,6 +47,7 @@ from services.shared.mysql.results import (
     sparing,
 )
 from services.shared.mysql.tcp import ADDRESSES
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
@@ -244,7 +247,7 @@ class MysqlConnection:
     def _log_in(self, password: str) -> None:
         limit = self._settings.connect_timeout.total_seconds()
         try:
-            self._socket = ADDRESSES.connect(self.key, limit, self._settings.max_address_age.total_seconds())
+            self._socket, expected = ADDRESSES.connect(self.key, limit, self._settings.max_address_age.total_seconds())
         except OSError as error:
             raise os_error(error, str(self.key)) from None
         with suppress(OSError):
@@ -261,6 +264,8 @@ class MysqlConnection:
             self._link.send_commands(b"".join(map(_command, set_up)))
             for _ in set_up:
                 self._link.read_rows()
+            if expected is not None:
+                self._require_identity(expected)
             pins = self._settings.pins
             if pins is not None and not self._settings.verified_only and not pins.is_pinned(self.key):
                 # This login did not need the key. The first one that does may already reach another server.
@@ -269,6 +274,21 @@ class MysqlConnection:
             greeted = bool(getattr(self._link, "server_version", ""))
             self.close()
             raise (self._no_mysql() if _is_no_mysql(error, greeted=greeted) else self._translated(error)) from None
+
+    def _require_identity(self, expected: Instance) -> None:
+        """Close a connection to a stored address and raise `ServerUnreachable`, if another server has that address."""
+        assert self._link is not None
+        # MariaDB has no server UUID, and the servers of different clusters often have equal server IDs.
+        is_mariadb = flavor_of(self.server_version, "") is Flavor.MARIADB
+        identity = "CONCAT(@@server_id, '@', @@hostname)" if is_mariadb else "@@server_uuid"
+        wanted = f"{expected.server_id}@{expected.hostname}" if is_mariadb else expected.server_uuid
+        self._link.send_commands(_command(f"SELECT {identity} AS identity"))
+        is_expected = [str(row.get("identity")).lower() for row in self._link.read_rows()] == [wanted.lower()]
+        ADDRESSES.note_identity(self.key, is_expected=is_expected)
+        if not is_expected:
+            self.close()
+            problem = f"DNS is unavailable, and another server responds at its last address {self.peer}"
+            raise ServerUnreachable(str(self.key), UNKNOWN_HOST, problem)
 
     def _no_mysql(self) -> NotMysql:
         return NotMysql(str(self.key), 0, "the program at this endpoint does not speak the MySQL protocol")

@@ -22,7 +22,7 @@ _UNREACHABLE: Final = frozenset({2002, 2003, 2005})
 _LOST: Final = frozenset({2006, 2013, 2014, 2055, 1053, 1927, 3169, 4031})
 _MAX_PROBLEM: Final = 1024
 """Maximum length of a server's error message: real ones have at most 512 bytes, and journal records are limited."""
-_UNKNOWN_HOST: Final = 2005
+UNKNOWN_HOST: Final = 2005
 
 
 @dataclass
@@ -111,7 +111,7 @@ def os_error(error: OSError, endpoint: str) -> MysqlError:
     if isinstance(error, ConnectionResetError):  # It was accepted, and reset before this process had noticed that.
         return ConnectionLost(endpoint, error.errno or 0, "the connection ended in the handshake")
     if isinstance(error, socket.gaierror):  # The resolver has its own negative numbers: use the wording of MySQL.
-        return ServerUnreachable(endpoint, _UNKNOWN_HOST, f"unknown host name: {error.strerror}")
+        return ServerUnreachable(endpoint, UNKNOWN_HOST, f"unknown host name: {error.strerror}")
     return ServerUnreachable(endpoint, error.errno or 0, error.strerror or str(error))
 
 

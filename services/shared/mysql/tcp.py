@@ -11,14 +11,17 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from contextlib import ExitStack, suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from services.shared.runtime.own_address import RESOLVER
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 Addresses = Sequence[tuple[socket.AddressFamily, Any]]
 
 _SLOW_LOOKUP_S: Final = 0.05
+_FIRST_LOOKUP_SHARE: Final = 0.3
+"""The part of a timeout in which DNS is preferred to a stored address, at which the server may no longer be."""
 _NEXT_ATTEMPT_S: Final = 0.35
 """The kernel repeats a lost SYN only after a second, so a short outage would seem that much longer."""
 ACCEPTED_ATTEMPTS: Final = 10
@@ -31,8 +34,26 @@ def _look_up(key: InstanceKey, flags: int = 0) -> Addresses:
     return [(family, address) for family, *_, address in records]
 
 
+class Connected(NamedTuple):
+    """An open socket.
+
+    Attributes:
+        expected: The server at whose stored address it was opened; None = DNS has given the address. Another server may
+            be there now, so the caller must check its identity, and report the result to `note_identity`.
+    """
+
+    socket: socket.socket
+    expected: Instance | None = None
+
+
 class AddressCache:
-    """Looks up a name for each connection, and falls back to its last addresses (RFC 8767). Thread-safe."""
+    """Looks up a name for each connection, and falls back to its last addresses (RFC 8767). Thread-safe.
+
+    A process that starts while DNS is down has no last addresses. It uses those that discovery has stored.
+
+    Attributes:
+        known_server: Returns the server with a name as discovery has last read it; it is called in any thread.
+    """
 
     def __init__(
         self, look_up: Callable[[InstanceKey], Addresses] = _look_up, clock_s: Callable[[], float] = time.monotonic
@@ -43,23 +64,47 @@ class AddressCache:
         self._pending: dict[InstanceKey, Future[Addresses]] = {}
         self._last: dict[InstanceKey, tuple[Addresses, float]] = {}
         self._deleted: dict[InstanceKey, tuple[Addresses, float, int]] = {}
+        self._identified: set[InstanceKey] = set()  # The servers that were found at their stored address.
+        self.known_server: Callable[[InstanceKey], Instance | None] = lambda _: None
 
-    def connect(self, key: InstanceKey, timeout_s: float, max_age_s: float) -> socket.socket:
+    def connect(self, key: InstanceKey, timeout_s: float, max_age_s: float) -> Connected:
         """Return a connection to a server, or raise `OSError`; see `resolve`.
 
         A name may be deleted because its server has died. A refusal at its last address shows that at once, and spares
         a failover the failure timeout. A connection there is never used, because it may be to another server.
         """
         try:
-            addresses = self.resolve(key, timeout_s, max_age_s)
+            addresses, expected = self._resolve(key, timeout_s, max_age_s)
         except socket.gaierror:
             self._raise_if_refused(key, min(timeout_s, _NEXT_ATTEMPT_S), max_age_s)
             raise
+        if expected is not None:
+            return Connected(self._open_at_stored(key, addresses, timeout_s), expected)
         connection = open_socket(addresses, timeout_s)
         with self._lock:  # An address that stays in use outlasts an outage of DNS, as an open connection does.
             if key in self._last and self._last[key][0] == addresses:
                 self._last[key] = addresses, self._clock_s()
-        return connection
+        return Connected(connection)
+
+    def note_identity(self, key: InstanceKey, *, is_expected: bool) -> None:
+        """Record whether the expected server has responded at its stored address."""
+        if is_expected:
+            self._identified.add(key)
+        else:
+            self._identified.discard(key)
+
+    def _open_at_stored(self, key: InstanceKey, addresses: Addresses, timeout_s: float) -> socket.socket:
+        """Return a connection to a stored address, or raise `OSError`.
+
+        A refusal counts as the end of the server only if this process has found it there. Otherwise the server may
+        have moved while this node was down, and still run.
+        """
+        try:
+            return open_socket(addresses, timeout_s)
+        except ConnectionRefusedError:
+            if key in self._identified:
+                raise
+            raise TimeoutError("DNS is unavailable, and no server listens at its last address") from None
 
     def _raise_if_refused(self, key: InstanceKey, timeout_s: float, max_age_s: float) -> None:
         addresses, resolved_s, attempts_left = self._deleted.get(key, ((), 0.0, 0))
@@ -82,15 +127,25 @@ class AddressCache:
             max_age_s: While the resolver is slow or unavailable, an earlier result is returned for this long after its
                 lookup or its last connection.
         """
+        return self._resolve(key, timeout_s, max_age_s)[0]
+
+    def _resolve(self, key: InstanceKey, timeout_s: float, max_age_s: float) -> tuple[Addresses, Instance | None]:
+        """Return the addresses of a server, and the known server if they are its stored ones."""
         with suppress(socket.gaierror):
-            return _look_up(key, socket.AI_NUMERICHOST)
+            return _look_up(key, socket.AI_NUMERICHOST), None
+        deadline_s = time.monotonic() + timeout_s
         lookup = self._lookup_of(key)
         wait([lookup], _SLOW_LOOKUP_S)
         addresses, resolved_s = self._last.get(key, ((), 0.0))
         if addresses and self._clock_s() - resolved_s <= max_age_s:
-            return addresses
+            return addresses, None
+        if (server := self.known_server(key)) is not None and server.server_uuid and server.addresses:
+            wait([lookup], 0 if key in self._identified else timeout_s * _FIRST_LOOKUP_SHARE)
+            if key not in self._deleted and not (lookup.done() and lookup.exception() is None):
+                stored = (InstanceKey(host, key.port) for host in server.addresses)
+                return [address for at in stored for address in _look_up(at, socket.AI_NUMERICHOST)], server
         try:
-            return lookup.result(timeout_s - _SLOW_LOOKUP_S)
+            return lookup.result(max(deadline_s - time.monotonic(), 0)), None
         except TimeoutError:
             raise TimeoutError("the lookup of its host name timed out") from None
 
@@ -114,6 +169,8 @@ class AddressCache:
             with self._lock:
                 if error.errno != socket.EAI_AGAIN and key in self._last:
                     self._deleted[key] = *self._last.pop(key), ACCEPTED_ATTEMPTS
+                elif error.errno != socket.EAI_AGAIN:
+                    self._deleted.setdefault(key, ((), 0.0, 0))
                 self._pending.pop(key).set_exception(error)
         else:
             with self._lock:

@@ -657,7 +657,7 @@ class Topology:
             errant_gtid_unknown_reason=errant.unknown_reason,
             other_cluster_ids=self._membership.other_clusters(instance),
             other_endpoints=other_endpoints,
-            addresses=self.names.addresses(instance.key.host) or instance.addresses,
+            addresses=self._addresses(published),
             verified_address=self._peers.get(instance.key, ""),
             setback=self._setbacks.get(instance.key, published.setback),
             unread_endpoints=self._unread.get(instance.key, published.unread_endpoints),
@@ -668,6 +668,13 @@ class Topology:
         )
         grey = grey_state(derived, self._writes.get(instance.key), self._trends.get(instance.key))
         return derived if grey == derived.grey else altered(derived, grey=grey)
+
+    def _addresses(self, published: Instance) -> tuple[str, ...]:
+        """Return the addresses of a server's name. Stored ones stay until DNS responds, or it is found elsewhere."""
+        if resolved := self.names.addresses(published.key.host):
+            return resolved
+        has_moved = leads_elsewhere(published.addresses, self._peers.get(published.key, ""))
+        return () if has_moved else published.addresses
 
     def _first_seen(self, instance: Instance, now: datetime) -> datetime | None:
         published = self.instances.get(instance.key)

@@ -6,6 +6,7 @@ import socket
 import pytest
 
 from services.shared.mysql.tcp import ACCEPTED_ATTEMPTS, AddressCache, Addresses, open_socket
+from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 KEY = InstanceKey("db1.example.net", 3306)
@@ -43,7 +44,7 @@ def test_address_outlasts_an_outage_of_dns_while_it_accepts_connections() -> Non
 
         cache = AddressCache(look_up, lambda: now_s)
         for _ in range(10):
-            cache.connect(KEY, 30, max_age_s=180).close()
+            cache.connect(KEY, 30, max_age_s=180).socket.close()
             now_s += 60
         now_s += 180
         with pytest.raises(socket.gaierror):
@@ -88,3 +89,32 @@ def test_connection_is_refused_only_if_every_address_refuses() -> None:
             assert connection.getpeername() == listening.getsockname()
         with pytest.raises(ConnectionRefusedError):
             open_socket(addresses[:1], 5)
+
+
+def cache_after_restart(port: int, error_number: int) -> tuple[AddressCache, Instance]:
+    """Return a cache whose lookups fail, and the server that discovery has stored."""
+
+    def look_up(_: InstanceKey) -> Addresses:
+        raise socket.gaierror(error_number, "no result")
+
+    cache, stored = AddressCache(look_up), Instance(InstanceKey(KEY.host, port), "uuid", addresses=("127.0.0.1",))
+    cache.known_server = {stored.key: stored}.get
+    return cache, stored
+
+
+def test_refusal_at_a_stored_address_counts_only_after_the_server_was_identified_there() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        cache, stored = cache_after_restart(server.getsockname()[1], socket.EAI_AGAIN)
+        connection, expected = cache.connect(stored.key, 30, max_age_s=60)
+        connection.close()
+        assert expected is stored
+    for is_expected, error in ((False, TimeoutError), (True, ConnectionRefusedError), (False, TimeoutError)):
+        cache.note_identity(stored.key, is_expected=is_expected)
+        with pytest.raises(error):
+            cache.connect(stored.key, 30, max_age_s=60)
+
+
+def test_stored_address_of_a_deleted_name_is_not_used() -> None:
+    cache, stored = cache_after_restart(KEY.port, socket.EAI_NONAME)
+    with pytest.raises(socket.gaierror):
+        cache.resolve(stored.key, 30, max_age_s=60)
