@@ -198,6 +198,11 @@ class Api:
         response = await self._call("DiscoveryService/GetTopology", discovery_pb2.GetTopologyResponse())
         return list(response.snapshot.instances)
 
+    async def refresh(self, endpoint: str) -> topology_pb2.Instance:
+        """Probe a server now, and return its reading."""
+        response = await self._call("DiscoveryService/Refresh", discovery_pb2.RefreshResponse(), instance=endpoint)
+        return response.instance
+
     async def leads(self) -> bool:
         response = await self._call("GroupService/GetStatus", consensus_pb2.GetStatusResponse())
         return response.role == consensus_pb2.ROLE_LEADER

@@ -22,9 +22,15 @@ from services.discovery.core.detectors.setbacks import (
 )
 from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.probes import observe
-from services.discovery.core.probes.replica_reports import Row, unnamed_replicas
+from services.discovery.core.probes.replica_reports import (
+    Row,
+    may_count_client_twice,
+    unnamed_replicas,
+    with_distinct_clients,
+)
 from services.discovery.core.probes.statements import (
     MANDATORY,
+    SELECT_SEMI_SYNC_CLIENTS,
     further_statements,
     gap,
     remedy,
@@ -364,6 +370,8 @@ class Session:
             heartbeats_read="heartbeats" in read,
             status_read="status" in read,
         )
+        if not self._hanging and may_count_client_twice(self._last, seen):
+            asked["semi_sync_clients"] = SELECT_SEMI_SYNC_CLIENTS
         if select_events := self._writes.select_events(seen):
             asked["binlog_events"] = select_events
         if not self._hanging and (select_first := select_first_events(self._last, seen)):
@@ -378,9 +386,11 @@ class Session:
         first_events = further.pop("first_events", ()) if "first_events" in asked else None
         activity = further.pop("disk_activity", _NO_DISK_ACTIVITY if self._status_hangs else ())
         activity = further.pop("blocker", activity)
+        client_threads = further.pop("semi_sync_clients", ())
         if further:
             rows |= further
             seen = self._observed(dialect, rows, now)
+        seen = with_distinct_clients(seen, client_threads)
         if fresh and has_restarted(self._last, seen):
             seen = self._with_state_at_start(connection, seen)
         seen = with_state_before_writes(self._last, seen, first_events)

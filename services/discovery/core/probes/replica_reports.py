@@ -10,6 +10,8 @@ from typing import Any, Final
 
 from services.shared.topology.instance import Instance, ReportedReplica
 from services.shared.topology.key import DEFAULT_PORT, InstanceKey
+from services.shared.topology.server import Flavor
+from services.shared.topology.value import altered
 
 Row = Mapping[str, Any]
 Rows = Sequence[Row]
@@ -121,3 +123,27 @@ def is_reported_as(probed: Instance, report: ReportedReplica) -> bool:
     if report.server_uuid:
         return report.server_uuid == probed.server_uuid
     return report.server_id != 0 and report.server_id == probed.server_id and bool(probed.sources)
+
+
+def may_count_client_twice(previous: Instance, source: Instance) -> bool:
+    """Return whether a reconnect could explain why a MySQL source counts more semi-sync clients than before."""
+    return source.flavor is Flavor.MYSQL and (source.semi_sync.clients or 0) > (previous.semi_sync.clients or 1)
+
+
+def with_distinct_clients(source: Instance, dump_threads: Rows) -> Instance:
+    """Return a source whose number of semi-sync clients counts each replica once.
+
+    After a replica has reconnected, MySQL also counts its old dump thread for up to a second. A failover would take
+    that for an unknown replica, which may have the last commits. The number only falls for threads that show the same
+    server UUID, and never below the number of different clients. For example, 2 clients become 1 with the threads
+    (a, a). They stay 2 with (a, a, x), and with (a) alone, because the other thread may be hidden.
+
+    Args:
+        dump_threads: Rows of `SELECT_SEMI_SYNC_CLIENTS`, which ran after the status was read.
+    """
+    uuids, clients = [str(row["uuid"] or "") for row in dump_threads], source.semi_sync.clients
+    distinct_count = len(set(uuids) - {""}) + uuids.count("")
+    if clients is None or distinct_count == len(uuids):
+        return source
+    count = min(clients, max(distinct_count, clients - (len(uuids) - distinct_count)))
+    return altered(source, semi_sync=altered(source.semi_sync, clients=count))

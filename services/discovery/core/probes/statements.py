@@ -97,6 +97,14 @@ A server always asks for the source's own `binlog_checksum`. gh-ost and mysqlbin
 An extra last row proves that the account can see threads. The UUID is truncated, because it comes from a user variable
 that a client can set to any value of up to a gigabyte.
 """
+SELECT_SEMI_SYNC_CLIENTS: Final = (
+    "SELECT MAX(IF(v.VARIABLE_NAME LIKE '%uuid', LOWER(CONVERT(LEFT(v.VARIABLE_VALUE, 36) USING utf8mb4)), '')) AS uuid"
+    " FROM performance_schema.threads t JOIN performance_schema.user_variables_by_thread v USING (THREAD_ID)"
+    " WHERE t.PROCESSLIST_COMMAND LIKE 'Binlog Dump%'"
+    " AND v.VARIABLE_NAME IN ('slave_uuid', 'replica_uuid', 'rpl_semi_sync_slave', 'rpl_semi_sync_replica')"
+    " GROUP BY t.THREAD_ID HAVING MAX(v.VARIABLE_NAME LIKE 'rpl%' AND LEFT(v.VARIABLE_VALUE, 1) <> '0')"
+)
+"""MySQL: the server UUID of the replica of each binlog dump thread that uses semi-sync; empty if it has sent none."""
 SELECT_IDLE_EVENTS: Final = (
     "SELECT EVENT_SCHEMA AS db, EVENT_NAME AS name, DEFINER AS definer, STATUS AS status"
     " FROM information_schema.EVENTS WHERE STATUS <> 'ENABLED' ORDER BY EVENT_SCHEMA, EVENT_NAME LIMIT 1000"
@@ -153,6 +161,7 @@ _PERFORMANCE_SCHEMA: Final = frozenset(
         "skip_trace",
         "group_members",
         "dump_uuids",
+        "semi_sync_clients",
         "commit_waits",
         "blocker",
     }

@@ -7,7 +7,12 @@ from typing import Any
 import pytest
 
 from services.discovery.core.probes.observe import ProbeRows, group_state, observe
-from services.discovery.core.probes.replica_reports import MAX_IDLE, MAX_REPLICAS, reported_replicas
+from services.discovery.core.probes.replica_reports import (
+    MAX_IDLE,
+    MAX_REPLICAS,
+    reported_replicas,
+    with_distinct_clients,
+)
 from services.discovery.core.probes.statements import select_dynamic, select_static
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.read_only import parse_switch, read_only_of
@@ -251,3 +256,22 @@ def test_every_probe_reads_the_gtid_mode() -> None:
     assert "@@GLOBAL.gtid_mode" in select_dynamic(Dialect.for_server(Flavor.MYSQL, "8.4.2"))
     before, routine = Instance(key("a"), gtid_mode="OFF"), ProbeRows({**DYNAMIC, "gtid_mode": "ON"}, ())
     assert observe(before, Flavor.MYSQL, routine, at(0)).gtid_mode == "ON"
+
+
+@pytest.mark.parametrize(
+    ("counted", "uuids", "expected"),
+    [
+        pytest.param(2, ["a", "a"], 1, id="a reconnect"),
+        pytest.param(4, ["a", "b", "a", "b"], 2, id="two reconnects"),
+        pytest.param(3, ["a", "a", "x"], 2, id="beside an unknown replica"),
+        pytest.param(2, ["a", "a", "x"], 2, id="a reconnect after the status was read"),
+        pytest.param(3, ["a", "a"], 2, id="a hidden thread"),
+        pytest.param(2, ["", None], 2, id="clients without a UUID"),
+        pytest.param(2, [], 2, id="no Performance Schema"),
+    ],
+)
+def test_semi_sync_client_counts_once_only_if_its_threads_show_one_uuid(
+    counted: int, uuids: list[str | None], expected: int
+) -> None:
+    source = Instance(key("p"), semi_sync=SemiSync(clients=counted))
+    assert with_distinct_clients(source, [{"uuid": uuid} for uuid in uuids]).semi_sync.clients == expected
