@@ -498,7 +498,7 @@ class Requests:
             await asyncio.sleep(_READ_AGAIN_S)
         planned = replace(self._dry_run(situation), warning="; ".join(failover_warnings(situation)))
         if refusal := await self._why_not_permitted(planned, is_strict=policy.is_strict):
-            return refused(situation, (), PlanRefusal.NOT_SUPPORTED, refusal)
+            return refused(situation, (), PlanRefusal.PRIVILEGES_MISSING, refusal)
         hold = self._policies.why_not_reconciled(known.primary)
         if hold and any(step.statements for step in planned.steps):
             return replace(planned, refusal=PlanRefusal.NOT_ENABLED, refusal_reason=hold)

@@ -221,16 +221,19 @@ async def test_missing_privilege_for_the_plugins_is_named_and_so_is_the_cluster(
         command = ("policy", "set", "shop", "--durability=strict", "--reason=test", node)
 
         grant = "GRANT INSERT ON mysql.plugin TO 'primacy'@'%'"
-        refused = await primacy(*command)
-        assert refused.code != 0
-        assert grant in " ".join(refused.err.split())
+        for_fleet = ("policy", "set", "fleet", *command[3:])
+        for refused in (await primacy(*command), await primacy(*for_fleet)):
+            assert refused.code != 0
+            assert grant in " ".join(refused.err.split())
         assert "strict" not in (await primacy("policy", "list", node)).out
         assert not await suite.node(1).recoveries()
 
         async def status_has_grant() -> bool:
             return grant in " ".join((await primacy("status", "--full", node)).out.split())
 
-        await primacy("policy", "set", "fleet", "--durability=strict", "--reason=test", node)
+        assert (await primacy("policy", "set", "shop", "--durability=async", "--reason=test", node)).code == 0
+        assert (await primacy(*for_fleet)).code == 0, "no cluster inherits it"
+        assert (await primacy("policy", "delete", "shop", node)).code == 0
         await cluster.until(status_has_grant)
 
         await p.execute(grant)
@@ -247,22 +250,6 @@ async def test_missing_privilege_for_the_plugins_is_named_and_so_is_the_cluster(
             return "policy set shop --degrade-after 5s" in " ".join(words)
 
         await cluster.until(advises_by_name)
-
-
-class PolicyStored(Exception):
-    """A durability that primacy cannot establish was stored."""
-
-
-@pytest.mark.xfail(raises=PolicyStored, reason="privileges are checked only for the policy of one cluster")
-async def test_durability_of_the_fleet_is_not_stored_without_the_privileges(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("p@dc1 -> r@dc1")
-    cluster = Cluster(fleet, tmp_path)
-    async with cluster.suite as suite:
-        await cluster.settle()
-        node = f"--nodes={suite.node(1).node}"
-        await primacy("policy", "set", "fleet", "--durability=strict", "--reason=test", node)
-        if "strict" in (await primacy("policy", "list", node)).out:
-            raise PolicyStored
 
 
 async def test_documented_grants_suffice_for_strict_durability_and_purging(lab: Lab, tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.consensus.v1 import primary_pb2, registry_pb2
 from primacy.recovery.v1 import health_pb2, recovery_pb2
 
-from services.ctl.client import HEALTH, PRIMARIES, RECOVERY
+from services.ctl.client import HEALTH, PRIMARIES, RECOVERY, REGISTRY
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession
 from services.ctl.text import Line, dim, endpoint_text, line, one_screen, strong, wrapped
@@ -26,12 +26,47 @@ _PRICES: Final = {
 }
 _MAX_S: Final = 60.0
 _POLL_S: Final = 0.5
+_PLANS_AT_ONCE: Final = 8
 
 
 async def plan_durability(session: CommandSession[Any], policy: registry_pb2.Policy) -> recovery_pb2.Plan:
     """Return the steps that the durability of a cluster's policy needs now."""
     lookup = primary_pb2.GetPrimaryRequest(cluster=policy.cluster_id, allow_stale=True)
     primary = (await session.suite.first(PRIMARIES.call(lambda stub: stub.GetPrimary, lookup))).primary
+    return await _plan_at(session, primary, policy)
+
+
+async def require_fleet_privileges(session: CommandSession[Any], policy: registry_pb2.Policy) -> None:
+    """Raise `CtlError` if recovery's account could not establish the fleet's durability in a cluster that inherits it.
+
+    Other obstacles are only shown, because some cluster of a large fleet is always down or being set up.
+    """
+    suite, turns = session.suite, asyncio.Semaphore(_PLANS_AT_ONCE)
+    stored = await suite.all(REGISTRY, lambda stub: stub.ListPolicies, registry_pb2.ListPoliciesRequest())
+    exempt_ids = {own.cluster_id for own in stored.policies if "durability" in values_of(own)}
+    directory = await suite.all(PRIMARIES, lambda stub: stub.ListPrimaries, primary_pb2.ListPrimariesRequest())
+
+    async def refusal_in(primary: primary_pb2.Primary) -> str:
+        try:
+            async with turns:
+                plan = await _plan_at(session, primary, policy)
+        except CtlError as error:
+            session.show_progress(line(f"{primary.alias} was not checked: {error}"))
+            return ""
+        if plan.refusal == recovery_pb2.PLAN_REFUSAL_NOT_SUPPORTED:
+            session.show_progress(line(f"{primary.alias} cannot meet this durability now: {plan.refusal_reason}"))
+        is_refused = plan.refusal == recovery_pb2.PLAN_REFUSAL_PRIVILEGES_MISSING
+        return f"in {primary.alias}, {plan.refusal_reason}" if is_refused else ""
+
+    primaries = (primary for primary in directory.primaries if primary.cluster_id not in exempt_ids)
+    if refusals := list(filter(None, await asyncio.gather(*map(refusal_in, primaries)))):
+        durability = value_text(values_of(policy)["durability"])
+        raise CtlError(f"durability {durability} is refused: {'; '.join(refusals)}", Exit.REFUSED)
+
+
+async def _plan_at(
+    session: CommandSession[Any], primary: primary_pb2.Primary, policy: registry_pb2.Policy
+) -> recovery_pb2.Plan:
     request = recovery_pb2.PlanRequest(
         instance=primary.endpoint, kind=recovery_pb2.RECOVERY_KIND_RECONCILE, durability=policy.durability
     )

@@ -19,6 +19,7 @@ from services.ctl.commands.registry.durability import (
     degradation_price,
     durability_lines,
     plan_durability,
+    require_fleet_privileges,
 )
 from services.ctl.commands.registry.requests import (
     Author,
@@ -56,6 +57,7 @@ app = typer.Typer(help="Decide what automatic recovery may do, and how much it m
 
 _TYPES: Final = {name: (get_args(hint) or (hint,))[0] for name, hint in get_type_hints(Policy).items()}
 """The type of each field of the policy, or of its elements."""
+_UNATTAINABLE: Final = (recovery_pb2.PLAN_REFUSAL_NOT_SUPPORTED, recovery_pb2.PLAN_REFUSAL_PRIVILEGES_MISSING)
 
 
 def _duration(text: str) -> timedelta:
@@ -174,14 +176,12 @@ async def _set_durability(
         problem = "durability is set for a cluster or the fleet, not for one server"
         raise CtlError(f"{problem}; name the cluster as `primacy cluster primaries` lists it", Exit.USAGE)
     resulting = await _validate(session, request)
+    if not request.policy.cluster_id and durability is not Durability.ASYNC and not request.force:
+        await require_fleet_privileges(session, request.policy)
     is_checked = bool(request.policy.cluster_id) and (only_plan or not request.force)
     plan = await plan_durability(session, request.policy) if is_checked else recovery_pb2.Plan()
     is_held = plan.refusal == recovery_pb2.PLAN_REFUSAL_NOT_ENABLED
-    if (
-        plan.refusal
-        and not is_held
-        and (durability.is_strict or plan.refusal == recovery_pb2.PLAN_REFUSAL_NOT_SUPPORTED)
-    ):
+    if plan.refusal and not is_held and (durability.is_strict or plan.refusal in _UNATTAINABLE):
         raise CtlError(f"durability {value_text(durability)} is refused: {plan.refusal_reason}", Exit.REFUSED)
     is_text = session.output is not OutputFormat.JSON
     if only_plan or is_text:

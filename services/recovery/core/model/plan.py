@@ -193,6 +193,7 @@ class PlanRefusal(enum.Enum):
     NO_DONOR = "no_donor"
     NOT_SUPPORTED = "not_supported"
     SUCCESSOR_SOURCE_MISMATCH = "successor_source_mismatch"
+    PRIVILEGES_MISSING = "privileges_missing"
 
 
 @dataclass(frozen=True, slots=True)
