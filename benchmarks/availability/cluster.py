@@ -8,7 +8,7 @@ import os
 import signal
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from primacy.recovery.v1.health_pb2 import VERDICT_HEALTHY
@@ -16,7 +16,19 @@ from primacy.recovery.v1.health_pb2 import VERDICT_HEALTHY
 from benchmarks.availability.environments import ENVIRONMENTS, Variant
 from lab import Flavor
 from lab.dump import find_client
-from lab.sites import CLUSTER, SITES, SQL_ERRORS, Layout, OptionFile, SemiSync, Server, World, install_world
+from lab.sites import (
+    CLUSTER,
+    SITES,
+    SQL_ERRORS,
+    Environment,
+    Layout,
+    Naming,
+    OptionFile,
+    SemiSync,
+    Server,
+    World,
+    install_world,
+)
 from lab.sites.application import LOCAL_PROXY
 from lab.sites.node import Node, NodeUnavailable
 
@@ -57,6 +69,12 @@ class Setup:
     @property
     def is_supported(self) -> bool:
         return not (self.variant.topology and self.is_pair) and not (self.variant.has_co_primaries and self.is_strict)
+
+    @property
+    def hosts(self) -> Environment:
+        """The hosts of the environment. Where strict durability meets hanging DNS, channels follow the preflight."""
+        needs_addresses = self.variant.dns_hangs and self.is_strict
+        return replace(self.variant.hosts, channels=Naming.ADDRESS) if needs_addresses else self.variant.hosts
 
     @property
     def node_count(self) -> int:
@@ -222,7 +240,7 @@ class Cluster:
 @contextlib.asynccontextmanager
 async def installed(setup: Setup) -> AsyncIterator[World]:
     """Yield a healthy cluster with its policy, and an application that writes."""
-    async with install_world(setup.layout, setup.variant.hosts, applications=False) as sites:
+    async with install_world(setup.layout, setup.hosts, applications=False) as sites:
         try:
             if setup.variant.prepare is not None:
                 await setup.variant.prepare(sites)

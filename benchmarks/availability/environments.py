@@ -25,9 +25,11 @@ class Variant:
     """An environment of the table. By default, seeds and channels use names, and nodes have hosts of their own.
 
     Attributes:
-        topology: Replaces the primary with two direct replicas; such an environment has no pairs.
+        topology: Replaces the primary with two direct replicas; such an environment has no pairs. After a cell that
+            has moved a replica, the next one gets a new cluster.
         bystander: A further replica that is never promoted, and has no activity.
         replica: The server of the activities, unless any replica will do.
+        leaves: Replicas of replicas that get neither an activity nor a promotion rule.
         has_co_primaries: The primary also replicates from `replica`. No durability policy supports that, so the option
             files enable semi-sync.
         fleet_advises: The fleet has the mode `advise`, and only the cluster has `act`.
@@ -43,6 +45,7 @@ class Variant:
     topology: str = ""
     bystander: str = ""
     replica: str = ""
+    leaves: tuple[str, ...] = ()
     has_co_primaries: bool = False
     fleet_advises: bool = False
     renumbers: bool = False
@@ -83,6 +86,7 @@ ENVIRONMENTS: Final = {
     "shared-hosts": Variant(Environment(shared_hosts=True)),
     "witness": Variant(Environment(witness=True)),
     "chain": Variant(topology="p@dc1 -> m@dc2(l@dc3)", replica="l", ends_with_promotion=True),
+    "tree": Variant(topology="p@dc1 -> m1@dc2(l1@dc2) m2@dc3(l2@dc3)", leaves=("l1", "l2"), ends_with_promotion=True),
     "co-primaries": Variant(
         replica="r1",
         has_co_primaries=True,

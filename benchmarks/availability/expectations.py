@@ -121,7 +121,9 @@ def false_status(cell: Cell, record: Record) -> str:
         is_alarm = story.writes == Story.WRITES_FAIL or (health.verdict == VERDICT_CRITICAL and not may_be_critical)
         since_time = max(time - _ALARM_DELAY_S, record.start_time)
         has_errors = any(since_time <= error_time <= time for error_time, _ in record.errors)
-        if is_alarm and not has_errors and record.longest_pause_s(since_time, time) < 1:
+        # An alarm in the first second of a longer pause is true.
+        next_write_time = min((write for write in record.write_times if write > time), default=record.end_time)
+        if is_alarm and not has_errors and record.longest_pause_s(since_time, next_write_time) < 1:
             return f"a false alarm {text}"
         last_write_time = max((write for write in record.write_times if write < time), default=record.start_time)
         if story.writes == Story.WRITES_WORK and time - last_write_time > _STATUS_DELAY_S:

@@ -23,6 +23,8 @@ from lab import ServerFailed
 from lab.eventually import eventually
 from lab.sites import CLUSTER, SQL_ERRORS, Server, World
 from lab.sites.node import Api, NodeUnavailable, verdict_word
+from lab.sites.server import PORT
+from services.shared.runtime.config.nodes import join_host_port
 
 _LEAD_S: Final = (0.5, 3.0)
 """The range of the time from the start of an activity, or the end of a command, to the fault."""
@@ -41,7 +43,8 @@ async def measure(sites: World, cell: Cell, seed: int) -> Record:
     chance = random.Random(f"{seed}/{cell}")
     primary = await sites.primary()
     variant = cell.setup.variant
-    replicas = [server for server in sites.servers if server is not primary and server.spec.name != variant.bystander]
+    passive = (variant.bystander, *variant.leaves)
+    replicas = [server for server in sites.servers if server is not primary and server.spec.name not in passive]
     chance.shuffle(replicas)
     replicas.sort(key=lambda server: server.spec.name != variant.replica)
     cluster = Cluster(sites, cell.setup, primary, replicas[0])
@@ -61,6 +64,16 @@ async def measure(sites: World, cell: Cell, seed: int) -> Record:
             task.cancel()
     await _read_ledger(sites, record)
     return record
+
+
+async def has_moved_replica(sites: World) -> bool:
+    """Return whether a replica has another source than at the installation."""
+    for server in sites.servers[1:]:
+        channels = await server.sql("SHOW REPLICA STATUS")
+        hosts = (channel.get("Source_Host") or channel["Master_Host"] for channel in channels)
+        if [sites.server(join_host_port(host, PORT)).spec.name for host in hosts] != [server.spec.source]:
+            return True
+    return False
 
 
 def one_line(error: Exception) -> str:

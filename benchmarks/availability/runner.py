@@ -15,7 +15,7 @@ from typing import Final
 from benchmarks.availability.cells import Cell
 from benchmarks.availability.cluster import Setup, installed
 from benchmarks.availability.expectations import Record, failures, false_status, must_await_servers
-from benchmarks.availability.measure import CELL_ERRORS, measure, one_line, save_evidence
+from benchmarks.availability.measure import CELL_ERRORS, has_moved_replica, measure, one_line, save_evidence
 from benchmarks.report import progress, report_value
 from lab.sites import require_privileges
 
@@ -63,6 +63,8 @@ async def _run_on_new_cluster(pending: deque[Cell], seed: int) -> int:
                 failed_count += 1
                 progress(f"    logs: {await save_evidence(sites, cell, record)}")
             if record.person_needed or (record.primary_changes and setup.variant.ends_with_promotion):
+                break
+            if setup.variant.topology and await has_moved_replica(sites):
                 break
     return failed_count
 

@@ -17,6 +17,7 @@ QUIET = "dump-replica/none/mysql/2/semi-sync/no-rule/names"
 CRASH = "dump-replica/kill/mysql/2/semi-sync/no-rule/names"
 NO_CANDIDATE = "reboot/kill/mysql/3/semi-sync/must-not/names"
 CRITICAL = ClusterHealth(verdict=VERDICT_CRITICAL)
+FAILING = ClusterHealth(story=Story(writes=Story.WRITES_FAIL))
 WORKING = ClusterHealth(story=Story(writes=Story.WRITES_WORK))
 
 
@@ -48,6 +49,8 @@ def test_a_pattern_without_cells_is_an_error() -> None:
         pytest.param(QUIET, replace(paused(0), primary_changes=1), "a working primary", id="needless failover"),
         pytest.param(QUIET, replace(paused(0), statuses=[(30, CRITICAL)]), "a false alarm", id="false alarm"),
         pytest.param(CRASH, replace(paused(4), errors=[(10, "2013")], primary_changes=1), "", id="failover"),
+        pytest.param(CRASH, replace(paused(4), statuses=[(10.7, FAILING)]), "", id="alarm as the pause begins"),
+        pytest.param(CRASH, replace(paused(4), statuses=[(9.7, FAILING)]), "a false alarm", id="alarm before it"),
         pytest.param(CRASH, paused(20), "no write for 20.0 s", id="no failover during a dump"),
         pytest.param(CRASH, replace(paused(1), lost_count=3), "3 acknowledged writes", id="loss"),
         pytest.param(NO_CANDIDATE, paused(20), "", id="wait for the primary"),
