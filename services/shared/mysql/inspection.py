@@ -52,6 +52,7 @@ _VARIABLES: Final = (
     "replica_parallel_workers",
     "replica_preserve_commit_order",
     "report_host",
+    "skip_name_resolve",
     "slave_net_timeout",
     "slave_parallel_threads",
     "slave_parallel_workers",

@@ -20,14 +20,6 @@ MYSQL = pytest.mark.mysql
 MARIADB = pytest.mark.mariadb
 
 
-class NoFailover(Exception):
-    """Writes have not resumed, although all that a test has prepared was as intended."""
-
-
-class NotMonitored(Exception):
-    """A node does not reach servers that work."""
-
-
 def pair(flavor: Flavor) -> Layout:
     return Layout("world", "p@dc1 -> r1@dc2", flavor, option_file=OptionFile.ALL_READ_ONLY, node_sites=("dc1", "dc2"))
 
@@ -119,49 +111,86 @@ async def test_third_node_that_reaches_no_server_is_healthy_and_completes_the_qu
 
 
 @MYSQL
-@pytest.mark.xfail(
-    raises=NoFailover,
-    reason="for a second after a replica has reconnected, MySQL counts it as two semi-sync clients; the second one is "
-    "taken for an unknown replica that may have the last writes",
-)
 async def test_strict_primary_that_dies_just_after_its_replica_has_reconnected_is_replaced() -> None:
     """This also follows the first switchover of a cluster, after which primacy shortens `replica_net_timeout`."""
     async with install_world(replace(pair(Flavor.MYSQL), node_sites=("dc1",)), applications=False) as world:
         primary, replica = world.servers
-        await world.require(f"policy set {CLUSTER} --durability strict --reason test")
+        await world.require(f"policy set {CLUSTER} --durability strict --degrade-after 5s --reason test")
         await world.start_applications(["dc1"])
 
         async def is_counted_twice() -> bool:
-            return any(instance.semi_sync.clients == 2 for instance in await world.nodes[0].api.instances())
+            (status,) = await primary.sql("SHOW GLOBAL STATUS LIKE 'Rpl_semi_sync_source_clients'")
+            return bool(status["Value"] == "2")
 
-        async def freeze_after_reconnect() -> bool:
+        async def probe_after_reconnect() -> int | None:
             await replica.sql("STOP REPLICA IO_THREAD", "START REPLICA IO_THREAD")
             await eventually(is_counted_twice, within=2)
-            primary.signal(signal.SIGSTOP)
-            if not (is_frozen_in_time := await is_counted_twice()):
-                primary.signal(signal.SIGCONT)
-            return is_frozen_in_time
+            probed = await world.nodes[0].api.refresh(primary.endpoint)
+            return probed.semi_sync.clients if await is_counted_twice() else None
 
-        await eventually(freeze_after_reconnect, within=120)
+        client_count = await eventually(probe_after_reconnect, within=120)
         await primary.kill()
-        try:
-            await await_writes_on(world, replica, within_s=30)
-        except AssertionError:
-            raise NoFailover((await world.command("status")).out) from None
+        assert client_count == 1
+        await await_writes_on(world, replica)
 
 
-@MARIADB
-@pytest.mark.xfail(raises=NotMonitored, reason="the last addresses of the servers are kept only in memory")
-async def test_node_that_restarts_while_dns_hangs_still_reaches_the_database_hosts() -> None:
-    """Until DNS is back, the status reports that writes fail although they work, and no failover is possible."""
-    layout = replace(pair(Flavor.MARIADB), node_sites=("dc1",), options=("--skip-name-resolve",))
+@pytest.mark.parametrize(
+    "flavor", [pytest.param(Flavor.MYSQL, marks=MYSQL), pytest.param(Flavor.MARIADB, marks=MARIADB)]
+)
+async def test_node_that_restarts_while_dns_hangs_uses_stored_addresses_that_it_verifies(flavor: Flavor) -> None:
+    layout = replace(pair(flavor), node_sites=("dc1",), options=("--skip-name-resolve",))
     async with install_world(layout, applications=False) as world:
-        (node,) = world.nodes
-        with world.name_server.hanging():
+        (node,), (first, second) = world.nodes, world.servers
+        await world.start_applications(["dc1"])
+        await await_health(world)
+
+        async def stop_node() -> None:
+            node.signal(signal.SIGTERM, ["discovery"])  # It writes its store every few seconds, and at its end.
+            await eventually(lambda: "discovery" not in node.pids, within=90)
             node.signal(signal.SIGKILL)
+
+        async def finds_another_server() -> bool:
+            instances = {instance.endpoint: instance for instance in await node.api.instances()}
+            assert not instances[first.endpoint].reading.last_check_valid
+            return "another server responds" in instances[first.endpoint].reading.error
+
+        with world.name_server.hanging():
+            for _ in range(2):  # The second start needs what a process without DNS has stored.
+                await stop_node()
+                node.start()
+                await eventually(world.is_monitored, within=90, retry_on=NodeUnavailable)
+            await await_health(world)
+
+            await first.kill()
+            await await_writes_on(world, second)
+
+            await stop_node()
+            world.renumber(first.host)
+            world.renumber(second.host)  # It gets the address that the node has stored for the first one.
             node.start()
-            await eventually(node.api.instances, within=90, retry_on=NodeUnavailable)
-            try:
-                await eventually(world.is_monitored, within=20, retry_on=NodeUnavailable)
-            except AssertionError:
-                raise NotMonitored((await world.command("status")).out) from None
+            await eventually(finds_another_server, within=90, retry_on=NodeUnavailable)
+
+
+@pytest.mark.parametrize(
+    "flavor", [pytest.param(Flavor.MYSQL, marks=MYSQL), pytest.param(Flavor.MARIADB, marks=MARIADB)]
+)
+async def test_strict_cluster_that_follows_the_preflight_needs_no_dns_for_a_failover(flavor: Flavor) -> None:
+    layout = Layout("world", flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, node_sites=("dc1",))
+    async with install_world(layout, applications=False) as world:
+        primary, preferred, _ = world.servers
+        await world.require(f"policy set {CLUSTER} --durability strict --reason test")
+        await world.require(f"server rule set {preferred} prefer")
+        await world.start_applications(["dc1"])
+        report = json.loads((await world.command(f"preflight {CLUSTER} --output json")).out)
+        assert {"source-by-name", "reverse-lookups"} <= {entry["check"] for entry in report["advice"]}
+
+        hosts = (*(server.host for server in world.servers), world.proxies[0].host)
+        for server in world.servers:
+            assert server.host.etc is not None
+            with (server.host.etc / "hosts").open("a") as file:
+                file.writelines(f"{host.address} {host.name}\n" for host in hosts if host is not server.host)
+            with (server.host.etc / "resolv.conf").open("a") as file:
+                file.write("options timeout:30 attempts:5\n")  # A lookup outlasts the wait below.
+        with world.name_server.hanging():
+            await primary.kill()
+            await await_writes_on(world, preferred)

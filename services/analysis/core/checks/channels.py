@@ -18,7 +18,9 @@ from services.analysis.core.checks.variables import (
     set_variable,
 )
 from services.shared.mysql.inspection import KEYLESS_TABLES, VARIABLES
+from services.shared.registry.durability import never_falls_back
 from services.shared.topology.channel import SHORTEST_RETRY_PERIOD, ReplicationChannel, ReplicationFilters, ThreadState
+from services.shared.topology.key import is_address
 from services.shared.topology.sources import SLOWEST_HEARTBEAT, SLOWEST_RETRY, slow_heartbeat, slow_retry
 
 _HEARTBEAT_S: Final = 1
@@ -142,6 +144,41 @@ def _delay(subject: Subject) -> Verdict:
     return Fault(words, remedy=f"if this is intended: {subject.never_promote}")
 
 
+def _source_by_name(subject: Subject) -> Verdict:
+    """Report the replicas that would look up the name of a dead primary, if commits cannot complete without them.
+
+    An IO thread reconnects at once, and no statement interrupts its lookup. With glibc's defaults and one search
+    domain, a stop took 20 s on MySQL 8.4 and 40 s on MariaDB 10.11. MySQL cannot create a second channel meanwhile.
+    """
+    if not subject.is_primary or not never_falls_back(subject.instance.semi_sync):
+        return None
+    replicas = [
+        str(replica.key)
+        for replica in subject.replicas
+        for channel in replica.channels_in_use
+        if channel.source == subject.instance.key and replica.semi_sync.replica_enabled
+        if not is_address(channel.endpoint.host) and not channel.endpoint.is_loopback
+    ]
+    if not replicas:
+        return None
+    return Fault(
+        f"its host name is in the channel of {', '.join(replicas)}",
+        remedy="list all servers in /etc/hosts on the database hosts, which this check cannot see; or use IP addresses"
+        " in the channels, if they never change",
+    )
+
+
+def _reverse_lookups(subject: Subject) -> Verdict:
+    """`preflight --apply` must not set the variable, because it locks out the accounts that name a host."""
+    variable = subject.variable("skip_name_resolve")
+    if variable is None or not is_off(variable[1]):
+        return None
+    return Fault(
+        "skip_name_resolve = OFF",
+        remedy="unless an account has a host name, skip_name_resolve = ON in the option file, then restart the server",
+    )
+
+
 CHANNEL_RULES: Final = (
     Problem(
         "left-over-channel",
@@ -189,6 +226,18 @@ CHANNEL_RULES: Final = (
         Impact.SLOWS,
         "it reconnects whenever its source is idle, so its connection state says nothing about its source",
         _net_timeout_and_heartbeat,
+    ),
+    Problem(
+        "source-by-name",
+        Impact.NOTE,
+        "if it dies while DNS hangs, its replicas cannot be re-pointed for 20 to 40 s, and no commit completes",
+        _source_by_name,
+    ),
+    Problem(
+        "reverse-lookups",
+        Impact.NOTE,
+        "if it is promoted while DNS hangs, its replicas and applications wait 10 s or more for each login",
+        _reverse_lookups,
     ),
 )
 

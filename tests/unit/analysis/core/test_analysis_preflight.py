@@ -98,6 +98,7 @@ def channel(flavor: Flavor, **changes: Any) -> ReplicationChannel:
     )
     healthy = ReplicationChannel(
         P,
+        configured_source=InstanceKey("10.0.0.1", 3306),
         io_state=ThreadState.ON,
         sql_state=ThreadState.ON,
         lag=timedelta(),
@@ -532,6 +533,7 @@ def set_global(name: str, value: object) -> tuple[str, ...]:
         ),
         pytest.param(MY, R1, instance(version="9.7.0"), "version", WARNING, (), id="newer than the others"),
         pytest.param(MY, R1, variables(report_host=""), "report-host", NOTE, (), id="no report_host"),
+        pytest.param(MY, R1, variables(skip_name_resolve="OFF"), "reverse-lookups", NOTE, (), id="reverse lookups"),
         pytest.param(
             MY,
             R1,
