@@ -61,7 +61,8 @@ async def require_fleet_privileges(session: CommandSession[Any], policy: registr
     primaries = (primary for primary in directory.primaries if primary.cluster_id not in exempt_ids)
     if refusals := list(filter(None, await asyncio.gather(*map(refusal_in, primaries)))):
         durability = value_text(values_of(policy)["durability"])
-        raise CtlError(f"durability {durability} is refused: {'; '.join(refusals)}", Exit.REFUSED)
+        problem = f"durability {durability} is refused without --force: {'; '.join(refusals)}"
+        raise CtlError(problem, Exit.REFUSED)
 
 
 async def _plan_at(
