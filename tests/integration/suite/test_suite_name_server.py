@@ -76,7 +76,11 @@ async def fail_over(directory: Path, response: Response, source_host: str, names
             "p.test",
             "pab",
             id="hangs-in-replicas",
-            marks=pytest.mark.xfail(strict=True, raises=NotRepointed, reason="an IO thread cannot stop in a lookup"),
+            marks=pytest.mark.xfail(
+                strict=True,
+                raises=NotRepointed,
+                reason="an IO thread cannot stop in a lookup; the preflight notes this as source-by-name",
+            ),
         ),
     ],
 )
