@@ -57,7 +57,8 @@ class Agent:
         self._process: ForkedProcess | ServerProcess | None = None
         (directory / "agent.toml").write_text(tomlkit.dumps({"data_dir": str(directory), **settings}))
         self._allows_copies = any(server.get("allow_copy") for server in settings.get("servers", ()))
-        if self._allows_copies:
+        self._allows_option_file = any(server.get("allow_option_file") for server in settings.get("servers", ()))
+        if self._allows_copies or self._allows_option_file:
             install_programs(directory / "bin")
 
     def __repr__(self) -> str:
@@ -98,11 +99,20 @@ class Agent:
 
     async def before_start(self, port: int) -> str:
         """Run what the drop-ins run before a server starts, and return its output."""
-        output = await self._run("services.agent.rewind", str(port))
-        return f"{output}\n{await self._run('services.agent.swap')}".strip() if self._allows_copies else output
+        outputs = [await self._run("services.agent.rewind", str(port))]
+        if self._allows_copies:
+            outputs.append(await self._run("services.agent.swap"))
+        if self._allows_option_file:
+            outputs.append(await self._run("services.agent.option_file", str(port)))
+        return "\n".join(outputs).strip()
+
+    async def remove_package(self) -> str:
+        """Kill it, run what the removal of the package runs, and return the output."""
+        self.kill()
+        return await self._run("services.agent.option_file", "--remove")
 
     async def _run(self, module: str, *arguments: str) -> str:
-        variables = {FILE_VARIABLE: str(self.directory / "agent.toml")}
+        variables = {FILE_VARIABLE: str(self.directory / "agent.toml"), "PATH": f"{self.directory}/bin:{os.defpath}"}
         with tempfile.TemporaryFile() as output:
             streams = [output.fileno()] * 3
             process = ForkedProcess(
@@ -163,7 +173,7 @@ async def agent_of(
     *servers: LabInstance,
     interpreter: Sequence[str] = (),
     checkout: Path | str = REPOSITORY,
-    **of_servers: str,
+    **of_servers: object,
 ) -> AsyncIterator[Agent]:
     """Run an agent for some servers, from the moment when all nodes have its reports."""
     require_capabilities()

@@ -96,6 +96,8 @@ class Agent:
                 return await asyncio.to_thread(server.read_tail, action.read_tail)
             case "copy":
                 return await server.copy(action.copy)
+            case "write_option_file":
+                return await server.write_option_file(action.write_option_file.options)
             case _:
                 raise Refused("this version of the agent does not have such an action")
 

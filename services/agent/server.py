@@ -10,14 +10,14 @@ import socket
 import ssl
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import Final, NoReturn
 
 from primacy.recovery.v1 import agent_pb2 as pb
-from primacy.recovery.v1.health_pb2 import AgentReport
+from primacy.recovery.v1.health_pb2 import AgentReport, OptionFileReport
 from pyroute2 import AsyncIPRoute
 
 from services.agent import sockets
@@ -27,6 +27,7 @@ from services.agent.crashed_log import drop_in_marker, saved_tail
 from services.agent.errors import Refused
 from services.agent.firewall import Firewall
 from services.agent.memory import Memory
+from services.agent.option_file import OptionFile
 from services.agent.process import Identity, Process, owner_of
 from services.agent.replication_source import ReplicationSource
 from services.agent.settings import AgentSettings, ServerSettings
@@ -76,6 +77,9 @@ class Server:
         self._asks_for_rewinds = False
         self._offer: ReplicationSource | None = None
         self._copies = Copies(settings, lambda: self._process if self._is_running else None)
+        self._option_file = OptionFile(settings, agent)
+        self._option_file_lock = threading.Lock()
+        self._option_file_report: OptionFileReport | None = None
         self._rescue_source: tuple[str, int] | None = None
         self._rescue_source_changed = threading.Event()
         self._is_primary = False
@@ -110,6 +114,7 @@ class Server:
             rescue_blocked=_REACH in self._problems,
             asks_for_rewinds=self._asks_for_rewinds,
             copy=self._copies.report if self._settings.allow_copy else None,
+            option_file=self._option_file_report if self._process else None,
         )
 
     async def run(self) -> None:
@@ -120,6 +125,8 @@ class Server:
             self._firewall.check()
         for watch in (self._watch_process, self._watch_disks, self._check_rescues):  # Each may block for ever.
             threading.Thread(target=watch, daemon=True).start()
+        if self._settings.allow_option_file:
+            threading.Thread(target=self._watch_option_file, daemon=True).start()
         async with asyncio.TaskGroup() as tasks:
             if self._settings.allow_copy:
                 tasks.create_task(self._copies.run())
@@ -130,8 +137,8 @@ class Server:
         """Turn an error into a problem in the report, until the same task succeeds."""
         try:
             yield
-        except OSError as error:
-            problem = error.strerror or str(error)
+        except (OSError, Refused) as error:
+            problem = getattr(error, "strerror", "") or str(error)
             if self._problems.get(task) != problem:
                 log.warning("agent.problem", extra={"port": self.port, "task": task, "problem": problem})
             self._problems[task] = problem
@@ -221,6 +228,22 @@ class Server:
                     usage = {directory: os.statvfs(directory) for directory in directories}
                     self._free_percent = {name: 100 * of.f_bavail // (of.f_blocks or 1) for name, of in usage.items()}
             time.sleep(_DISKS_S)
+
+    def _watch_option_file(self) -> NoReturn:
+        while True:
+            self._read_option_file()
+            time.sleep(_DISKS_S)
+
+    def _read_option_file(self) -> None:
+        """Update the report on the option file. It has none if a start of the server has not installed the file."""
+        with self._option_file_lock:
+            report, running = None, str(self._process) if self._is_running else ""
+            with self._attempt("keep the option file"):
+                request, installed = self._option_file.requested(), self._option_file.installed()
+                if request.options != installed and running not in ("", request.process):
+                    raise Refused("the last start of the server has not installed it; see the log of the server's unit")
+                report = OptionFileReport(options=request.options, installed=installed)
+            self._option_file_report = report
 
     def _check_rescues(self) -> NoReturn:
         """Find what would prevent a rescue from or to this server, long before one is needed."""
@@ -359,6 +382,17 @@ class Server:
         if not self._settings.allow_copy:
             raise Refused("agent.toml does not allow copies of this server")
         return await self._copies.execute(order)
+
+    async def write_option_file(self, options: Mapping[str, str]) -> pb.AgentResult:
+        """Store the options for the next start of this server; raise `Refused` or `OSError`."""
+        if not self._settings.allow_option_file:
+            raise Refused("agent.toml does not allow an option file for this server")
+        if not self._is_running:  # Otherwise a start that is under way would seem to have ignored the request.
+            raise Refused("the agent does not see the server running")
+        path = self._option_file.path
+        await asyncio.to_thread(self._option_file.request, dict(options), str(self._process))
+        await asyncio.to_thread(self._read_option_file)
+        return pb.AgentResult(outcome=f"its next start gets these options from {path}")
 
     def read_tail(self, action: pb.AgentAction.ReadTail) -> pb.AgentResult:
         """Return a part of the file that a rewind has saved; raise `Refused` or `OSError`. Blocks."""

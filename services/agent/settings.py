@@ -38,6 +38,7 @@ class ServerSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
         interface: Where they are added. Empty: the interface whose network contains each of them.
         allow_copy: MariaDB: the leader may have its data sent to another agent, and replaced with a copy.
         allow_option_file: MariaDB: the leader may set a fixed list of variables in an option file of primacy's own.
+        option_file: That file. Empty: `zz-primacy.cnf` in the usual directory, if the host has only this server.
     """
 
     port: Port
@@ -51,6 +52,7 @@ class ServerSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
     interface: str = ""
     allow_copy: bool = False
     allow_option_file: bool = False
+    option_file: str = ""
 
     def __post_init__(self) -> None:
         for address in self.virtual_ips:

@@ -196,11 +196,11 @@ class AdminLogin:
 CheckVersion = Callable[[str], Coroutine[Any, Any, None]]
 """Raises `WorkRefused` if a blank server of a version could not be added. It is called before any change."""
 Provision = Callable[
-    [InstanceKey, AdminLogin, Instance, Sequence[Instance], LeaseGuard, CheckVersion],
+    [InstanceKey, AdminLogin, Instance, Sequence[Instance], Mapping[str, str], LeaseGuard, CheckVersion],
     Coroutine[Any, Any, Sequence[str]],
 ]
-"""Prepares a blank server for a cluster, given its primary and its members. Returns what was done, one sentence each,
-or raises `WorkRefused` or `DependencyUnavailable`."""
+"""Prepares a blank server for a cluster, given its primary, its members, and the options to advise if it needs a
+restart. Returns what was done, one sentence each, or raises `WorkRefused` or `DependencyUnavailable`."""
 
 SideEffectHandler = Callable[[Command, LeaseGuard], Coroutine[Any, Any, StepResult]]
 """Runs a command that does not concern a server; ends within its hold. `LeaseLost`: nothing was done."""
@@ -353,6 +353,9 @@ class Agents(Protocol):
         self, server: InstanceKey, replica: Instance, start: BinlogPosition, timeout: timedelta, guard: LeaseGuard
     ) -> LogOffer:
         """Offer a replica the transactions that it lacks in the binary log of an ended server, from a place on."""
+
+    async def write_option_file(self, server: InstanceKey, options: Mapping[str, str], guard: LeaseGuard) -> str:
+        """Replace the content of primacy's option file for the next start of a server; return what was done."""
 
     def asks_for_rewinds(self, server: InstanceKey) -> bool:
         """Return whether the agent of a server has last reported that its starts do."""

@@ -9,7 +9,7 @@ from typing import Annotated, Final
 import typer
 from primacy.analysis.v1 import analysis_pb2
 from primacy.analysis.v1.analysis_pb2 import Condition
-from primacy.recovery.v1 import health_pb2, recovery_pb2, topology_pb2
+from primacy.recovery.v1 import change_pb2, health_pb2, recovery_pb2, topology_pb2
 
 from services.ctl.arguments import ReasonOption, parse_request_id
 from services.ctl.client import ANALYSIS, HEALTH, TOPOLOGY, Suite, expected_epoch
@@ -55,16 +55,17 @@ async def preflight(
     would break a failover, or could not be checked.
 
     --apply shows its changes and their price, asks, makes them, and lists what is left. It restarts no server. MariaDB
-    cannot persist settings, so it prints one option file for all servers.
+    cannot persist settings, so its agent writes them to an option file if it allows that. Otherwise they are printed.
     """
     if yes and not apply:
         raise CtlError("--yes needs --apply", Exit.USAGE)
     report = await _report(session.suite, cluster)
+    change = recovery_pb2.TopologyChange()
     if apply and report.fixes:
-        await _apply(session, report, reason, asks=not yes)
+        change = await _apply(session, report, reason, asks=not yes)
         report = await _report(session.suite, cluster)
-    next_steps = restart_lines if apply else apply_hint
-    session.show(lambda: [*preflight_lines(report, brief=apply), *next_steps(report, cluster)], report)
+    next_steps = restart_lines(report, cluster, change) if apply else apply_hint(report, cluster)
+    session.show(lambda: [*preflight_lines(report, brief=apply), *next_steps], report)
     return Exit.WRONG if would_break(report) else Exit.OK
 
 
@@ -121,8 +122,10 @@ async def _complete_remedies(suite: Suite, report: analysis_pb2.PreflightRespons
         entry.remedy = finding.advice.text
 
 
-async def _apply(session: PreflightSession, report: analysis_pb2.PreflightResponse, reason: str, *, asks: bool) -> None:
-    """Make the fixes of a report as one recorded change, or raise `CtlError`."""
+async def _apply(
+    session: PreflightSession, report: analysis_pb2.PreflightResponse, reason: str, *, asks: bool
+) -> recovery_pb2.TopologyChange:
+    """Make the fixes of a report as one recorded change, and return it; or raise `CtlError`."""
     suite, member = session.suite, min(report.fixes)
     request = topology_pb2.ConfigureServersRequest(
         request_id=parse_request_id(""),
@@ -135,11 +138,11 @@ async def _apply(session: PreflightSession, report: analysis_pb2.PreflightRespon
     )
     call = TOPOLOGY.call(lambda stub: stub.ConfigureServers, request)
     change: recovery_pb2.TopologyChange = (await suite.leader(call)).change
-    if change.refusal and not change.left_out:
+    if change.refusal not in (change_pb2.CHANGE_REFUSAL_UNSPECIFIED, change_pb2.CHANGE_REFUSAL_NOTHING_TO_DO):
         raise CtlError(change.refusal_reason, Exit.REFUSED)
     session.show_progress(*fix_lines(change, report))
     if not change.steps:
-        return
+        return change
     if asks:
         _confirm(session)
     request.validate_only = False
@@ -151,6 +154,7 @@ async def _apply(session: PreflightSession, report: analysis_pb2.PreflightRespon
     if change.state != change.STATE_SUCCEEDED:
         raise CtlError(f"{change.error}; see `primacy history {request.request_id}`", Exit.REFUSED)
     session.show_progress(line(good(f"Done: recovery {request.request_id}")))
+    return change
 
 
 def _confirm(session: PreflightSession) -> None:

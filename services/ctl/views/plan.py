@@ -34,6 +34,7 @@ from services.ctl.text import (
     warn,
 )
 from services.ctl.views.findings import finding_name
+from services.shared.mysql.option_file import SECTION
 from services.shared.mysql.settable import SETTABLE
 from services.shared.topology.convert import key_from_proto
 
@@ -64,6 +65,10 @@ _LOSSES: Final[Mapping[int, tuple[str, Style]]] = {
     recovery_pb2.Loss.STATE_PROVEN_NONE: ("none, proven", Style.GOOD),
     recovery_pb2.Loss.STATE_BOUNDED: ("bounded", Style.WARN),
     recovery_pb2.Loss.STATE_UNKNOWN: ("unknown", Style.BAD),
+}
+_PRICES: Final = {name: settable.price for name, settable in SETTABLE.items()} | {
+    "binlog_format": "the binary log has each changed row, and replicas are slow on tables without a key",
+    "log_bin": SETTABLE["log_slave_updates"].price,
 }
 
 
@@ -180,7 +185,7 @@ def planned_step_lines(step: recovery_pb2.Step) -> list[Line]:
     where = _where(step)
     outcome = f"  {step.outcome}" if step.outcome else ""
     head = line(f"{step.number:>2} ", f"{step_word(step):<9} {where}".rstrip(), outcome)
-    return [head, *indent([line(dim(f"{statement};")) for statement in step.statements], by=5)]
+    return [head, *indent([line(dim(statement)) for statement in _terminated(step.statements)], by=5)]
 
 
 def _where(step: recovery_pb2.Step) -> str:
@@ -257,7 +262,7 @@ def unfinished_lines(steps: Iterable[recovery_pb2.Step]) -> list[Line]:
 
 def remaining_lines(step: recovery_pb2.Step) -> list[Line]:
     """Return the statements that an operator must still execute after a failed step."""
-    return indent([line(warn(f"remains: {statement};")) for statement in step.remaining_statements], by=5)
+    return indent([line(warn(f"remains: {statement}")) for statement in _terminated(step.remaining_statements)], by=5)
 
 
 def loss_line(loss: recovery_pb2.Loss) -> Line:
@@ -338,7 +343,7 @@ def preflight_lines(response: analysis_pb2.PreflightResponse, *, brief: bool = F
 
 
 def apply_hint(report: analysis_pb2.PreflightResponse, cluster: str) -> list[Line]:
-    has_work = report.advice and (report.fixes or report.option_file)
+    has_work = report.advice and report.fixes
     return [line(f"To correct the settings: primacy preflight {cluster} --apply")] if has_work else []
 
 
@@ -348,38 +353,56 @@ def fix_lines(plan: recovery_pb2.TopologyChange, report: analysis_pb2.PreflightR
     for step in plan.steps:
         servers.setdefault(tuple(step.statements), []).append(endpoint_text(step.instance))
     changes = (section(f"on {', '.join(names)}", _statements(statements)) for statements, names in servers.items())
-    fixes = [report.fixes[step.instance] for step in plan.steps]
-    prices = _price_lines(name for fix in fixes for name in fix.variables)
+    fixes = [report.fixes[step.instance] for step in plan.steps if step.instance in report.fixes]
+    statements = " ".join(statement for step in plan.steps for statement in step.statements)
+    prices = price_lines(statements.split())
     if any(fix.channel_timers for fix in fixes):
         prices.append(line("timers: each replica reconnects once, and commits may wait for that"))
     if any(fix.super_read_only for fix in fixes):
         prices.append(line("super_read_only: administrators can no longer write on a replica"))
     return [
         *(content for change in changes for content in change),
-        *section("not changed", _left_out_lines(plan)),
+        *section("not changed", [_left_out_line(omitted) for omitted in plan.left_out if not _is_by_hand(omitted)]),
         *section("price", prices),
     ]
 
 
-def restart_lines(report: analysis_pb2.PreflightResponse, cluster: str) -> list[Line]:
-    """Return the option file with its price, and the restarts that settings need."""
+def restart_lines(
+    report: analysis_pb2.PreflightResponse, cluster: str, plan: recovery_pb2.TopologyChange
+) -> list[Line]:
+    """Return the option files that an operator must write with their price, and the restarts that settings need.
+
+    Args:
+        report: The preflight after the changes of `plan`.
+    """
     roll = line(f"  primacy roll {cluster} -- ssh {{host}} sudo systemctl restart UNIT")
-    if report.option_file:
-        options = (line(f"{name} = {value}") for name, value in sorted(report.option_file.items()))
+    texts = _grouped(
+        (omitted.reason, endpoint_text(omitted.instance)) for omitted in filter(_is_by_hand, plan.left_out)
+    )
+    if texts:
+        is_unprotected = {"not-protected", "no-log"} <= {advice.check for advice in report.advice}
+        blocks = (f"{'each of ' * (len(names) > 1)}{', '.join(names)} {text}\n" for text, names in texts.items())
         return [
-            *section("Add to the option file of every server, unless it has these lines", [line("[mysqld]"), *options]),
-            *section("price", _price_lines(report.option_file)),
-            line("Then restart the servers, one at a time:"),
+            *(line(text) for block in blocks for text in block.split("\n")),
+            *section("price", price_lines(" ".join(texts).split())),
+            line("Keep the lines that a file already has. Then restart the servers, one at a time:"),
             roll,
+            *([line("A roll needs a replica with a binary log, so first restart one by itself.")] * is_unprotected),
         ]
-    names = ", ".join(map(endpoint_text, report.restarts))
+    in_files = (advice.instance for advice in report.advice if advice.in_option_file or advice.check == "no-log")
+    names = ", ".join(map(endpoint_text, sorted({*report.restarts, *in_files})))
     return [line(f"Some settings need a restart of {names}:"), roll] if names else []
 
 
-def _price_lines(variables: Iterable[str]) -> list[Line]:
+def _is_by_hand(omitted: recovery_pb2.LeftOut) -> bool:
+    """Return whether a preflight has left a server out because no agent writes its option file."""
+    return omitted.refusal == change_pb2.CHANGE_REFUSAL_UNSUPPORTED
+
+
+def price_lines(variables: Iterable[str]) -> list[Line]:
     by_price: dict[str, list[str]] = {}
-    for name in sorted(SETTABLE.keys() & variables):
-        by_price.setdefault(SETTABLE[name].price, []).append(name)
+    for name in sorted(_PRICES.keys() & variables):
+        by_price.setdefault(_PRICES[name], []).append(name)
     return [line(f"{', '.join(names)}: {price}") for price, names in by_price.items()]
 
 
@@ -395,7 +418,12 @@ def _advice(advice: analysis_pb2.PreflightAdvice) -> list[Line]:
 
 
 def _statements(statements: Sequence[str]) -> list[Line]:
-    return [line(good(f"{statement};")) for statement in statements]
+    return [line(good(statement)) for statement in _terminated(statements)]
+
+
+def _terminated(statements: Sequence[str]) -> list[str]:
+    """Return statements with their semicolons; the lines of an option file stay as they are."""
+    return list(statements) if SECTION in statements[:1] else [f"{statement};" for statement in statements]
 
 
 def _undecided(check: analysis_pb2.UndecidedCheck) -> list[Line]:
@@ -454,7 +482,11 @@ def change_plan_lines(
 
 
 def _left_out_lines(change: recovery_pb2.TopologyChange) -> list[Line]:
-    return [line(endpoint_text(omitted.instance), ": ", omitted.reason) for omitted in change.left_out]
+    return list(map(_left_out_line, change.left_out))
+
+
+def _left_out_line(omitted: recovery_pb2.LeftOut) -> Line:
+    return line(endpoint_text(omitted.instance), ": ", omitted.reason)
 
 
 def _note_lines(change: recovery_pb2.TopologyChange) -> list[Line]:
@@ -495,7 +527,7 @@ def _change_step(step: recovery_pb2.Step, *, planned: bool) -> Sequence[Line]:
     head = line(f"{step.number:>2} {endpoint_text(step.instance)}  {step.purpose}")
     if not planned:
         return _outcome_lines(step, head)
-    sent = [line(dim(f"{statement};")) for statement in step.statements]
+    sent = [line(dim(statement)) for statement in _terminated(step.statements)]
     until = [line(dim(f"-- wait until it {step.wait}"))] if step.wait else []
     undo = [line(dim(f"-- undo: {'; '.join(step.undo_statements)};"))] if step.undo_statements else []
     return [head, *indent([*sent, *until, *undo], by=5)]
@@ -512,7 +544,7 @@ def _outcome_lines(step: recovery_pb2.Step, head: Line) -> Sequence[Line]:
     elapsed = f" {duration_text(step.elapsed)}" if step.HasField("elapsed") else ""
     result = bad(step.error) if step.error else Span(step.outcome)
     details = [line(result)] if result.text not in ("", step.purpose) else []
-    remaining = [line(warn(f"remains: {statement};")) for statement in step.remaining_statements]
+    remaining = [line(warn(f"remains: {statement}")) for statement in _terminated(step.remaining_statements)]
     return [line(head, "  ", state, dim(elapsed)), *indent([*details, *remaining], by=5)]
 
 

@@ -36,8 +36,10 @@ from services.recovery.core.servers.agents import (
 from services.recovery.core.servers.copies import (
     CopyHost,
 )
+from services.recovery.core.servers.option_files import OptionFile
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.mapping import duration_to_proto, enum_mapping
+from services.shared.mysql.option_file import permitted
 from services.shared.runtime.clock import boottime_ns, monotonic_s, utc_now, wall_now
 from services.shared.runtime.rpc.requests import fields_from_request
 from services.shared.runtime.security.callers import current_caller
@@ -198,6 +200,13 @@ def _search_to_proto(search: TailSearch) -> pb.RewindResponse.Search:
     )
 
 
+def _option_file_of(report: AgentReport) -> OptionFile | None:
+    """Return the file that the leader could have written. An agent may send anything, and plans show these values."""
+    if not report.HasField("option_file") or report.leader_refusal:
+        return None
+    return OptionFile(permitted(report.option_file.options), permitted(report.option_file.installed))
+
+
 def _declined(server: InstanceKey | None, reason: str) -> pb.RewindResponse:
     log.info("recovery.not_rewound", extra={"instance": str(server or ""), "reason": reason})
     return pb.RewindResponse(outcome=reason)
@@ -339,6 +348,9 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         finally:
             stream.is_open = False
             stream.wake()
+            for key, host in self._hosts.items():
+                if host.stream is stream:
+                    self._node().state.note_option_file(key, None)
 
     def _server_at(self, hosts: tuple[str, ...], port: int) -> InstanceKey | None:
         snapshot = self._node().state.snapshot
@@ -354,6 +366,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         if last is not None and last.report.running and not report.running:
             log.warning("recovery.process_ended", extra={"instance": str(key), "server_process": report.process})
         self._hosts[key] = _Host(stream, port, report, last.since_s if last and is_same else monotonic_s())
+        self._node().state.note_option_file(key, _option_file_of(report))
 
     def _response(self, stream: _Stream) -> pb.ConnectResponse:
         token = self._node().token
@@ -463,6 +476,10 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         within_s = min(timeout.total_seconds(), _SEARCH_S)
         result = await self._request(server, pb.AgentAction(serve_log=serve), guard, within_s)
         return LogOffer(result.gtid_set, result.doubt, result.rebooted, result.port, result.password)
+
+    async def write_option_file(self, server: InstanceKey, options: Mapping[str, str], guard: LeaseGuard) -> str:
+        action = pb.AgentAction(write_option_file=pb.AgentAction.WriteOptionFile(options=options))
+        return (await self._request(server, action, guard, _SEARCH_S)).outcome
 
     def asks_for_rewinds(self, server: InstanceKey) -> bool:
         host = self._hosts.get(server)

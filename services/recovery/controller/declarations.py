@@ -23,7 +23,12 @@ from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, LossNotAccepted, RecoveryOpen
 from services.recovery.core.model.recovery import AUTOMATIC
-from services.recovery.core.procedures.changes.release import remaining_settings, undoing
+from services.recovery.core.procedures.changes.release import (
+    file_settings_text,
+    remaining_settings,
+    undoing,
+    undoing_in_file,
+)
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, Pause, RecordUpdate
 from services.recovery.ports import ClusterStore, JournalRefused, JournalUnavailable, Monitoring
 from services.shared.group_version import GroupVersion
@@ -594,7 +599,10 @@ class Declarations:
             server = instance_of(self._state.snapshot, key)
             if key in self._state.snapshot.instances and not server.reading.has_failed:
                 server = await self._node.executor.read(server, settings=True)
-            if undoing(server, stays_read_only=read_only):
+            cluster = self._node.policies.cluster(server.cluster_id, self._state.snapshot)
+            if in_file := undoing_in_file(cluster, server, stays_read_only=read_only):
+                effects.append(file_settings_text(server, is_undone=terms.undo_settings))
+            if in_file or undoing(server, stays_read_only=read_only):
                 have_settings = True
                 if terms.undo_settings and not dry_run:
                     await self._change(

@@ -110,17 +110,16 @@ class DurabilityKeeper:
         changed = [
             key
             for key in state.primaries
-            if self._schedules[key].version != state.version_of(key) and state.is_ready_for(key)
+            if self._schedules[key].version != self._version_of(key) and state.is_ready_for(key)
         ]
         for cluster_id in sorted(changed, key=lambda key: self._schedules[key].compared_s)[:_COMPARED_PER_TICK]:
             schedule, facts = self._schedules[cluster_id], self._facts(state.primaries[cluster_id])
             if facts is not None and facts != schedule.facts:
                 schedule.due_s, schedule.pause_s = min(schedule.due_s, monotonic_s()), _TICK_S
-            schedule.version, schedule.facts, schedule.compared_s = (
-                state.version_of(cluster_id),
-                facts,
-                monotonic_s(),
-            )
+            schedule.version, schedule.facts, schedule.compared_s = self._version_of(cluster_id), facts, monotonic_s()
+
+    def _version_of(self, cluster_id: str) -> object:
+        return self._state.version_of(cluster_id), self._state.option_files_version
 
     def _facts(self, primary: ClusterRecord) -> object:
         """Return the policy and server values whose change triggers a check of a cluster's semi-synchronous settings.
@@ -143,6 +142,7 @@ class DurabilityKeeper:
             (
                 (server.key, server.reading.has_failed, server.read_only, server.sources, server.replicating),
                 (server.data_center, server.downtime, is_disturbed(situation, server)),
+                self._state.option_files.get(server.key),
                 altered(server.semi_sync, **dict.fromkeys(_PROGRESS)),
             )
             for server in situation.servers

@@ -245,7 +245,7 @@ class PlannedWorkRequests:
         self._node.policies.require(job.cluster_id, endpoint)
         place, progress = await self._job_context(job), Progress()
         if place.drain_of(endpoint) is None and not drains.is_in_service(place, endpoint):
-            drains.require_source(place.primary)
+            drains.require_source(place.situation)
             known = self._state.snapshot.at(endpoint)
             if known is not None and known.cluster_id in self._state.primaries.keys() - {job.cluster_id}:
                 raise WorkRefused(f"{endpoint} belongs to another cluster: retire it there first")
@@ -259,6 +259,7 @@ class PlannedWorkRequests:
                     login,
                     place.primary,
                     place.situation.servers,
+                    drains.options_of_blank_server(place, endpoint),
                     guard,
                     partial(self._require_copy, place, endpoint, site),
                 )
@@ -313,7 +314,8 @@ class PlannedWorkRequests:
         if self._state.snapshot.known_as(joining) == members[0].key:
             raise WorkRefused(f"{joining} is the server to add: name the server with the data in --cluster")
         self._node.policies.require(cluster_id, joining)
-        primary = drains.single_server([await self._node.executor.read(members[0]), *members[1:]])
+        reading = await self._node.executor.read(members[0])
+        primary = drains.single_server(self._node.situation(reading.key).with_readings([reading]))
         try:
             await self._app.publish(cluster_id, None, primary)
         except EpochChanged:

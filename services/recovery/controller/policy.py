@@ -109,6 +109,7 @@ class Policies:
             group_version=state.registry.group_version,
             stall_times=state.stall_times,
             restored=state.restored.get(cluster_id),
+            option_files=state.option_files,
         )
 
     def require(self, cluster_id: str, instance: InstanceKey | None = None) -> None:

@@ -20,13 +20,13 @@ from services.recovery.controller.agent_copy import AgentCopy
 from services.recovery.controller.current_readings import CurrentReadings
 from services.recovery.controller.node import RecoveryNode, await_valid_lease
 from services.recovery.controller.rebuild_hook import why_hook_would_fail
-from services.recovery.controller.with_agents import WITH_AGENT, complete_fence
+from services.recovery.controller.with_agents import WITH_AGENT, complete_fence, write_option_file
 from services.recovery.core.decision.notes import notes_of_end, notes_of_publication, notes_of_steps, with_back_off
 from services.recovery.core.engine.lease import LeaseGuard, nanoseconds, outlasting_ns
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCancel
 from services.recovery.core.model.hooks import HookCall
-from services.recovery.core.model.operations import WaitForClients
+from services.recovery.core.model.operations import WaitForClients, WriteOptionFile
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
@@ -464,6 +464,8 @@ class RecoveryRunner:
         )
         if forbidden:
             return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {forbidden}")
+        if step.operations_of(WriteOptionFile):
+            return await self._unless_cancelled(step, write_option_file(command, guard, self._node.agents))
         if recovery.kind.reconciles and step.kind is not StepKind.UNDO:
             # A failover must not wait for a statement on a hung server. The end of this recovery aborts its sessions.
             if self._cancelled:

@@ -30,6 +30,7 @@ from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.recovery.core.safety.degradation import stall_time
 from services.recovery.core.safety.loss import previous_reading, with_actual_loss
+from services.recovery.core.servers.option_files import OptionFile
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, Pause
 from services.shared.registry.items import Registry, Scope, holds_at
 from services.shared.runtime.clock import boottime_ns, utc_now
@@ -88,6 +89,9 @@ class NodeState:
     conditions: dict[str, Sequence[Condition]] = field(default_factory=dict)
     errant_contents: dict[tuple[str, str], ErrantContent] = field(default_factory=dict)
     """Whether errant transactions change data, by server UUID and errant GTID set."""
+    option_files: dict[InstanceKey, OptionFile] = field(default_factory=dict)
+    """By server, the option file that its connected agent keeps for primacy; each change raises the version."""
+    option_files_version: int = 0
     writable_starts: dict[InstanceKey, int] = field(default_factory=dict)
     """By server, the start time of its last mysqld process that is known to have started with `read_only = OFF`.
 
@@ -163,6 +167,16 @@ class NodeState:
         """
         uuid = self.leadership.store_server_uuid
         return min(self.snapshot.with_uuid(uuid), default=None) if uuid else None
+
+    def note_option_file(self, server: InstanceKey, file: OptionFile | None) -> None:
+        """Keep what an agent reports about the option file of a server; None: it has none, or has disconnected."""
+        if file == self.option_files.get(server):
+            return
+        self.option_files_version += 1
+        if file is None:
+            del self.option_files[server]
+        else:
+            self.option_files[server] = file
 
     def version_of(self, cluster_id: str) -> tuple[int, int]:
         """Return a counter pair that changes whenever cached plans for a cluster become invalid.

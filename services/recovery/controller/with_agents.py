@@ -1,7 +1,7 @@
-"""The recovery steps that use primacy's agent on a failed primary's host.
+"""The recovery steps that use primacy's agent on a database host.
 
 The agent fences the server, serves its binary log to a replica (rescue), or cuts unacknowledged transactions from that
-log (rewind).
+log (rewind). It also keeps the option file of a MariaDB server.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from datetime import timedelta
 from typing import Any, Final
 
 from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.model.operations import WriteOptionFile
 from services.recovery.core.model.step import StepState
 from services.recovery.core.servers.agents import AgentFailed, AgentRefused, search_start, tail_export_command
 from services.recovery.core.servers.positions import executed, own_transactions, union
@@ -129,6 +130,18 @@ async def check_rows(command: CheckRowsCommand, guard: LeaseGuard, agents: Agent
         kind = RowsResult if isinstance(failure, AgentRefused) else StepResult
         return kind(command.step.number, StepState.FAILED, error=f"its agent has not sent them: {failure}")
     return await executor.execute(replace(command, tail=tail), guard)
+
+
+async def write_option_file(command: Command, guard: LeaseGuard, agents: Agents) -> StepResult:
+    """Run a step whose only operation is `WriteOptionFile`."""
+    step = command.step
+    assert step.instance is not None
+    (write,) = step.operations_of(WriteOptionFile)
+    try:
+        return command.done(await agents.write_option_file(step.instance, write.options, guard))
+    except AgentFailed as failure:
+        error = f"its agent has not confirmed the option file: {failure}"
+        return StepResult(step.number, StepState.FAILED, error=error, remaining=step.statements)
 
 
 async def _await_agent(server: InstanceKey, agents: Agents) -> None:

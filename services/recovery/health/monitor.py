@@ -446,6 +446,7 @@ class HealthMonitor:
         budget = advice_budget if advice_budget.exceeds() else None  # Asked once, or rejoins might never have a turn.
         analysed = self._with_advice(cluster_id, analysed, earlier, budget)
         name = state.stable_alias(cluster_id, discovered.alias) or cluster_id
+        ready = readiness.with_restart_advice(ready, cluster, state.snapshot.scope_argument(cluster_id))
         health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])
         health.rebuild_obstacle = self._rebuild_refusals.get(cluster_id, "")
         if primary and not (health.rebuild_obstacle or self._app.node.side_effects.hooks.at(HookPoint.REBUILD)):

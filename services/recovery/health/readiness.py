@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from copy import copy
+from copy import copy, deepcopy
 from dataclasses import dataclass, replace
 from datetime import datetime
 from pathlib import Path
@@ -33,10 +33,13 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.procedures.side_effects import SideEffects
+from services.recovery.core.safety.startup_options import STARTS_WRITABLE, is_ended_by_restart
+from services.recovery.core.servers.option_files import roll_command
 from services.recovery.health.group import not_ready
 from services.recovery.health.replicas import no_ready_replica, server_problems
 from services.recovery.health.verdict import condition_of
 from services.shared.advice.advice import NO_ADVICE, Advice, RunSql, WaitUntil, by_hand
+from services.shared.advice.convert import advice_to_proto
 from services.shared.advice.login import ENABLE_TLS
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import LossRule, Mode, Policy
@@ -297,8 +300,23 @@ def login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[str]) 
 
 def starts_writable(server: InstanceKey) -> Condition:
     evidence = f"{server} starts writable, so after a restart it may acknowledge commits without a replica"
-    advice = by_hand(f"add `read_only = ON` under [mysqld] in the option file of {server}, and restart it in a roll")
-    return not_ready("starts-writable", evidence, advice, server)
+    advice = by_hand(
+        f"give it `read_only = ON` and the other options of the policy with `primacy preflight {server} --apply`",
+        f"restart the servers: {roll_command(str(server))}",
+    )
+    return not_ready(STARTS_WRITABLE, evidence, advice, server)
+
+
+def with_restart_advice(condition: Condition, cluster: Cluster, name: str) -> Condition:
+    """Return `FailoverReady` with a roll as the advice for each cause that the option file of an agent will end."""
+    if not cluster.option_files:
+        return condition
+    condition = deepcopy(condition)
+    for cause in (condition, *condition.further_causes):
+        if is_ended_by_restart(cause.reason, cause.instance, cluster):
+            advice = by_hand(f"restart the servers with their new option files: {roll_command(name)}")
+            cause.advice.CopyFrom(advice_to_proto(advice))
+    return condition
 
 
 def login_failed(node: str, server: InstanceKey, error: str, file: Path | None, number: int = 0) -> Condition:

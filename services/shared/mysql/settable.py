@@ -26,7 +26,7 @@ class Settable(NamedTuple):
 _READ_ONLY: Final = Settable("ON", "a restarted primary takes no writes until primacy has opened it", at_start=True)
 _FLUSH: Final = Settable("1", "each commit waits for the disk")
 _LOG: Final = Settable("ON", "a replica writes each transaction to its own binary log", at_start=True)
-_NET_TIMEOUT: Final = Settable("10", "a replica reconnects when its source is silent for 10 s")
+_NET_TIMEOUT: Final = Settable("10", "a replica reconnects when its source is silent for about 10 s")
 _LIMIT: Final = Settable("[1-9][0-9]{0,9}", "clients can use as much memory as on the primary")
 SETTABLE: Final[Mapping[str, Settable]] = {
     "read_only": _READ_ONLY,

@@ -91,7 +91,8 @@ EFFECTS: Final[Mapping[FailedCheck | Lack, Effect]] = {
     FailedCheck.NO_SOURCE: Effect(Grade.UNFIT, hides_age=True),
     FailedCheck.BANNED: Effect(Grade.UNFIT),
     FailedCheck.NO_LOG: Effect(
-        Grade.LAST_RESORT, work="restart {server} with log_bin and log_slave_updates in its option file"
+        Grade.LAST_RESORT,
+        work="complete its binary log with `primacy preflight {server} --apply`, and restart it",
     ),
     FailedCheck.SERVER_ID: Effect(Grade.LAST_RESORT),
     FailedCheck.PURGED: Effect(Grade.LAST_RESORT, work="rebuild {server}"),

@@ -95,12 +95,15 @@ async def test_replica_is_rebuilt_under_writes_and_is_then_the_donor_of_a_blank_
         refusal = await run(suite, f"add {blank.endpoint} --cluster {p.endpoint} {login}")
         lines = refusal.err.partition("[mysqld]\n")[2].splitlines()
         assert lines == [
-            f"server_id = {blank.server_id}",
             "binlog_format = ROW",
+            "gtid_strict_mode = ON",
+            "innodb_flush_log_at_trx_commit = 1",
+            "log_slave_updates = ON",
             "read_only = ON",
+            f"server_id = {blank.server_id}",
             "sync_binlog = 1",
         ], refusal.err
-        await blank.execute(*(f"SET GLOBAL {line}" for line in lines))
+        await blank.execute(*(f"SET GLOBAL {line}" for line in lines if not line.startswith("log_slave_updates")))
         await p.execute(
             *("SET server_id = 7", "DROP DATABASE lab", "SET gtid_domain_id = 3"),
             "CREATE EVENT app.nightly ON SCHEDULE EVERY 1 DAY DO DO 1",

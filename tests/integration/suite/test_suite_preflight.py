@@ -17,6 +17,7 @@ from tests.integration.suite.test_suite_upgrades import command_for
 from tests.integration.suite.test_suite_verdict import expect
 
 pytestmark = pytest.mark.timeout(400)
+_OPTION = re.compile(r"^ *(\w+) = (\w+)$", re.MULTILINE)
 _UNSAFE = ("--sync-binlog=0", "--innodb-flush-log-at-trx-commit=2")
 
 
@@ -72,11 +73,15 @@ async def test_strict_mariadb_is_healthy_only_with_the_printed_option_file(lab: 
         operator = await named_shop(suite, fleet)
         output = await operator.run("preflight shop --apply --yes")
         assert "SET GLOBAL sync_binlog" not in output
-        _, option_file = output.split("[mysqld]")
-        options = re.findall(r"(\w+) = (\w+)", option_file)
+        _, option_file = output.split("[mysqld]")  # One text suits all servers.
+        assert ("sync_binlog", "1") in _OPTION.findall(option_file)
         assert "connect-retry" not in await problems(operator)
 
-        await operator.run("policy set shop --durability strict --reason test", within_s=90)
+        of_policy = await operator.run("policy set shop --durability strict --reason test", within_s=90)
+        of_preflight = await operator.run("preflight shop --apply --yes")
+        options = _OPTION.findall(of_preflight.partition("[mysqld]")[2])
+        assert _OPTION.findall(of_policy.rpartition("[mysqld]")[2]) == options
+        assert dict(options).keys() >= {"rpl_semi_sync_slave_enabled", "binlog_format", "sync_binlog", "read_only"}
         await b.shutdown()
         await b.start("--read-only=OFF")
         await ended_of_kind(suite, recovery_pb2.RECOVERY_KIND_FENCE, b)

@@ -53,6 +53,9 @@ class FailingAgents:
     ) -> LogOffer:
         raise self.failure
 
+    async def write_option_file(self, server: InstanceKey, options: Mapping[str, str], guard: LeaseGuard) -> str:
+        raise self.failure
+
     async def rewind(self, server: InstanceKey, recovery_id: str, gtid_set: str, guard: LeaseGuard) -> str:
         raise self.failure
 

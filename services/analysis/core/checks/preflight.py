@@ -10,6 +10,7 @@ from primacy.analysis.v1 import analysis_pb2 as pb
 from services.analysis.core.checks.catalogue import CATALOGUE
 from services.analysis.core.checks.model import ClusterReading, Fault, Impact, Problem, Subject, Undecided, Verdict
 from services.analysis.core.view import ClusterView
+from services.shared.mysql.option_file import is_permitted
 from services.shared.mysql.settable import SETTABLE
 from services.shared.replication.readiness import Peers
 from services.shared.topology.key import InstanceKey
@@ -55,9 +56,15 @@ def report(cluster: ClusterReading, view: ClusterView) -> pb.PreflightResponse:
 
 def _add_fix(response: pb.PreflightResponse, subject: Subject, outcome: Fault | Undecided) -> None:
     endpoint, persists = str(subject.server.key), subject.dialect.persists_variables
-    if variables := {name: value for name, value in outcome.variables.items() if name in SETTABLE}:
-        # A mere `SET GLOBAL` would hide the problem until the next restart.
-        (response.fixes[endpoint].variables if persists else response.option_file).update(variables)
+    variables = {
+        name: value
+        for name, value in outcome.variables.items()
+        if name in SETTABLE or (not persists and is_permitted(name, value))
+    }
+    if variables:
+        response.fixes[endpoint].variables.update(variables)
+    if not persists:  # `log_bin` would rename the log of a server that has one.
+        response.option_file.update({name: value for name, value in variables.items() if name != "log_bin"})
     if isinstance(outcome, Undecided):
         return
     if outcome.needs_restart and persists:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from typing import Any, Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
@@ -13,7 +14,8 @@ from services.ctl.client import HEALTH, PRIMARIES, RECOVERY, REGISTRY
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import CommandSession
 from services.ctl.text import Line, dim, endpoint_text, line, one_screen, strong, wrapped
-from services.ctl.views.plan import full_plan_hint, steps_by_purpose, warning_lines
+from services.ctl.views.plan import full_plan_hint, price_lines, steps_by_purpose, warning_lines
+from services.shared.mysql.option_file import SECTION
 from services.shared.registry.policy import Durability, value_text, values_of
 from services.shared.runtime.clock import monotonic_s
 
@@ -92,12 +94,19 @@ def durability_lines(policy: registry_pb2.Policy, plan: recovery_pb2.Plan, *, fu
     durability = values_of(policy)["durability"]
     cost = _PRICES[durability] + (f"; {degradation_price(policy) or _STRICT}" if durability.is_strict else "")
     price = [line(strong(f"price of {value_text(durability)}"), f": {cost}"), *warning_lines(plan)]
+    price += price_lines(text.partition(" ")[0] for step in plan.steps for text in option_file_lines(step))
     if not full:
         steps = [step for step in plan.steps if step.statements]
         by_hand = [content for step in plan.steps if not step.statements for content in _statement_lines(step)]
         lists = {"steps": steps_by_purpose(steps), "by hand": by_hand}
         return one_screen(lines, lists, [*price, *full_plan_hint(plan.steps)])
     return [*lines, *(content for step in plan.steps for content in _statement_lines(step)), *wrapped(price)]
+
+
+def option_file_lines(step: recovery_pb2.Step) -> Sequence[str]:
+    """Return the lines that a step writes to an option file, or that an operator must; empty for any other step."""
+    lines = step.statements or step.remaining_statements
+    return lines if SECTION in lines[:1] else ()
 
 
 def _statement_lines(step: recovery_pb2.Step) -> list[Line]:
@@ -133,7 +142,8 @@ async def _why_pending(session: CommandSession[Any], policy: registry_pb2.Policy
     plan, durability = await plan_durability(session, policy), values_of(policy)["durability"]
     for step in plan.steps:
         if step.statements and not plan.refusal:
-            return f"{endpoint_text(step.instance)} still needs {step.statements[0]}"
+            need = "its option file" if option_file_lines(step) else step.statements[0]
+            return f"{endpoint_text(step.instance)} still needs {need}"
     if plan.refusal or not durability.is_strict:
         return plan.refusal_reason
     request = health_pb2.GetHealthRequest(cluster=policy.cluster_id)

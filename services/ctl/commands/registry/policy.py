@@ -18,6 +18,7 @@ from services.ctl.commands.registry.durability import (
     await_durability,
     degradation_price,
     durability_lines,
+    option_file_lines,
     plan_durability,
     require_fleet_privileges,
 )
@@ -197,6 +198,11 @@ async def _set_durability(
         with continues("the policy is stored, and recovery continues to apply it"):
             await await_durability(session, request.policy)
         session.show_progress(line(f"The servers are configured for durability {value_text(durability)}."))
+        if any(step.statements and option_file_lines(step) for step in plan.steps):
+            session.show_progress(
+                line("Their option files take effect at a restart. To restart them now, one at a time:"),
+                line(f"  primacy roll {scope} -- ssh {{host}} sudo systemctl restart mariadb"),
+            )
 
 
 @item_command(app, "delete", pb.DeletePolicyRequest)

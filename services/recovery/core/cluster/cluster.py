@@ -24,6 +24,7 @@ from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.skips import may_have_skipped
 from services.recovery.core.cluster.stops import STOPPED, has_stop_order, stopped_by_operator
 from services.recovery.core.model.operations import NO_THREADS, Threads
+from services.recovery.core.servers.option_files import OptionFile
 from services.recovery.core.servers.record import ClusterRecord, EffectKind, MemberRecord, SavedFlushing
 from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.group_version import MAX_GROUP_VERSION, GroupVersion
@@ -58,6 +59,7 @@ class Cluster:
         chosen_standby: The standby (group of disaster-recovery replicas) from which a plan may promote; empty = none.
         adopted: A member of a standby that an operator has promoted by hand, and that a plan may therefore choose.
         leaving: Servers that a plan treats as out of service, although the record does not.
+        option_files: By server, the option file that its connected agent keeps for primacy.
     """
 
     cluster_id: str = ""
@@ -74,6 +76,7 @@ class Cluster:
     chosen_standby: str = ""
     adopted: InstanceKey | None = None
     leaving: frozenset[InstanceKey] = frozenset()
+    option_files: Mapping[InstanceKey, OptionFile] = field(default_factory=dict)
 
     # The members.
 

@@ -25,6 +25,7 @@ from services.shared.mysql.change_source import (
 )
 from services.shared.mysql.dialect import MASK, Dialect, account, identifier, literal
 from services.shared.mysql.gtid import MysqlGtidSet
+from services.shared.mysql.option_file import option_lines
 from services.shared.mysql.read_only import ADMIT, BINDS_ADMINISTRATORS, KEEP_READ_LOCK, lock_out
 from services.shared.mysql.replication_status import RESCUE_CHANNEL
 from services.shared.topology.channel import (
@@ -311,6 +312,18 @@ class ResetPersisted(Operation, frozen=True, tag="ResetPersisted"):
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         return tuple(f"RESET PERSIST IF EXISTS {name}" for name in self.names)
+
+
+class WriteOptionFile(Operation, frozen=True, tag="WriteOptionFile"):
+    """MariaDB: the agent replaces the content of primacy's option file; the running server is not changed.
+
+    It is no SQL, so its statements are the lines of the file. It needs group version `V0_3`.
+    """
+
+    options: dict[str, str]
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return option_lines(self.options)
 
 
 class PersistVariable(Operation, frozen=True, tag="PersistVariable"):

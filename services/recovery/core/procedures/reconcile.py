@@ -39,7 +39,17 @@ from services.recovery.core.safety.durability import (
     is_disturbed,
     why_unattainable,
 )
+from services.recovery.core.safety.startup_options import (
+    NET_TIMEOUT,
+    durability_options,
+    file_update,
+    option_file_of,
+    options_for_every_role,
+    required_options,
+    unsaved,
+)
 from services.recovery.core.steps.configure import record_degradation_step, release_step, restore_flushing_step
+from services.shared.mysql.option_file import option_lines
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back, why_not_in_force
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ThreadState
@@ -47,9 +57,10 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import altered
 
-_TIMERS: Final = SetChannelTimers("", timedelta(seconds=1), timedelta(seconds=1), timedelta(seconds=9))
+_TIMERS: Final = SetChannelTimers("", timedelta(seconds=1), timedelta(seconds=1), NET_TIMEOUT)
 """Heartbeats show a silent source within the default failure timeout. The net timeout ends after a failover has begun:
 an IO thread that is connecting to a silent host needs 2 s to stop, and under strict durability commits wait for it."""
+WRITE_OPTION_FILE: Final = "let its agent write the option file for the next start"
 
 
 def reconcile(run: Run) -> Procedure[None]:
@@ -81,12 +92,11 @@ def reconcile(run: Run) -> Procedure[None]:
             yield from _clean_up(run, run.recovery.steps[result.number - 1 : result.number])
         plan = plan_reconcile(run.situation())
 
-    for server, options in option_file_lines(run.situation()):
-        outcome = "it cannot persist settings: its option file needs these lines under [mysqld]"
-        lines = tuple(f"{name} = {value}" for name, value in options.items())
-        run.record(
-            step_on(server, StepKind.CONFIGURE, state=StepState.SKIPPED, outcome=outcome, remaining_statements=lines)
-        )
+    for server, options in _option_files(situation := run.situation()):
+        if option_file_of(situation.cluster, server) is None and unsaved(server, options):
+            outcome = "needs these lines in its option file, unless it has them"
+            skipped = step_on(server, StepKind.CONFIGURE, state=StepState.SKIPPED, outcome=outcome)
+            run.record(replace(skipped, remaining_statements=option_lines(options)))
     error = "; ".join(errors) or plan.refusal_reason
     run.end(RecoveryState.FAILED if error else RecoveryState.SUCCEEDED, error)
 
@@ -186,8 +196,12 @@ def _steps(situation: Situation) -> Iterator[Step]:
         is_reached = goal.source == bool(server.semi_sync.source_enabled)
         imports = server.key == primary.key and imports_asynchronously(situation.cluster)
         at_start = altered(goal, replica=False) if imports else goal
-        if is_reached and dialect_of(server).persists_variables and (options := _unsaved(situation, server, at_start)):
+        options = unsaved(server, durability_options(situation, server, at_start))
+        if is_reached and dialect_of(server).persists_variables and options:
             yield _step(server, "keep these settings after a restart", PersistOptions(options))
+    for server, options in _option_files(situation):
+        if (file := option_file_of(situation.cluster, server)) is not None:
+            yield _step(server, WRITE_OPTION_FILE, *file_update(file, options))
 
 
 def _step(server: Instance, purpose: str, *operations: Operation, undo: Operations = ()) -> Step:
@@ -263,37 +277,13 @@ def timers_step(replica: Instance, *, always: bool = False) -> Step:
     return _step(replica, purpose, *stops, altered(_TIMERS, channel=channel.name, **short), start, undo=(start,))
 
 
-def _unsaved(situation: Situation, server: Instance, goal: SetSemiSync) -> dict[str, str]:
-    """Return the options that a server should start with, and is not known to."""
-    dialect, state, settings = dialect_of(server), server.semi_sync, server.settings
-    has_plugins = state.source_enabled is not None and state.replica_enabled is not None
-    options = goal.variables(dialect) if has_plugins else {}
-    if situation.policy.is_strict:  # A server that was down may have been replaced.
-        options["read_only" if dialect.mariadb else "super_read_only"] = "ON"
-    if settings and settings.replica_net_timeout and settings.replica_net_timeout <= _TIMERS.net_timeout:
-        options[dialect.net_timeout_variable] = f"{settings.replica_net_timeout.total_seconds():.0f}"
-    saved = set(map(_older_name, settings.startup_options if settings else ()))
-    return {name: value for name, value in options.items() if _older_name(f"{name}={value}") not in saved}
+def _option_files(situation: Situation) -> Iterator[tuple[Instance, Mapping[str, str]]]:
+    """Yield the servers without `SET PERSIST`, each with the options that the policy's durability requires.
 
-
-def _older_name(option: str) -> str:
-    return option.replace("source", "master").replace("replica", "slave")
-
-
-def option_file_lines(situation: Situation) -> Iterator[tuple[Instance, Mapping[str, str]]]:
-    """Yield the servers that cannot persist settings, with the options that they are not known to start with.
-
-    A file must be right for every role. So the source side is off, and so is the replica side of a server that could
-    be in the site of a primary, or could import; primacy enables them after the start.
+    An asynchronous cluster promises nothing about its writes, so only its semi-sync settings are required.
     """
-    primary, durability = situation.primary, enforced(situation)
-    waits = desired(situation, primary, primary)
-    if durability is None or waits is None:
-        return
-    for server, goal in _goals(situation):
-        shares_site = sum(member.data_center == server.data_center for member in situation.servers) > 1
-        is_local = durability is Durability.STRICT_CROSS_SITE and shares_site
-        is_harmless = not (is_local or imports_asynchronously(situation.cluster))
-        at_start = altered(waits, source=False, replica=bool(goal.source or goal.replica) and is_harmless)
-        if not dialect_of(server).persists_variables and (options := _unsaved(situation, server, at_start)):
-            yield server, options
+    if (durability := enforced(situation)) is not None:
+        options_of = options_for_every_role if durability is Durability.ASYNC else required_options
+        for server, _ in _goals(situation):
+            if not dialect_of(server).persists_variables:
+                yield server, options_of(situation, server)

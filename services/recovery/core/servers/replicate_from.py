@@ -63,7 +63,9 @@ def _refusals(replica: Instance, source: Instance, policy: Policy, promoted: boo
     if not policy.lower_replica_version_allowed and replica.version_numbers < source.version_numbers:
         yield f"its version {replica.version} is lower than {source.version} of {source.key}"
     logs = replica.log_bin and replica.log_replica_updates
-    if logs and binlog_format_rank(replica) < binlog_format_rank(source):
+    # MIXED is MariaDB's default, so its clusters pass through this state while they restart with ROW.
+    logs_any_format = replica.flavor is Flavor.MARIADB and replica.binlog_format.upper() == "MIXED"
+    if logs and not logs_any_format and binlog_format_rank(replica) < binlog_format_rank(source):
         yield f"its binary log format {replica.binlog_format} does not allow {source.binlog_format} of {source.key}"
     if policy.verify_replication_filters and has_filters(source) and has_filters(replica) is False:
         yield f"{source.key} has replication filters, and it has none"

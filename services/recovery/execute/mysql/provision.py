@@ -14,6 +14,7 @@ from typing import Final
 
 from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
 from services.recovery.core.model.errors import LeaseLost, WorkRefused
+from services.recovery.core.safety.startup_options import option_file_text
 from services.recovery.core.servers.replicate_from import FORMAT_ORDER
 from services.recovery.execute.mysql.queries import ANY_TABLE
 from services.recovery.ports import AdminLogin, CheckVersion
@@ -46,6 +47,7 @@ async def provision(
     login: AdminLogin,
     primary: Instance,
     members: Sequence[Instance],
+    advised: Mapping[str, str],
     guard: LeaseGuard,
     check: CheckVersion,
 ) -> list[str]:
@@ -58,9 +60,11 @@ async def provision(
     recovery = replace(recovery, connect_timeout=_TIMEOUT, read_timeout=_TIMEOUT)
     admin = replace(recovery, user=login.user, password=login.password, read_password=None, accepted_passwords=[])
     try:
-        version = await asyncio.wrap_future(threads.submit(_version, recovery, endpoint, admin, primary, members))
+        version = await asyncio.wrap_future(
+            threads.submit(_version, recovery, endpoint, admin, primary, members, advised)
+        )
         await check(version)
-        work = threads.submit(_provision, recovery, reader, endpoint, admin, primary, members, guard)
+        work = threads.submit(_provision, recovery, reader, endpoint, admin, primary, members, advised, guard)
         return await asyncio.wrap_future(work)
     except LeaseLost as error:
         raise DependencyUnavailable("recovery", str(error)) from None
@@ -79,19 +83,22 @@ def _version(
     admin: ConnectionSettings,
     primary: Instance,
     members: Sequence[Instance],
+    advised: Mapping[str, str],
 ) -> str:
     """Return the version of a server that can be prepared."""
     with closing(MysqlConnection.connect(primary.key, recovery)) as source:
         of_primary = _by_name(source.query(_VARIABLES))
     try:
         with closing(MysqlConnection.connect(endpoint, admin)) as server:
-            return _inspect(server, endpoint, primary, of_primary, members)[0]["version"]
+            return _inspect(server, endpoint, primary, of_primary, members, advised)[0]["version"]
     except ServerUnreachable as error:
         if primary.flavor is not Flavor.MARIADB:
             raise
         options = {"bind_address": "*", "server_id": str(max(member.server_id for member in members) + 1)}
         problem = f"{endpoint} cannot be reached ({error.problem}). A new installation listens only on 127.0.0.1, and"
-        raise _needs_options(problem, options | _log_options({}, is_mariadb=True), {}, of_primary) from None
+        raise _needs_options(
+            problem, {**options, **_log_options({}, is_mariadb=True), **advised}, {}, of_primary
+        ) from None
 
 
 def _inspect(
@@ -100,6 +107,7 @@ def _inspect(
     primary: Instance,
     of_primary: Mapping[str, str],
     members: Sequence[Instance],
+    advised: Mapping[str, str],
 ) -> tuple[dict[str, str], list[str]]:
     """Return the variables of a blank server, and those to persist, in order; or raise `WorkRefused`."""
     for table in server.query(ANY_TABLE):
@@ -112,7 +120,7 @@ def _inspect(
     if FORMAT_ORDER[variables.get("binlog_format", "ROW")] < FORMAT_ORDER[of_primary.get("binlog_format", "ROW")]:
         dynamic["binlog_format"] = of_primary.get("binlog_format", "ROW")
     if options := ({} if dialect.persists_variables else dynamic) | _log_options(variables, is_mariadb=dialect.mariadb):
-        raise _needs_options(str(endpoint), options, variables, of_primary)
+        raise _needs_options(str(endpoint), {**options, **advised}, variables, of_primary)
     settings = [f"{name} = {value}" for name, value in dynamic.items()]
     if steps := GTID_MODES[GTID_MODES.index(variables.get("gtid_mode", "ON")) + 1 :]:
         settings += ["enforce_gtid_consistency = ON", *(f"gtid_mode = {mode}" for mode in steps)]
@@ -126,13 +134,14 @@ def _provision(
     admin: ConnectionSettings,
     primary: Instance,
     members: Sequence[Instance],
+    advised: Mapping[str, str],
     guard: LeaseGuard,
 ) -> list[str]:
     with closing(MysqlConnection.connect(primary.key, recovery)) as source:
         accounts = list(_accounts(source, recovery, reader))
         of_primary = _by_name(source.query(_VARIABLES))
     with closing(MysqlConnection.connect(endpoint, admin)) as server:
-        variables, settings = _inspect(server, endpoint, primary, of_primary, members)
+        variables, settings = _inspect(server, endpoint, primary, of_primary, members, advised)
         unlock = ["SET GLOBAL super_read_only = OFF"] if parse_switch(variables.get("super_read_only")) else []
         for statement in ("SET sql_log_bin = 0", *unlock, *accounts, *(f"SET PERSIST {line}" for line in settings)):
             guard.check(nanoseconds(timedelta()))
@@ -170,6 +179,5 @@ def _needs_options(
 ) -> WorkRefused:
     """Return the refusal that ends with one option file for all that a server lacks."""
     differing = (name for name in _AS_ON_PRIMARY if name in of_primary and variables.get(name) != of_primary[name])
-    options = {**required, "read_only": "ON", **{name: of_primary[name] or "''" for name in differing}}
-    lines = "\n".join(f"{name} = {value}" for name, value in options.items())
-    return WorkRefused(f"{subject} needs these lines in its option file, and a restart:\n\n[mysqld]\n{lines}")
+    options = {**{name: of_primary[name] or "''" for name in differing}, **required}
+    return WorkRefused(f"{subject} {option_file_text(options)}")

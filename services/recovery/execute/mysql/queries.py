@@ -248,7 +248,10 @@ _AS_STARTED: Final = (
     " FROM information_schema.SYSTEM_VARIABLES"
 )
 """MariaDB shows the value that it started with only until a statement changes it."""
-_OF_DURABILITY: Final = " WHERE LOWER(VARIABLE_NAME) REGEXP '^rpl_semi_sync_|read_only$|_net_timeout$'"
+_OF_DURABILITY: Final = (
+    " WHERE LOWER(VARIABLE_NAME) REGEXP '^rpl_semi_sync_|read_only$|_net_timeout$"
+    "|^(binlog_format|gtid_strict_mode|innodb_flush_log_at_trx_commit|log_slave_updates|sync_binlog)$'"
+)
 
 
 def read_configuration(session: SqlSession, instance: Instance) -> Instance:

@@ -776,7 +776,8 @@ def test_notes_and_ordered_changes_are_not_applied() -> None:
     change = variables(sync_binlog="0", binlog_expire_logs_seconds="0", binlog_format="MIXED", offline_mode="ON")
     assert looked_at(MY, {R1: change}).fixes[str(R1)].variables == {"sync_binlog": "1"}
     report = looked_at(MARIA, {R1: change})
-    assert (dict(report.fixes), dict(report.option_file)) == ({}, {"sync_binlog": "1"})
+    in_file = {"sync_binlog": "1", "binlog_format": "ROW"}  # A roll restarts the replicas first, which is that order.
+    assert (dict(report.fixes[str(R1)].variables), dict(report.option_file)) == (in_file, in_file)
 
 
 def test_another_persisted_variable_does_not_make_a_server_start_read_only() -> None:

@@ -9,18 +9,28 @@ import re
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, LeftOut, Refused
 from services.recovery.core.model.operations import Operation, PersistOptions, PersistVariable, SetReadOnly, dialect_of
 from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.procedures.changes.context import ChangeContext
-from services.recovery.core.procedures.reconcile import timers_step
+from services.recovery.core.procedures.reconcile import WRITE_OPTION_FILE, timers_step
+from services.recovery.core.safety.startup_options import (
+    file_update,
+    option_file_of,
+    option_file_text,
+    required_options,
+)
 from services.recovery.core.steps.change import change_step
+from services.shared.mysql.option_file import is_permitted
 from services.shared.mysql.settable import SETTABLE
 from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
 
 
 def plan_configure(context: ChangeContext) -> ChangePlan:
     steps, left_out = list[Step](), list[LeftOut]()
+    for_files: dict[InstanceKey, Mapping[str, str]] = {}
     for key, fix in sorted(context.request.fixes.items()):
         server, variables = context.answering(key), dict(fix.variables)
         if server.cluster_id != context.instance.cluster_id:  # The caller may have rights for only one.
@@ -35,17 +45,46 @@ def plan_configure(context: ChangeContext) -> ChangePlan:
                 variables.pop(dialect_of(server).net_timeout_variable, None)
         if fix.super_read_only and server.read_only and key != context.primary:
             steps.append(change_step(server, "refuse writes of administrators", SetReadOnly(True), reversible=False))
-        if variables:
-            steps.append(change_step(server, "persist settings", *_assignments(server, variables)))
+        if variables and dialect_of(server).persists_variables:
+            steps.append(change_step(server, "persist settings", *_assignments(variables)))
+        elif variables:
+            for_files[key] = variables
+    for server, options in _option_files(context, for_files):
+        if (file := option_file_of(context.cluster, server)) is None:
+            left_out.append(LeftOut(server.key, ChangeRefusal.UNSUPPORTED, option_file_text(options)))
+        elif operations := file_update(file, options):
+            steps.append(change_step(server, WRITE_OPTION_FILE, *operations))
     if not steps:
         return context.refused(ChangeRefusal.NOTHING_TO_DO, "no server can be changed now", left_out)
     return context.plan(steps, left_out)
 
 
-def _assignments(server: Instance, variables: Mapping[str, str]) -> Iterator[Operation]:
-    if not dialect_of(server).persists_variables:
-        raise Refused(ChangeRefusal.UNSUPPORTED, f"{server.key} cannot persist settings")
+def _option_files(
+    context: ChangeContext, fixes: Mapping[InstanceKey, Mapping[str, str]]
+) -> Iterator[tuple[Instance, Mapping[str, str]]]:
+    """Yield each responding member without `SET PERSIST` with all its options, if any of them needs a fix."""
+    if not fixes:
+        return
+    read_time = context.instance.reading.last_seen_time
+    assert read_time is not None
+    situation = Situation(context.cluster, context.primary or context.instance.key, read_time)
+    for server in situation.servers:
+        if server.reading.last_check_valid and not dialect_of(server).persists_variables:
+            variables = fixes.get(server.key, {})
+            for name, value in variables.items():
+                if not is_permitted(name, value):
+                    _require_settable(name, value)
+            # Only `required_options` may switch on the binary log, because it knows whether the server has one.
+            measured = {name: value for name, value in variables.items() if name != "log_bin"}
+            yield server, measured | required_options(situation, server)
+
+
+def _assignments(variables: Mapping[str, str]) -> Iterator[Operation]:
     for name, value in sorted(variables.items()):
-        if name not in SETTABLE or not re.fullmatch(SETTABLE[name].values, value):
-            raise Refused(ChangeRefusal.UNSUPPORTED, f"no preflight asks for {name!r} = {value!r}")
+        _require_settable(name, value)
         yield PersistOptions({name: value}) if SETTABLE[name].at_start else PersistVariable(name, value)
+
+
+def _require_settable(name: str, value: str) -> None:
+    if name not in SETTABLE or not re.fullmatch(SETTABLE[name].values, value):
+        raise Refused(ChangeRefusal.UNSUPPORTED, f"no preflight asks for {name!r} = {value!r}")

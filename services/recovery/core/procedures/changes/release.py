@@ -9,11 +9,22 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
-from services.recovery.core.model.operations import Operation, ResetPersisted, SetSemiSync, dialect_of, sql_of
+from services.recovery.core.model.operations import (
+    Operation,
+    ResetPersisted,
+    SetSemiSync,
+    WriteOptionFile,
+    dialect_of,
+    sql_of,
+)
 from services.recovery.core.procedures.changes.context import ChangeContext
+from services.recovery.core.procedures.reconcile import WRITE_OPTION_FILE
 from services.recovery.core.safety.durability import STOCK_TIMEOUT
+from services.recovery.core.safety.startup_options import option_file_of
 from services.recovery.core.steps.change import change_step
+from services.shared.mysql.option_file import unmanaged
 from services.shared.registry.durability import NO_FALLBACK
 from services.shared.topology.instance import Instance
 
@@ -34,10 +45,19 @@ _OF_DURABILITY: Final = frozenset(
 
 
 def plan_release(context: ChangeContext) -> ChangePlan:
-    server = context.instance
-    if not (operations := undoing(server, stays_read_only=context.request.read_only)):
+    server, stays_read_only = context.instance, context.request.read_only
+    changes = {
+        "undo the settings of primacy": undoing(server, stays_read_only=stays_read_only),
+        WRITE_OPTION_FILE: undoing_in_file(context.cluster, server, stays_read_only=stays_read_only),
+    }
+    steps = [
+        change_step(server, purpose, *operations, reversible=False)
+        for purpose, operations in changes.items()
+        if operations
+    ]
+    if not steps:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{server.key} has no settings that depend on primacy")
-    return context.plan((change_step(server, "undo the settings of primacy", *operations, reversible=False),))
+    return context.plan(steps)
 
 
 def undoing(server: Instance, *, stays_read_only: bool) -> list[Operation]:
@@ -59,6 +79,26 @@ def undoing(server: Instance, *, stays_read_only: bool) -> list[Operation]:
     if names := _persisted(server).keys() & _OF_DURABILITY.union(() if stays_read_only else _READ_ONLY):
         operations.append(ResetPersisted(tuple(sorted(names))))
     return operations
+
+
+def undoing_in_file(cluster: Cluster, server: Instance, *, stays_read_only: bool) -> list[Operation]:
+    """Return the operation that removes the same settings from the option file of a server's agent, if it has any."""
+    if not server.reading.last_check_valid or (file := option_file_of(cluster, server)) is None:
+        return []
+    kept = unmanaged(file.options)
+    if stays_read_only and "read_only" in file.options:
+        kept["read_only"] = file.options["read_only"]
+    return [] if kept == file.options else [WriteOptionFile(kept)]
+
+
+def file_settings_text(server: Instance, *, is_undone: bool) -> str:
+    """Return the sentence about a server for which `undoing_in_file` has an operation."""
+    if is_undone:
+        return f"the settings that depend on primacy leave the option file of {server.key} at its next start"
+    return (
+        f"warning: {server.key} starts with primacy's option file, and so read-only; without --undo-settings, the"
+        " removal of the package on its host deletes that file"
+    )
 
 
 def remaining_settings(server: Instance, *, stays_read_only: bool, is_undone: bool) -> Iterator[str]:

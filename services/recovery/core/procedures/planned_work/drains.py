@@ -17,10 +17,11 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.candidates.outcome import why_no_acknowledger
-from services.recovery.core.cluster.situation import instance_of, silence
+from services.recovery.core.cluster.situation import Situation, instance_of, silence
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import WorkRefused
+from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.planned_work import DrainedServer
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.planned_work.moves import (
@@ -44,6 +45,7 @@ from services.recovery.core.safety.durability import (
     enforced,
     is_only_replica_drained,
 )
+from services.recovery.core.safety.startup_options import option_file_text, required_options
 from services.recovery.core.servers.positions import executed, lag_of, received, without
 from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.advice.advice import Advice, by_hand
@@ -444,14 +446,18 @@ def _await_protection(place: JobContext) -> Waiting | None:
 # Joining and leaving.
 
 
-def require_source(primary: Instance) -> None:
+def require_source(situation: Situation) -> None:
     """Refuse to add a server to a primary that could not send it the transactions after the copy."""
+    primary = situation.primary
     if not primary.reading.last_check_valid:
         raise WorkRefused(f"the primary {primary.key} does not respond")
     if primary.log_bin is False:
-        is_mariadb = primary.flavor is Flavor.MARIADB
-        lines = "log_bin; log_slave_updates" if is_mariadb else "log_bin (in place of skip-log-bin or disable-log-bin)"
-        raise WorkRefused(f"{primary.key} needs these lines under [mysqld] in its option file, and a restart: {lines}")
+        options = {"log_bin": "binlog"}
+        if not dialect_of(primary).persists_variables:
+            options = required_options(situation, primary)
+            if situation.cluster.record is None:  # primacy opens only a primary that it has published.
+                del options["read_only"]
+        raise WorkRefused(f"{primary.key} {option_file_text(options)}")
     if primary.allows_anonymous:
         raise WorkRefused(
             f"{primary.key} has no GTIDs",
@@ -475,14 +481,20 @@ def as_prepared(place: JobContext, endpoint: InstanceKey, version: str) -> Insta
     )
 
 
-def single_server(members: Sequence[Instance]) -> Instance:
+def options_of_blank_server(place: JobContext, endpoint: InstanceKey) -> dict[str, str]:
+    """Return the lines for the option file of a blank server that needs a restart anyway, except its binary log."""
+    blank = as_prepared(place, endpoint, place.primary.version)
+    return {"read_only": "ON"} if dialect_of(blank).persists_variables else required_options(place.situation, blank)
+
+
+def single_server(situation: Situation) -> Instance:
     """Return the server of a cluster without a record, to become its primary; refuse unless it is the only one."""
-    first, *others = members
-    if others or first.sources:
+    first = situation.primary
+    if len(situation.snapshot.members(first.cluster_id)) > 1 or first.sources:
         raise WorkRefused(
             f"the cluster of {first.key} has no published primary: it needs one writable server with a running replica"
         )
-    require_source(first)
+    require_source(situation)
     if not first.leads:
         raise WorkRefused(f"{first.key} is read-only", Advice.of(advised.read_only(first.key, on=False)))
     return first

@@ -19,7 +19,9 @@ from services.recovery.core.model.planned_work import Roll
 from services.recovery.core.procedures.planned_work import upgrades
 from services.recovery.core.procedures.planned_work.drains import DrainTerms, drain, plan_drain, undrain, unprotected
 from services.recovery.core.procedures.planned_work.moves import JobContext, Move, Store, Waiting
+from services.recovery.core.safety.startup_options import is_ended_by_restart, option_file_of
 from services.shared.registry.items import moment
+from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -141,17 +143,35 @@ def begin(place: JobContext, terms: RollTerms) -> Store:
         raise WorkRefused(f"{name} has no server in service" + (f" in the site {terms.site}" if terms.site else ""))
     _require_health(place)
     for key in keys:  # A roll that cannot end must not begin.
-        plan_drain(place, [key], terms.drain.successor)
+        expected = _with_new_binary_logs(place, keys) if key == place.primary.key else place
+        plan_drain(expected, [key], terms.drain.successor)
     effects = [f"{key} is left out: it is drained, or down in a downtime" for key in excused]
     effects.append(f"order: {_names(keys)}" + (", after a switchover" if place.primary.key in keys else ""))
     state = Roll(terms.task, terms.client_id, terms.drain.owner, terms.drain.reason, place.now, keys)
     return Store(replace(place.work, roll=state), (*effects, *_failover_warnings(place)))
 
 
+def _has_option_files(place: JobContext) -> bool:
+    return any(option_file_of(place.cluster, replica) for replica in place.situation.direct_replicas)
+
+
+def _with_new_binary_logs(place: JobContext, keys: Sequence[InstanceKey]) -> JobContext:
+    """Return a cluster as the roll finds it at the primary: the replicas have restarted with their option files."""
+    restarted = [
+        replace(server, log_bin=True, log_replica_updates=True)
+        for server in map(place.server, keys)
+        if server.key != place.primary.key and (file := option_file_of(place.cluster, server)) is not None
+        if file.awaits_start("log_slave_updates") and (server.log_bin or file.awaits_start("log_bin"))
+    ]
+    return replace(place, situation=place.situation.with_readings(restarted)) if restarted else place
+
+
 def _failover_warnings(place: JobContext) -> list[str]:
     """Warn if a primary that fails during the roll would not be replaced. Each restart prolongs a hold."""
     return [
         "; ".join(filter(None, (f"warning: {cause.evidence}", cause.advice.text)))
+        if not is_ended_by_restart(cause.reason, cause.instance, place.cluster)
+        else f"warning: {cause.evidence}; the restarts of this roll correct that"
         for condition in (place.health.conditions if place.health else ())
         if (condition.type, condition.status) == (Condition.TYPE_FAILOVER_READY, Condition.STATUS_FALSE)
         for cause in (condition, *condition.further_causes)
@@ -174,6 +194,8 @@ def _require_health(place: JobContext) -> Waiting | None:
     if wait := next(filter(None, map(place.injection_wait, place.situation.servers)), None):
         return wait
     problems = [cause for cause in place.conditions if cause.status != Condition.STATUS_TRUE and not cause.accepted]
+    if _has_option_files(place):  # The roll may be what gives a replica its binary log. The drains check the rest.
+        problems = [cause for cause in problems if cause.reason != FindingKind.NOT_PROTECTED.code]
     for problem in problems:
         if not problem.pending:
             raise WorkRefused(f"no further server is drained, because {problem.evidence}; {problem.advice.text}")

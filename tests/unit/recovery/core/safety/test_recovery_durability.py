@@ -30,9 +30,9 @@ from services.recovery.core.model.plan import AcknowledgedState, LossState, Plan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState, step_on
 from services.recovery.core.procedures.rebuild import plan_rebuild
-from services.recovery.core.procedures.reconcile import option_file_lines
 from services.recovery.core.procedures.upstream import plan_upstreams, upstream_steps
 from services.recovery.core.safety.durability import FOREVER, awaited_servers, failover_warnings, state_to_remember
+from services.recovery.core.safety.startup_options import required_options
 from services.recovery.core.servers.record import EffectKind, ServerEffect
 from services.recovery.core.steps.catalogue import command_class
 from services.recovery.core.steps.command import Command, StepResult
@@ -278,8 +278,9 @@ def test_server_that_may_import_starts_without_acknowledging() -> None:
     assert [persisted[server]["rpl_semi_sync_replica_enabled"] for server in (P, key("a"))] == ["OFF", "ON"]
 
     servers = snapshot(mariadb_primary(reading=READ, semi_sync=WAITS), mariadb_replica("a", semi_sync=ON))
-    files = option_file_lines(situation_in(importing(), servers))
-    assert [options["rpl_semi_sync_slave_enabled"] for _, options in files] == ["OFF", "OFF"]
+    files = [required_options(situation_in(importing(), servers), server) for server in servers.instances.values()]
+    assert [options["rpl_semi_sync_slave_enabled"] for options in files] == ["OFF", "OFF"]
+    assert not any("gtid_strict_mode" in options for options in files)
 
 
 @pytest.mark.parametrize(("uptime", "is_promoted"), [(2 * MINUTE, True), (MINUTE / 2, False)])

@@ -1,0 +1,118 @@
+"""The option file that agents keep for MariaDB, with a real node, real agents and real servers."""
+
+from __future__ import annotations
+
+import contextlib
+import getpass
+import json
+from pathlib import Path
+
+import pytest
+from primacy.recovery.v1 import health_pb2
+
+from lab import Flavor, Lab, LabInstance
+from lab.eventually import eventually
+from lab.nodes.agent import Agent, agent_of, loopback_settings, reports
+from lab.nodes.operator import is_read_only, named_shop, suite_of
+from services.shared.mysql.option_file import parse_options
+from tests.integration.suite.test_suite_upgrades import command_for
+from tests.integration.suite.test_suite_verdict import expect
+
+pytestmark = [pytest.mark.timeout(400), pytest.mark.mariadb]
+_STOCK = ("--binlog-format=MIXED", "--sync-binlog=0", "--read-only=OFF")
+
+
+def allowing(file: Path) -> dict[str, object]:
+    return {"allow_option_file": True, "option_file": str(file), "user": getpass.getuser()}
+
+
+async def test_stock_pair_becomes_strict_and_healthy_with_one_policy_and_one_roll(lab: Lab, tmp_path: Path) -> None:
+    of_replica = ["--skip-log-bin", "--log-slave-updates=OFF"]
+    p, r = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB, options=_STOCK, options_for={"r": of_replica})
+    await r.execute("SET GLOBAL read_only = ON")
+    files = {server: tmp_path / f"{server.name}.cnf" for server in fleet}
+
+    async def restart(server: LabInstance) -> None:
+        """The lab starts servers without option files, so the lines become arguments."""
+        await server.shutdown()
+        print(await agents[server].before_start(server.port))
+        await server.start(*(f"--{name}={value}" for name, value in parse_options(files[server].read_text()).items()))
+
+    async with contextlib.AsyncExitStack() as stack:
+        suite = await stack.enter_async_context(suite_of(fleet, tmp_path))
+        command = await stack.enter_async_context(command_for(fleet, tmp_path, restart))
+        operator = await named_shop(suite, fleet)
+        agents = {
+            server: await stack.enter_async_context(
+                agent_of(suite, tmp_path / server.name, server, **allowing(files[server]))
+            )
+            for server in fleet
+        }
+        print(await operator.run("status", code=None))
+
+        output = await operator.run("policy set shop --durability strict --degrade-after 5s --reason test", within_s=90)
+        print(output)
+        assert "primacy roll shop" in output
+        assert "needs these lines" not in output
+        assert not any(file.exists() for file in files.values()), "only root writes it, before a start"
+        await expect(suite, health_pb2.VERDICT_WARNING, "binary log is off")  # An alarm must not prevent the roll.
+        print(status := await operator.run("status", code=None))
+        assert "primacy roll shop" in status
+        print(again := await operator.run("preflight shop --apply --yes", code=None))
+        assert "[mysqld]" not in again, "it asks for no other settings than the policy"
+
+        print(await operator.run(f"roll shop -- {command}", within_s=250))
+        await expect(suite, health_pb2.VERDICT_HEALTHY)
+        print(status := await operator.run("status"))
+        assert "roll" not in status.replace("roll by", "")
+        assert "log_bin" not in parse_options(files[p].read_text()), "it would rename the log"
+        assert parse_options(files[r].read_text())["log_bin"] == "binlog"
+        for server in fleet:
+            assert (await server.variable("binlog_format"), int(await server.variable("sync_binlog"))) == ("ROW", 1)
+            report = (await reports(suite))[0][server.endpoint].option_file
+            assert report.options == report.installed, "the change of roles has not changed the list"
+
+        print(await operator.run("cluster forget shop --undo-settings", within_s=60))
+        for server in fleet:
+            await agents[server].before_start(server.port)
+            options = parse_options(files[server].read_text())
+            assert not any(name.startswith("rpl_semi_sync") for name in options)
+            assert ("read_only" in options) == await is_read_only(server)
+
+        assert "keeps" in await agents[r].remove_package()
+        assert not files[r].exists()
+        assert parse_options((tmp_path / "zz-kept-settings.cnf").read_text())["log_bin"] == "binlog"
+
+
+async def test_start_that_has_ignored_the_file_is_reported_and_the_lines_are_printed(lab: Lab, tmp_path: Path) -> None:
+    _, r = fleet = await lab.deploy("p -> r", flavor=Flavor.MARIADB, options=["--sync-binlog=0"])
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        async with agent_of(suite, tmp_path / "r", r, **allowing(tmp_path / "r.cnf")):
+            print(output := await operator.run("preflight shop --apply --yes", code=None))
+            assert f"{fleet['p'].endpoint} needs these lines" in output
+            assert f"{r.endpoint} needs these lines" not in output
+            await r.restart()
+
+            async def is_reported() -> bool:
+                return "has not installed it" in await operator.run("status", code=None)
+
+            await eventually(is_reported, within=30)
+            assert "each of" in await operator.run("preflight shop --apply --yes", code=None)
+
+
+async def test_file_is_installed_only_if_the_server_would_start_with_it(tmp_path: Path) -> None:
+    file, port = tmp_path / "zz-primacy.cnf", 3306
+    agent = Agent(tmp_path / "agent", loopback_settings(tmp_path, ["127.0.0.1"], [port], **allowing(file)))
+    request, program = agent.directory / f"options-{port}.json", agent.directory / "bin/mariadbd"
+
+    request.write_text(json.dumps({"options": {"read_only": "ON", "log_bin": "binlog"}}))
+    assert f"wrote {file}" in await agent.before_start(port)
+    installed = file.read_text()
+
+    # The real program, as on a host whose other options it rejects.
+    program.write_text(program.rename(program.with_name("real")).read_text().replace('"$@"', '"$@" --no-such-option'))
+    program.chmod(0o755)
+    request.write_text(json.dumps({"options": {"read_only": "ON", "sync_binlog": "1"}}))
+    assert "would not start with it" in await agent.before_start(port)
+    assert file.read_text() == installed
