@@ -92,7 +92,6 @@ _REASONS: Final = (
     ),
     (".*LostInstancesDowntime.*", "a lost replica has the role `left` until it rejoins, and no downtime"),
     ("ClusterNameToAlias", "use `primacy cluster name set`, or the group cluster_alias of discovery.host_pattern"),
-    ("RecoverIntermediateMasterClusterFilters", "the mode of a cluster applies to all its recoveries"),
     (".*SemiSync.*", "choose a durability with `primacy policy set`"),
     ("(Apply|Delay).*Promotion.*|MasterFailoverDetach.*|UseSuperReadOnly", "primacy always does this"),
     ("DiscoverBy.*|DiscoveryIgnoreMaster.*", "replicas and sources are followed within discovery.allow_instances"),
@@ -299,13 +298,21 @@ def _policies(source: _Source) -> Iterator[list[str]]:
     options["ignored"] = [word for hosts in ignored for word in (f"--{option_name('promotion_ignore_hosts')}", hosts)]
     filters: list[str] = source.take("RecoverMasterClusterFilters", list) or []
     everywhere = bool({"*", ".*"} & set(filters))
-    mode = ["--mode", "act" if everywhere else "advise"]
+    intermediates: list[str] = source.take("RecoverIntermediateMasterClusterFilters", list) or []
+    repairs_everywhere, repair = bool({"*", ".*"} & set(intermediates)), f"--{option_name('repair_intermediates')}"
+    mode = ["--mode", "act"] if everywhere else ["--mode", "advise", *([repair] if repairs_everywhere else [])]
     yield ["policy", "set", "fleet", *mode, *(word for words in options.values() for word in words)]
     for number, text in enumerate(() if everywhere else filters, start=1):
         if text.startswith("alias="):
             yield ["policy", "set", text.removeprefix("alias="), "--mode", "act"]
         else:
             source.skip(f"RecoverMasterClusterFilters[{number}]", f"set --mode act for each cluster that fits {text}")
+    for number, text in enumerate(() if everywhere or repairs_everywhere else intermediates, start=1):
+        if not text.startswith("alias="):
+            key = f"RecoverIntermediateMasterClusterFilters[{number}]"
+            source.skip(key, f"set {repair} for each cluster that fits {text}")
+        elif text not in filters:
+            yield ["policy", "set", text.removeprefix("alias="), repair]
 
 
 def _group_settings(source: _Source) -> Iterator[list[str]]:

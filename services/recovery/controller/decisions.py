@@ -17,6 +17,7 @@ from services.recovery.core.advice.problem import Problem
 from services.recovery.core.advice.rejoin import rejoining
 from services.recovery.core.cluster.situation import as_read_bottom_up, instance_of
 from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Row, Wait
+from services.recovery.core.decision.directory import with_role
 from services.recovery.core.decision.gates import gate_states, gates_of
 from services.recovery.core.decision.registry_gates import GateContext
 from services.recovery.core.engine.dry_run import plan
@@ -108,9 +109,11 @@ class Decisions:
     def _known_about(self, cluster_id: str, *, durability_differs: bool = False) -> DecisionInput:
         state, policies = self._state, self._node.policies
         running = state.open_record(cluster_id)
+        cluster = policies.cluster(cluster_id, self._topology(cluster_id))
+        findings = self._findings_by_cluster().get(cluster_id, ())
         return DecisionInput(
-            policies.cluster(cluster_id, self._topology(cluster_id)),
-            self._findings_by_cluster().get(cluster_id, ()),
+            cluster,
+            [with_role(finding, cluster.snapshot, cluster.record) for finding in findings],
             running.recovery if running is not None else None,
             utc_now(),
             state.gate_time(cluster_id),

@@ -17,11 +17,16 @@ from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.decision.registry_gates import CircuitBreaker, allowing_changes, circuit_breaker_of
+from services.recovery.core.decision.registry_gates import (
+    CircuitBreaker,
+    allowing_changes,
+    circuit_breaker_of,
+    mode_allows,
+)
 from services.recovery.core.model.errors import ObserveOnly
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import RecoverySelection
-from services.recovery.core.model.step import Step, StepKind
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind
 from services.recovery.ports import Consensus
 from services.shared.registry.items import Registry, Scope, author
 from services.shared.registry.policy import (
@@ -112,10 +117,10 @@ class Policies:
             option_files=state.option_files,
         )
 
-    def require(self, cluster_id: str, instance: InstanceKey | None = None) -> None:
+    def require(self, cluster_id: str, instance: InstanceKey | None = None, kind: RecoveryKind | None = None) -> None:
         """Raise `ObserveOnly` unless the effective policy lets primacy change this cluster, or this server of it."""
         policy = self.policy(cluster_id, instance)
-        if policy.mode is not Mode.ACT:
+        if not mode_allows(policy, kind):
             advice = allowing_changes(policy.scope_of("mode"), self._node_state.registry)
             raise ObserveOnly(policy.mode.value, policy.source_of("mode"), advice)
 
@@ -135,16 +140,25 @@ class Policies:
             return f"{primary.key} is in downtime by {primary.downtime.owner}"
         return ""
 
-    def forbids(self, step: Step, instance: Instance | None, cluster_id: str, *, automatic: bool) -> str:
+    def forbids(
+        self,
+        step: Step,
+        instance: Instance | None,
+        cluster_id: str,
+        kind: RecoveryKind | None = None,
+        *,
+        automatic: bool,
+    ) -> str:
         """Return why the policy forbids a recovery step now; empty if the step may run.
 
         Args:
             instance: The server that the step changes; None = none.
+            kind: The kind of the recovery; None = the step belongs to no recovery.
         """
         if step.kind in HARMLESS or instance is None:
             return ""
         policy = self.policy(cluster_id, instance.key)
-        if policy.mode is not Mode.ACT:
+        if not mode_allows(policy, kind):
             return f"the mode is `{policy.mode.value}`, from {policy.source_of('mode')}"
         switch = self._node_state.registry.recoveries_off
         if automatic and switch is not None and step.kind not in _FINISHING:

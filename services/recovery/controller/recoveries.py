@@ -491,6 +491,7 @@ class Recoveries:
             hooks.only(HookPoint.FENCE) if options is not None and options.skip_hooks else hooks,
             self._node.side_effects.stores,
             automatic=policy.mode is Mode.ACT,
+            repairs_intermediates=policy.mode is Mode.ADVISE and policy.repair_intermediates,
             description=finding.description if finding is not None else "",
             fence_required=policy.fence_required,
             has_routers=self._node.side_effects.routers.exist(cluster_id),

@@ -33,7 +33,7 @@ from services.recovery.controller.new_recoveries import (
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import HOUSEKEEPING_S, Recoveries
 from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below
-from services.recovery.core.decision.directory import primary_to_replace, why_superseded
+from services.recovery.core.decision.directory import primary_to_replace, why_superseded, with_role
 from services.recovery.core.decision.standbys import successor_in
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model import advised
@@ -432,7 +432,8 @@ class Requests:
     async def _recoverable(self, failed: InstanceKey) -> Finding:
         finding = self._state.findings.get(failed)
         if finding is not None:
-            self._policies.require(finding.cluster_id, failed)
+            finding = with_role(finding, self._state.snapshot, self._state.primaries.get(finding.cluster_id))
+            self._policies.require(finding.cluster_id, failed, finding.recovery)
         if finding is None or not finding.actionable or finding.recovery is None:
             raise NoActionableFinding(str(failed), self._why_not(failed, finding))
         superseded = why_superseded(finding, self._state.snapshot, self._state.primaries.get(finding.cluster_id))

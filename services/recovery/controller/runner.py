@@ -460,7 +460,7 @@ class RecoveryRunner:
             return await (self._unless_cancelled(step, call) if awaited else call)
         recovery = self._machine.recovery
         forbidden = self._node.policies.forbids(  # Policy may have changed since the plan.
-            step, command.instance, recovery.cluster_id, automatic=recovery.started_by == AUTOMATIC
+            step, command.instance, recovery.cluster_id, recovery.kind, automatic=recovery.started_by == AUTOMATIC
         )
         if forbidden:
             return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {forbidden}")

@@ -11,10 +11,13 @@ from services.recovery.core.model.operations import (
     Operation,
     RelaxFlushing,
     ReleaseCommits,
+    SetBinlogFormat,
     SetChannelTimers,
     SetSemiSync,
     StartReplica,
     StopReplica,
+    Threads,
+    started_threads,
 )
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.servers.positions import applied_all, has_received
@@ -58,7 +61,7 @@ def configure(work: AnyWork) -> StepResult:
             raise
     if step.operations_of(RelaxFlushing):  # A failed reading would be mistaken for a refusal.
         return work.done(step.purpose)
-    if step.operations_of(StartReplica):
+    if Threads.IO in started_threads(step.operations):
         await_replicating(work, work.instance.sources[0], work.limits.connect_wait)
     return work.done(step.purpose, work.session.read_configuration(work.read()))
 
@@ -108,6 +111,8 @@ def _commit_with_gtid(work: AnyWork, commit: Operation) -> None:
 def _risk_to_relay_log(work: AnyWork, operation: Operation) -> str:
     """Return why an operation could delete received transactions; they may be the only acknowledged copy."""
     if not isinstance(operation, StopReplica | StartReplica | SetChannelTimers):
+        return ""
+    if work.command.step.operations_of(SetBinlogFormat):  # MySQL keeps its relay log when the applier restarts.
         return ""
     state, source = work.read(), work.instance.sources[0]
     applies = all(channel.sql_state is ThreadState.ON for channel in state.channels)

@@ -30,7 +30,7 @@ class Mode(enum.Enum):
     OBSERVE = "observe"
     """Only observe: no server is ever changed, not even on request."""
     ADVISE = "advise"
-    """Report the planned actions: no server is ever changed, not even on request."""
+    """Report the planned actions: no server is changed, not even on request, except by `repair_intermediates`."""
     ACT = "act"
     """Carry out recoveries."""
 
@@ -86,6 +86,9 @@ class Policy:
     """
 
     mode: Mode = _field(Mode.ACT, "What automatic recovery may do.")
+    repair_intermediates: bool = _field(
+        False, "In mode `advise`, still move the replicas of a dead intermediate primary.", since=GroupVersion.V0_3
+    )
     durability: Durability | None = _field(None, "How commits are protected; recovery configures the servers.")
     degrade_after: timedelta | None = _field(
         None, "If strict: commit without a replica after this long; 0 = never.", since=GroupVersion.V0_2
@@ -224,6 +227,9 @@ def effective_policy(
     for scope in reversed(scopes_of(cluster_id, instance)):
         if scope in policies:
             overrides = values_of(policies[scope])
+            if "mode" in overrides:  # An operator who sets a cluster to `advise` expects no changes there.
+                values.pop("repair_intermediates", None)
+                sources.pop("repair_intermediates", None)
             values |= overrides
             sources |= dict.fromkeys(overrides, policies[scope])
     if "durability" in values and values["durability"].is_strict:
@@ -234,6 +240,8 @@ def effective_policy(
     rank = list(Mode).index
     if "mode" in values and rank(values["mode"]) > rank(defaults.mode):
         del values["mode"], sources["mode"]
+    if defaults.mode is not Mode.ACT and values.pop("repair_intermediates", None) is not None:
+        del sources["repair_intermediates"]
     return replace(defaults, **values, sources=sources) if values else defaults
 
 

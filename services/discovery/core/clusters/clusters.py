@@ -45,22 +45,30 @@ class Clusters:
                 continue
             alias = self._membership.aliases.get(cluster_id, str(min(members)))
             instances = [self._instances[key] for key in sorted(members) if key in self._instances]
-            cluster = self._named(cluster_of(cluster_id, alias, instances, self._membership.published(cluster_id)))
+            cluster = cluster_of(cluster_id, alias, instances, self._membership.published(cluster_id))
+            cluster = self._named(cluster, cluster.primary or _head_of_ring(instances))
             if is_healthy(cluster, instances):
                 self.healthy.add(cluster_id)
             if self.all.get(cluster_id) != cluster:
                 changed[cluster_id] = self.all[cluster_id] = cluster
         return changed, frozenset(removed)
 
-    def _named(self, cluster: Cluster) -> Cluster:
-        """Return a cluster with the alias from the operator, or else from queries or patterns, or else unchanged."""
+    def _named(self, cluster: Cluster, head: InstanceKey | None) -> Cluster:
+        """Return a cluster with the alias from the operator, or else from the labels of `head`, or else unchanged."""
         given = self._annotations.cluster_alias(cluster.cluster_id)
         return replace(
             cluster,
-            alias=given or self._annotations.found_alias(cluster.primary) or cluster.alias,
+            alias=given or self._annotations.found_alias(head) or cluster.alias,
             alias_from_registry=bool(given),
-            domain=self._annotations.cluster_domain(cluster.cluster_id, cluster.primary),
+            domain=self._annotations.cluster_domain(cluster.cluster_id, head),
         )
+
+
+def _head_of_ring(members: Sequence[Instance]) -> InstanceKey | None:
+    """Return the server whose labels name a cluster of co-primaries: the recorded primary, or else a writable one."""
+    heads = [member for member in members if member.co_primary or (member.role is Role.PRIMARY and member.sources)]
+    head = min(heads, key=lambda member: (member.role is not Role.PRIMARY, member.read_only is not False), default=None)
+    return None if head is None else head.key
 
 
 def is_healthy(cluster: Cluster, members: Sequence[Instance]) -> bool:

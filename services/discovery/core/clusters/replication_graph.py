@@ -170,11 +170,14 @@ class Graph:
         return instance.sources if head is None else (*instance.sources, head)
 
     def is_co_primary(self, key: InstanceKey) -> bool:
-        """Return whether an instance and one of its sources replicate from each other."""
+        """Return whether an instance and a source replicate from each other, or it is a writer in a longer ring."""
         instance = self._instances.get(key)
         sources = instance.sources if instance is not None else ()
         known = (self._instances.get(source) for source in sources if source != key)
-        return any(source is not None and key in source.sources for source in known)
+        if any(source is not None and key in source.sources for source in known):
+            return True
+        is_writer = bool(sources) and instance is not None and instance.read_only is False
+        return is_writer and any(key in ancestor.sources for ancestor in self.ancestors(key))
 
     def tree(self, key: InstanceKey) -> Tree:
         """Return the replication tree that contains a server: its topmost source, and all replicas below that source.

@@ -411,8 +411,10 @@ class Topology:
         self, key: InstanceKey, classification: Classification, gaps: tuple[ReadingGap, ...], now: datetime
     ) -> Delta:  # fmt: skip
         """Store the labels of a known instance from the configured queries; `gaps` describes the failed queries."""
+        before = self._annotations.classification(key)
         self._annotations.classify(key, classification, gaps)
-        return self._publish((key,), now)
+        names = {(labels.cluster_alias, labels.cluster_domain) for labels in (before, classification)}
+        return self._publish((key,), now, touched=[self._membership.cluster_id(key)] if len(names) > 1 else ())
 
     def apply_registry(self, registry: Registry, now: datetime) -> Delta:
         """Apply operators' new settings, such as downtimes and tags, to the affected servers; return the changes."""

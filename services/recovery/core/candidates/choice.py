@@ -218,11 +218,11 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
         lost_count=0,
         is_slow=is_slow,
         ties=(
+            not is_same_site(replica.data_center, failed.data_center),
             (behind is None, behind or 0),
             not (replica.log_bin and replica.log_replica_updates),
             replica.version_numbers,
             binlog_format_rank(replica),
-            not is_same_site(replica.data_center, failed.data_center),
             replica_set.has_errant(replica),
             replica.promotion_rule.value,
             replica.downtime is not None,

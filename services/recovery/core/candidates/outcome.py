@@ -51,8 +51,10 @@ from services.recovery.core.servers.replicate_from import (
     configured_delay,
     filters_of,
     has_filters,
+    rejects_row_events,
     why_not_replicate_from,
 )
+from services.shared.group_version import GroupVersion
 from services.shared.mysql.extra_transactions import Has, logged_alone
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet, MysqlGtidSet
 from services.shared.registry.durability import is_remote, may_acknowledge
@@ -374,7 +376,8 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
     """Return why a candidate cannot fetch the primary's transactions from the binary log of a replica; else empty.
 
     The applier of the donor, its promotion rule and its site do not matter. Nor does a higher version: the transactions
-    come from the primary, whose other transactions the candidate has applied.
+    come from the primary, whose other transactions the candidate has applied. For the binary log format, see
+    `procedures/row_events.py`.
     """
     channels = (*donor.channels, *candidate.channels)
     if len(channels) != 2 or not all(channel.gtid_positioning for channel in channels):
@@ -394,6 +397,8 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
     has = received(candidate, candidate.channels[0].source)
     if gone := without(purged(donor) or empty_set(Flavor.MYSQL), has):
         return f"it has purged {gone}"
+    if cluster.group_version >= GroupVersion.V0_3 or not rejects_row_events(candidate):
+        donor = altered(donor, binlog_format=candidate.binlog_format)
     return why_not_replicate_from(candidate, _undelayed(altered(donor, version=candidate.version)), cluster.policy)
 
 

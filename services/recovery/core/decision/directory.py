@@ -71,6 +71,18 @@ def keeps_primary(finding: Finding, snapshot: TopologySnapshot, record: ClusterR
     return finding.instance != primary.key and finding.instance in primary.sources and primary.leads
 
 
+def with_role(finding: Finding, snapshot: TopologySnapshot, record: ClusterRecord | None) -> Finding:
+    """Return a finding, marked if it is about a passive co-primary that has replicas besides the primary.
+
+    Such a server has taken no writes, so its death loses none, and is recovered like that of an intermediate primary.
+    """
+    if not keeps_primary(finding, snapshot, record) or not instance_of(snapshot, finding.instance).read_only:
+        return finding
+    assert record is not None
+    primary = snapshot.known_as(record.endpoint)
+    return replace(finding, is_passive=any(one.key != primary for one in snapshot.direct_replicas(finding.instance)))
+
+
 def why_superseded(finding: Finding, snapshot: TopologySnapshot, record: ClusterRecord | None) -> str:
     """Return why a server that analysis treats as a primary is not the primary of its cluster; empty if it may be.
 

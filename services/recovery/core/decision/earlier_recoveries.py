@@ -54,6 +54,8 @@ def repetition(finding: Finding, context: GateContext) -> Closed | None:
     kind = finding.recovery
     if kind is RecoveryKind.RECONNECT:
         return None  # It has a separate limit.
+    if promotes(finding, context):
+        return None  # The server was not the primary yet when an earlier recovery moved its replicas.
     return _too_recent(
         finding,
         context,

@@ -33,6 +33,7 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Fi
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.advice.advice import NO_ADVICE, Advice, Request, WaitUntil, by_hand, manual_repair
 from services.shared.registry.items import Scope
+from services.shared.registry.policy import Mode
 from services.shared.topology.key import InstanceKey
 
 
@@ -146,9 +147,15 @@ def _forbidden(_: Finding, context: GateContext) -> Closed | None:
     )
 
 
+def _mode_text(_: Finding, context: GateContext) -> str:
+    if context.policy.mode is Mode.ACT:
+        return f"act, by {context.policy.source_of('mode')}"
+    return f"repair-intermediates, by {context.policy.source_of('repair_intermediates')}"
+
+
 GATES: Final = (  # The first closed gate is reported.
     Gate("lease", _lease, lambda _, context: f"{context.leadership.leader} is the leader and holds the lease"),
-    Gate("policy", policy, lambda _, context: f"act, by {context.policy.source_of('mode')}"),
+    Gate("policy", policy, _mode_text),
     Gate("switch", switch, "automatic recoveries are enabled", is_bypassed=True),
     Gate("pause", pause, "the cluster is not paused", is_bypassed=True),
     Gate("downtime", downtime, "it is not in downtime", is_bypassed=True),

@@ -25,7 +25,7 @@ from services.recovery.core.model import advised
 from services.recovery.core.model.errors import DeclarationRefused, RecoveryForbidden
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import AUTOMATIC, JournalRecord
-from services.recovery.core.model.step import RecoveryState
+from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.registry.items import Registry, Scope, author, end_of, moment
@@ -182,9 +182,15 @@ def allowing_changes(scope: Scope | None, registry: Registry) -> Advice:
     return Advice.of(request.that("allows recoveries"))
 
 
-def policy(_: Finding, context: GateContext) -> Closed | None:
+def mode_allows(policy: Policy, kind: RecoveryKind | None) -> bool:
+    """Return whether the mode of a policy lets a recovery of this kind change servers; None = any other change."""
+    is_repair = kind is not None and kind.about_replica and policy.repair_intermediates
+    return policy.mode is Mode.ACT or (policy.mode is Mode.ADVISE and is_repair)
+
+
+def policy(finding: Finding, context: GateContext) -> Closed | None:
     mode, source = context.policy.mode, context.policy.source_of("mode")
-    if mode is Mode.ACT:
+    if mode_allows(context.policy, finding.recovery):
         return None
     reason = f"the mode is `{mode.value}`, from {source}, so no server is changed, not even on request"
     stored = context.policy.sources.get("mode", pb.Policy())

@@ -38,6 +38,7 @@ class Finding:
     Attributes:
         calls_for_recovery: It needs a recovery, now or soon; other findings do not.
         procedure: What it calls for, if it follows from the record of its cluster, and not from analysis.
+        is_passive: The server is a read-only co-primary, so only its replicas need a recovery.
     """
 
     cluster_id: str
@@ -57,12 +58,15 @@ class Finding:
     connection_test_time: datetime | None = None
     procedure: RecoveryKind | None = None
     last_contact_time: datetime | None = None
+    is_passive: bool = False
 
     @property
     def recovery(self) -> RecoveryKind | None:
         """The kind of its recovery; None = there is none."""
         if self.procedure is not None:
             return self.procedure
+        if self.is_passive:
+            return RecoveryKind.DEAD_INTERMEDIATE
         if self.kind is FindingKind.STALLED_PRIMARY and self.co_primary:
             return RecoveryKind.DEAD_CO_PRIMARY
         return RecoveryKind.RECONNECT if self.connection_test_time else RECOVERABLE.get(self.kind)

@@ -198,6 +198,7 @@ class HookFacts:
     replicas: tuple[InstanceKey, ...] = ()
     downtimed: bool = False
     automatic: bool = False
+    repairs_intermediates: bool = False
     successor_alias: str = ""
 
     @property
@@ -276,7 +277,7 @@ _FACTS: Final = (
     _fact("AUTOMATIC", lambda f: f.automatic, "AUTO_MASTER_RECOVERY", "autoMasterRecovery"),
     _fact(
         "AUTOMATIC_INTERMEDIATE",
-        lambda f: f.automatic,
+        lambda f: f.automatic or f.repairs_intermediates,
         "AUTO_INTERMEDIATE_MASTER_RECOVERY",
         "autoIntermediateMasterRecovery",
     ),

@@ -362,6 +362,18 @@ class RestoreFlushing(Operation, frozen=True, tag="RestoreFlushing"):
         )
 
 
+class SetBinlogFormat(Operation, frozen=True, tag="SetBinlogFormat"):
+    """Sets `binlog_format` until the next restart. MySQL refuses that while an applier runs."""
+
+    binlog_format: str
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (f"SET GLOBAL binlog_format = '{self.binlog_format}'",)
+
+    def apply(self, instance: Instance) -> Instance:
+        return altered(instance, binlog_format=self.binlog_format)
+
+
 class SetGtidConsistency(Operation, frozen=True, tag="SetGtidConsistency"):
     """MySQL: accepts, warns of (`WARN`) or rejects (`ON`) statements that are unsafe with GTIDs."""
 

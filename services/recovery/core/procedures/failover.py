@@ -37,6 +37,7 @@ from services.recovery.core.procedures.promotion import (
     with_rollback,
 )
 from services.recovery.core.procedures.refusals import RefusedPlan, refused, why_no_target
+from services.recovery.core.procedures.row_events import accept_row_events, restore_binlog_format
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.safety.loss import expected_loss, has_every_copy, is_unacknowledged
 from services.recovery.core.safety.no_avoidable_loss import abandoned, why_wait_for_replicas
@@ -293,6 +294,9 @@ def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
             if not applied.done:
                 _note_unapplied(run, failures, successor.key, applied)
                 return None
+        if donor is not None and not (yield from accept_row_events(run, donor)):
+            failures.passed_over.add(successor.key)
+            return None
         if interim:
             run.add_drift(successor, fetched_drift(run.server(interim), successor, run.situation().cluster))
         fetch = catch_up_step(successor, source, interim) if interim else None
@@ -313,6 +317,8 @@ def _promote(run: Run, failures: Failures) -> Procedure[StepResult | None]:
         if fetch is not None and not (yield from apply_backlog(run, CatchUpCommand(fetch, target=target))).done:
             failures.passed_over.add(successor.key)
             return None
+        if fetch is not None:
+            yield from restore_binlog_format(run)
 
     if unfrozen:  # They could reconnect to the old primary, and acknowledge commits that the stated loss omits.
         yield Together(freeze_steps(list(map(run.server, unfrozen)), run.recovery.failed))
@@ -593,14 +599,19 @@ def other_of_pair(situation: Situation) -> Instance | None:
 
 
 def plan_co_primary(situation: Situation) -> Plan:
-    """Plan the promotion of the other co-primary; of the best replica if it is dead, or policy allows that."""
+    """Plan the promotion of the other co-primary; of the best replica if it is dead, or policy allows that.
+
+    The primary of a longer ring has no such partner, and is replaced like a single primary.
+    """
     other, choice = other_of_pair(situation), choose_successor(situation)
-    if other is None:
+    primary = situation.cluster.primary
+    is_of_ring = other is None and primary is not None and primary.key == situation.failed
+    if other is None and not is_of_ring:
         reason = f"{situation.failed} is not known to be one of two co-primaries"
         return refused(situation, explain(choice, choice.best), PlanRefusal.PRIMARY_NOT_FOUND, reason)
     if choice.best is None:
         return _no_candidate(situation, choice)
-    if other.reading.has_failed or other.key in situation.excluded:  # The rules for a single primary apply.
+    if other is None or other.reading.has_failed or other.key in situation.excluded:  # As for a single primary.
         return replace(plan_failover(replace(situation, kind=RecoveryKind.DEAD_PRIMARY)), kind=situation.kind)
     # A writable co-primary must not remain beside a new primary; unknown counts as writable.
     if not situation.policy.co_primary_must_promote_other and other.read_only is True:

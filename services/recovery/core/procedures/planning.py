@@ -51,6 +51,9 @@ def kind_if_dead(situation: Situation) -> RecoveryKind:
     """Return the kind of recovery for the death of an instance, from its role in the topology."""
     if is_group_member(situation.primary):
         return RecoveryKind.DEAD_GROUP_MEMBER
-    if other_of_pair(situation) is not None:
+    if (other := other_of_pair(situation)) is not None:
+        is_passive = situation.primary.read_only and other.leads and len(situation.replicas) > 1
+        return RecoveryKind.DEAD_INTERMEDIATE if is_passive else RecoveryKind.DEAD_CO_PRIMARY
+    if situation.primary.co_primary:  # The writer of a longer ring.
         return RecoveryKind.DEAD_CO_PRIMARY
     return RecoveryKind.DEAD_INTERMEDIATE if situation.primary.sources else RecoveryKind.DEAD_PRIMARY

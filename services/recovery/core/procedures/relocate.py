@@ -63,7 +63,7 @@ def relocate(run: Run) -> Procedure[None]:
         errors = "; ".join(f"{key}: {step.error}" for key, step in sorted(attempts.items()) if step.error)
         run.accept(replace(plan, refusal_reason=errors or plan.refusal_reason))
 
-    replicas = {*attempts, *(replica.key for replica in run.snapshot.direct_replicas(run.recovery.failed))}
+    replicas = {*attempts, *(replica.key for replica in _orphans(run.situation()))}
     lost = sorted(replicas - moved.keys())
     for key in sorted(attempts.keys() - moved.keys()):
         reason = f"lost: could not be re-pointed: {attempts[key].error}"
@@ -71,6 +71,11 @@ def relocate(run: Run) -> Procedure[None]:
     run.update(candidates=tuple(candidates.values()), lost_replicas=tuple(lost))
     verified = yield from execute(VerifyCommand(verify_step(None), followers=run.servers(sorted(moved))))
     run.end(RecoveryState.SUCCEEDED if verified.done and not lost else RecoveryState.SUCCEEDED_WITH_LOSSES)
+
+
+def _orphans(situation: Situation) -> list[Instance]:
+    """Return the replicas that need another source. A primary keeps the channel from its dead co-primary."""
+    return [replica for replica in situation.replicas if not (replica.co_primary and replica.leads)]
 
 
 def _newest_repoints(run: Run) -> dict[InstanceKey, Step]:
@@ -144,7 +149,7 @@ def plan_moves(
         moves: The new sources; a replica without one is lost.
     """
     listed = dict(weighed)
-    lost = [replica for replica in situation.replicas if replica.key not in moves.sources]
+    lost = [replica for replica in _orphans(situation) if replica.key not in moves.sources]
     by_key = {replica.key: replica for replica in situation.replicas}
     targets = {successor, *moves.sources.values()}
     for key in sorted(targets):
@@ -178,7 +183,7 @@ def plan_intermediate(situation: Situation) -> Plan:
     above = _healthy_above(situation)
     siblings = _siblings(situation)
     listed = {sibling.key: _entry(sibling, situation) for sibling in siblings}
-    reachable = [replica for replica in situation.replicas if replica.reading.last_check_valid]
+    reachable = [replica for replica in _orphans(situation) if replica.reading.last_check_valid]
     if not reachable:
         reason = f"{failed.key} has no {'replica that responds' if situation.replicas else 'replicas'}"
         return refused(situation, tuple(listed.values()), PlanRefusal.NO_REPLICAS, reason)

@@ -51,6 +51,7 @@ class SideEffects:
     hooks: Hooks = NO_HOOKS
     stores: tuple[str, ...] = ()
     automatic: bool = False
+    repairs_intermediates: bool = False
     description: str = ""
     fence_required: bool = False
     has_routers: bool = False
@@ -145,5 +146,6 @@ class SideEffectSchedule:
             replicas=self.replicas or tuple(candidate.instance for candidate in recovery.candidates),
             downtimed=instance_of(known, recovery.failed).downtime is not None,
             automatic=self._side_effects.automatic,
+            repairs_intermediates=self._side_effects.repairs_intermediates,
             successor_alias=instance_of(known, successor).alias if successor else "",
         )

@@ -35,6 +35,12 @@ def binlog_format_rank(instance: Instance) -> int:
     return FORMAT_ORDER.get(instance.binlog_format.upper(), len(FORMAT_ORDER))
 
 
+def rejects_row_events(replica: Instance) -> bool:
+    """Return whether the applier of a replica stops at a row event, with error 1666. MariaDB applies it in any case."""
+    logs = replica.log_bin and replica.log_replica_updates
+    return bool(logs) and replica.flavor is not Flavor.MARIADB and replica.binlog_format.upper() == "STATEMENT"
+
+
 def filters_of(instance: Instance) -> list[ReplicationFilters | None]:
     """Return the filters of each channel; None = not read."""
     return [channel.settings.filters if channel.settings is not None else None for channel in instance.channels]
