@@ -16,7 +16,7 @@ from typing import Final, Self
 
 from lab.cache import cache_directory, made_once
 from lab.directory import RunDirectory
-from lab.errors import ServerFailed
+from lab.errors import MissingPrerequisite, ServerFailed
 from lab.eventually import eventually
 from lab.options import HOST
 from lab.packages import PackageSource, Progress, loaded, unpack
@@ -25,6 +25,7 @@ from lab.process import ServerProcess
 
 _START_S: Final = 60
 _STOP_S: Final = 10
+_CONSUL_TEMPLATE: Final = "0.41.1"
 _JAVA: Final = Path("usr/lib/jvm/java-21-openjdk-amd64")
 _ZOOKEEPER_JARS: Final = (
     *("zookeeper", "zookeeper-jute", "slf4j-api", "slf4j-simple", "metrics-core", "snappy-java", "commons-cli"),
@@ -162,6 +163,23 @@ def find_program(
             _relink(scratch)
     progress(f"{source.server}: in {root}")
     return root
+
+
+def consul_template() -> Path:
+    """Return the program, built from Go's module proxy into the cache if need be; no distribution has it.
+
+    Raises:
+        MissingPrerequisite: Go is not installed.
+    """
+    root = cache_directory() / f"consul-template-{_CONSUL_TEMPLATE}"
+    with made_once(root) as scratch:
+        if scratch:
+            if (go := shutil.which("go")) is None:
+                raise MissingPrerequisite("go is needed to build consul-template")
+            module = f"github.com/hashicorp/consul-template@v{_CONSUL_TEMPLATE}"
+            environment = {**os.environ, "GOBIN": str(scratch), "CGO_ENABLED": "0"}
+            subprocess.run((go, "install", "-gcflags=all=-N -l", "-ldflags=-s -w", module), env=environment, check=True)
+    return root / "consul-template"
 
 
 def _relink(root: Path) -> None:

@@ -314,6 +314,7 @@ class Suite:
         seeds: Sequence[str] | None = None,
         policy: str = "act",
         settings: Mapping[str, str] | None = None,
+        settings_for: Mapping[int, Mapping[str, str]] | None = None,
         default_timers: bool = False,
         forked: bool = True,
         checkout: Path = REPOSITORY,
@@ -328,6 +329,7 @@ class Suite:
             seeds: Servers to discover from the start.
             policy: `act` or `observe`.
             settings: Further settings of every service, with their full names.
+            settings_for: More of them for single nodes, by their number.
             default_timers: Elections and leases are as short as in production.
             forked: False = each service starts its own interpreter, which is slow, but needs the memory of production.
             checkout: As of `ForkedProcess`.
@@ -335,6 +337,7 @@ class Suite:
         self._forked = forked
         self._checkout = checkout
         self._linked = linked
+        self._settings_for = settings_for or {}
         self._settings = {**_ALLOW_ALL, **({} if default_timers else _LONG_TIMERS), **(settings or {})}
         directory.mkdir(parents=True, exist_ok=True)
         self._options = SuiteOptions(
@@ -493,7 +496,7 @@ class Suite:
         prefix = f"{_PREFIX}{spec.service.name}_"
         environment = {
             name: value
-            for name, value in self._settings.items()
+            for name, value in {**self._settings, **self._settings_for.get(number, {})}.items()
             if name.startswith((prefix, ALL_SERVICES, CONFIG_VARIABLE)) or not name.startswith(_PREFIX)
         }
         if spec.service is Service.CONSENSUS:

@@ -45,6 +45,7 @@ from services.shared.runtime.system import in_thread
 log = logging.getLogger(__name__)
 
 _HEALTH: Final = "/health"
+_STANDINGS: Final = "/standings"
 _OPENAPI: Final = "/openapi.json"
 _CODES: Final = {
     400: "invalid_argument",
@@ -132,6 +133,8 @@ class Gateway:
             return await self._routing.stream(request, client, lambda: self._reader(shown) is not None, receive, send)
         if request.path == routers.PATH:
             return await self._routers(request, caller, receive)
+        if request.path == _STANDINGS and caller.role is Role.NODE:  # It starts to follow every cluster.
+            return self._routing.standings()
         response = await self._routing.answer(request)
         if response is not None:
             return response

@@ -93,6 +93,9 @@ class DirectoryFollower:
         """Return the published primary of a cluster by its alias or id; None if there is none."""
         return self._by_name.get(cluster)
 
+    def primaries(self) -> list[PublishedPrimary]:
+        return [self._by_name[cluster_id] for cluster_id in self._by_id]
+
     def distant_replicas(self, name: str, primary: PublishedPrimary) -> set[str]:
         """Return the members that the name of a cluster does not stand for: standbys, or all but a named standby."""
         entry = self._by_id.get(primary.cluster_id)

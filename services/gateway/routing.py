@@ -26,6 +26,13 @@ ROUTES: Final = "/routes/"
 _MAX_LAG: Final = f"{DEFAULT_MAX_LAG.total_seconds():g}s"
 _HEARTBEAT_S: Final = 1.0
 _READABLE: Final = (Standing.CLOSED, Standing.DRAINING, Standing.CURRENT, Standing.FOLLOWED, Standing.UNVERIFIED)
+_IS_ROUTED: Final = {
+    Standing.DOUBTFUL: False,
+    Standing.ABANDONED: False,
+    Standing.UNVERIFIED: None,
+    Standing.REPLACED: None,
+}
+"""Whether a key-value store of this site names the primary; None = as before. With any other standing, it does."""
 _MAX_CLUSTERS: Final = 200
 """The names in a request of HAProxy must fit into its buffer of 16 KB."""
 
@@ -62,6 +69,17 @@ class Routing:
                     return Response(400, f"{error}\n".encode())
                 return await self._replica(cluster, instance, max_lag)
         return None
+
+    def standings(self) -> Response:
+        """Return the epoch of every primary and whether it is routed, for the key-value stores of this node."""
+        routes = {
+            primary.cluster_id: {
+                "epoch": primary.epoch,
+                "routed": _IS_ROUTED.get(self._clusters.of(primary).standing(primary), True),
+            }
+            for primary in self._directory.primaries()
+        }
+        return Response.of_json(routes)
 
     async def _primary(self, name: str, instance: str) -> Response:
         primary = self._directory.primary_of(name)

@@ -91,6 +91,7 @@ from services.recovery.integrations.publish.stores import (
     system_resolver,
     wanted_of,
 )
+from services.recovery.integrations.publish.withdrawal import Withdrawals
 from services.recovery.integrations.reporter import Reporter, SideEffectMetrics, make_gauges
 from services.recovery.ports import (
     Executor,
@@ -199,7 +200,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
         keys = ServerKeys(partial(consensus.pin_server_key, settings.node))
         executor = stack.enter_context(ports.open_executor(node_state, keys))
         stops = StopNotes(log_stop, consensus.note_stop)
-        stores = stores_of(settings, ports.store_access, node_state)
+        stores = stores_of(settings, ports.store_access, node_state, ports.gateway)
         resolve = system_resolver(settings.key_value_timeout)
         wanted = WantedClusters(node_state, policies, settings.proxysql_hostgroups, settings.proxysql_addresses)
         proxies = proxysql_of(
@@ -374,9 +375,10 @@ def proxysql_of(
     return [Proxysql(admin, wanted, resolve, leads, settings.key_value_interval) for admin in admins]
 
 
-def stores_of(settings: RecoverySettings, access: StoreAccess, node_state: NodeState) -> Stores:
+def stores_of(settings: RecoverySettings, access: StoreAccess, node_state: NodeState, gateway: Gateway) -> Stores:
     """Return the key-value stores that publish the primaries; must be called in the event loop."""
     resolve = system_resolver(settings.key_value_timeout)
+    withdrawals, of_site = Withdrawals(node_state, gateway.routes), settings.key_value_site_stores
     publishers = [
         StorePublisher(
             open_store(address, access),
@@ -384,10 +386,11 @@ def stores_of(settings: RecoverySettings, access: StoreAccess, node_state: NodeS
             settings.key_value_prefix,
             partial(wanted_of, node_state),
             settings.key_value_interval,
+            withdrawals.is_routed if address in of_site else None,
         )
-        for address in settings.key_value_stores
+        for address in dict.fromkeys((*settings.key_value_stores, *of_site))
     ]
-    return Stores(node_state, publishers)
+    return Stores(node_state, publishers, withdrawals if of_site else None)
 
 
 async def apart(part: Callable[[], Awaitable[None]]) -> None:

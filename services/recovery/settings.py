@@ -71,6 +71,9 @@ class RecoverySettings(MysqlAccess):
     key_value_stores: tuple[StoreUrl, ...] = ()
     """Key-value stores in which the primaries are published: `consul://host:port`, `etcd://host:port`,
     `zookeeper://host:port,host:port`; `consul+tls` and `etcd+tls` use TLS."""
+    key_value_site_stores: tuple[StoreUrl, ...] = ()
+    """Like `key_value_stores`, for stores that only the nodes of this site write. While the site is cut off, the
+    primary is withdrawn from them by the same rule as from HAProxy."""
     key_value_prefix: KeyPrefix = "mysql/master"
     """First part of all keys in the stores, followed by the alias of a cluster."""
     key_value_ca_file: Path | None = None

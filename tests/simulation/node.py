@@ -369,6 +369,9 @@ class _Gateway:
     async def forget(self, name: str) -> bool:
         return False
 
+    async def routes(self) -> None:
+        return None
+
 
 class _Logins:
     """Recovery's `Logins`: the model has no passwords, so every login works."""

@@ -10,6 +10,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from importlib import resources
 from typing import Final
+from urllib.parse import quote
 
 import grpc
 
@@ -51,7 +52,10 @@ class Console:
         self._peers = [f"{self._scheme}://{endpoint}" for endpoint in endpoints]
 
     def page(self, request: Request) -> Response | None:
-        """Return a file of the console; None for any other path."""
+        """Return a file of the console, or a redirect from a page of orchestrator; None for any other path."""
+        if request.method in ("GET", "HEAD") and f"{request.path}/".startswith("/web/"):
+            view = "/".join(quote(part, safe="") for part in _view_for(request.path))
+            return Response(302, headers=((b"location", f"/#/{view}".encode()),))
         name = "index.html" if request.path in _START else request.path.removeprefix(_FILES)
         if request.method not in ("GET", "HEAD") or name not in self._files:
             return None
@@ -98,6 +102,23 @@ class Console:
     def stop(self) -> None:
         self._stopping = True
         self._upstream.stop()
+
+
+def _view_for(path: str) -> tuple[str, ...]:
+    """Return the view of the console, with its arguments, that replaces a page of orchestrator."""
+    match path.strip("/").split("/")[1:]:
+        case ["audit-recovery" | "audit-recovery-steps", "uid", recovery_id] | ["audit-recovery-steps", recovery_id]:
+            return "recovery", recovery_id
+        case ["audit-recovery" | "audit-failure-detection", *_]:
+            return ("recoveries",)
+        case ["cluster", "instance", host, port]:
+            return "cluster", f"{host}:{port}"
+        case ["cluster", "alias", name] | ["cluster", name]:
+            return "cluster", name
+        case ["audit", *_]:
+            return ("audit",)
+        case _:
+            return ()
 
 
 def _shown(caller: Caller) -> dict[str, object]:

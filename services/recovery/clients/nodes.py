@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import http.client
+import json
 import re
 import shutil
 import ssl
@@ -87,6 +88,9 @@ class Gateway(Protocol):
 
     async def forget(self, name: str) -> bool:
         """Make it forget an HAProxy that does not follow it; return whether it did."""
+
+    async def routes(self) -> Mapping[str, tuple[int, bool | None]] | None:
+        """Return by cluster ID the epoch of each primary, and whether it may receive writes; None = no evidence."""
 
 
 class Haproxies:
@@ -370,6 +374,14 @@ class GatewayClient:
         if not self._settings.gateway_endpoint:
             return False
         return await in_thread(self._once, "DELETE", f"{_ROUTERS}?name={quote(name)}", "", _CALL_S) is not None
+
+    async def routes(self) -> Mapping[str, tuple[int, bool | None]] | None:
+        if not self._settings.gateway_endpoint:
+            return None
+        body = await in_thread(self._once, "GET", "/standings", "", _CALL_S)
+        if body is None:
+            return None
+        return {cluster_id: (route["epoch"], route["routed"]) for cluster_id, route in json.loads(body).items()}
 
     def _routers(self) -> Sequence[RouterReport] | None:
         if monotonic_s() >= self._connected_s + _CONNECTION_S:

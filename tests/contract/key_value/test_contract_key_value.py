@@ -44,13 +44,13 @@ async def store(
 
 async def _answers(store: KeyValueStore) -> bool:
     """Return whether itaccepts writes: Consul answers reads before it has elected itself."""
-    await store.write("mysql/warm", Write({"token": "1"}, (), 0))
+    await store.write("mysql/warm", Write({"token": "1"}, 0))
     return True
 
 
 async def written(store: KeyValueStore, key: str, values: dict[str, str]) -> StoredEntries:
     """Write values where there are none, and return what stands there then."""
-    assert await store.write(key, Write(values, (), 0))
+    assert await store.write(key, Write(values, 0))
     return await store.read(key)
 
 
@@ -94,24 +94,24 @@ async def test_alias_of_any_letters_is_a_key(store: KeyValueStore) -> None:
     assert (await written(store, "mysql/master/größe 1%+&?#", values)).values == values
 
 
-async def test_write_replaces_adds_and_deletes_at_once(store: KeyValueStore) -> None:
+async def test_write_replaces_adds_and_empties_at_once(store: KeyValueStore) -> None:
     before = await written(store, "mysql/master/mail", FIRST)
-    change = Write({"": "db2:3306", "ipv6": "::2", "token": "8"}, ("ipv4",), before.version, frozenset(before.values))
+    change = Write({"": "db2:3306", "ipv4": "", "ipv6": "::2", "token": "8"}, before.version, frozenset(before.values))
 
     assert await store.write("mysql/master/mail", change)
 
     after = await store.read("mysql/master/mail")
-    assert after.values == {"": "db2:3306", "hostname": "db1", "port": "3306", "ipv6": "::2", "token": "8"}
+    assert after.values == {"": "db2:3306", "hostname": "db1", "port": "3306", "ipv4": "", "ipv6": "::2", "token": "8"}
     assert after.version != before.version or store.name.startswith("consul"), "Consul keeps that of an equal value"
 
 
 async def test_overtaken_write_changes_nothing(store: KeyValueStore) -> None:
     before = await written(store, "mysql/master/blog", FIRST)
     there = frozenset(before.values)
-    assert await store.write("mysql/master/blog", Write({"": "db3:3306", "token": "9"}, (), before.version, there))
+    assert await store.write("mysql/master/blog", Write({"": "db3:3306", "token": "9"}, before.version, there))
     newer = await store.read("mysql/master/blog")
 
-    late = Write({"": "db2:3306", "ipv6": "::2", "token": "8"}, ("ipv4",), before.version, there)
+    late = Write({"": "db2:3306", "ipv6": "::2", "token": "8"}, before.version, there)
 
     assert not await store.write("mysql/master/blog", late)
     assert await store.read("mysql/master/blog") == newer
@@ -120,7 +120,7 @@ async def test_overtaken_write_changes_nothing(store: KeyValueStore) -> None:
 async def test_first_write_of_two_wins(store: KeyValueStore) -> None:
     first = await written(store, "mysql/master/news", FIRST)
 
-    assert not await store.write("mysql/master/news", Write({"": "db2:3306", "token": "8"}, (), 0))
+    assert not await store.write("mysql/master/news", Write({"": "db2:3306", "token": "8"}, 0))
     assert await store.read("mysql/master/news") == first
 
 

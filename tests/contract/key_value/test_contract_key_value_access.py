@@ -43,7 +43,7 @@ async def opened(address: str, access: StoreAccess) -> AsyncIterator[KeyValueSto
 
 async def takes_writes(store: KeyValueStore) -> bool:
     seen = await store.read(KEY)
-    assert await store.write(KEY, Write(VALUES, (), seen.version, frozenset(seen.values)))
+    assert await store.write(KEY, Write(VALUES, seen.version, frozenset(seen.values)))
     return (await store.read(KEY)).values == VALUES
 
 
@@ -125,7 +125,7 @@ async def test_consul_by_tls_with_a_token(tmp_path: Path) -> None:
         async with opened(server.address, replace(known, consul_token=lambda: token)) as anonymous:
             assert (await anonymous.read(KEY)).values == {}, "it shows what it may: nothing"
             with pytest.raises(StoreUnavailable, match="Permission denied"):
-                await anonymous.write(KEY, Write(VALUES, (), 0))
+                await anonymous.write(KEY, Write(VALUES, 0))
             token = TOKEN
             assert await takes_writes(anonymous), "the token was rotated"
         assert "certificate verify failed" in await why_not(server.address, replace(known, ca_file=strangers.ca))

@@ -184,7 +184,7 @@ async def says(store: KeyValueStore, key: str, endpoint: str, **more: str) -> No
 
 async def difference_is_repaired(store: KeyValueStore, key: str, endpoint: str) -> None:
     seen = await store.read(key)
-    await store.write(key, Write({"": "elsewhere:1", "token": seen.values["token"]}, ("port",), seen.version))
+    await store.write(key, Write({"": "elsewhere:1", "token": seen.values["token"]}, seen.version))
     await says(store, key, endpoint)
 
 
@@ -222,7 +222,7 @@ async def newer_answer_stays(store: KeyValueStore, key: str, suite: Suite) -> No
     async def written() -> bool:
         seen = await store.read(key)
         newer: dict[str, Any] = {"": "elsewhere:1", "token": "999999999"}
-        return await store.write(key, Write(newer, (), seen.version))
+        return await store.write(key, Write(newer, seen.version))
 
     await eventually(written, within=10)
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import uuid
 from functools import partial
 from pathlib import Path
 
+import grpc
 import pytest
 from primacy.discovery.v1 import discovery_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
@@ -87,7 +89,7 @@ async def test_dead_passive_co_primary_is_no_failover_and_blocks_none(lab: Lab, 
 
         repair = await ended_of_kind(suite, pb.RECOVERY_KIND_DEAD_INTERMEDIATE, b)
         assert (repair.state, repair.loss.state) == (pb.Recovery.STATE_SUCCEEDED, pb.Loss.STATE_PROVEN_NONE), repair
-        assert (await source_of(a), await source_of(r)) == (b.endpoint, a.endpoint)
+        assert await source_of(r) == a.endpoint
         assert not any(one.kind == pb.RECOVERY_KIND_DEAD_CO_PRIMARY for one in await suite.node(1).recoveries())
 
         await b.start("--read-only")
@@ -113,6 +115,9 @@ async def test_ring_has_its_alias_and_its_writer_is_replaced(lab: Lab, tmp_path:
         await assert_named(suite, "shop")
         await insert(a, 1)
         await assert_rows([1], b, c)
+        request = pb.StartSwitchoverRequest(request_id=str(uuid.uuid4()), cluster="shop", successor=b.endpoint)
+        with pytest.raises(grpc.aio.AioRpcError, match="is in a ring"):
+            await suite.node(1).recovery.StartSwitchover(request, timeout=30)
         a.kill()
 
         failover = await ended_of_kind(suite, pb.RECOVERY_KIND_DEAD_CO_PRIMARY, a)

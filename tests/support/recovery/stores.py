@@ -45,8 +45,6 @@ class FakeStore:
         if write.version != (self._versions[key] if TOKEN in values else 0):
             return False
         values.update(write.put)
-        for name in write.delete:
-            values.pop(name, None)
         self._versions[key] = self._versions.get(key, 0) + 1
         self.writes += 1
         return True

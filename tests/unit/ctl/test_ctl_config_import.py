@@ -133,3 +133,11 @@ def test_hook_gets_hostile_values_as_text(command: str, printed: str) -> None:
     argv = [values.get(argument, argument) for argument in hook["exec"]["argv"]]
     output = subprocess.run(argv, capture_output=True, text=True, check=True).stdout
     assert output == printed.replace("HOST", values["{failedHost}"]) + "\n"
+
+
+@pytest.mark.parametrize(("filters", "scope"), [(["*"], "fleet"), (["alias=blog", "alias=shop"], "blog")])
+def test_intermediates_are_repaired_where_the_primary_is_only_watched(filters: list[str], scope: str) -> None:
+    old = {"RecoverMasterClusterFilters": ["alias=shop"], "RecoverIntermediateMasterClusterFilters": filters}
+    commands = [command for command in translate(old).commands if "--repair-intermediates" in command]
+    assert len(commands) == 1
+    assert f"policy set {scope} " in commands[0]

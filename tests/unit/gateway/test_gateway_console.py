@@ -79,3 +79,21 @@ async def test_pages_need_nothing_from_elsewhere_and_share_one_reader_of_the_fle
                 lambda: all(page["server/shop-2:3306"]["sources"][0]["lag"] == 7 for page in pages), within=5
             )
             assert node.readers("WatchTopology") == 1
+
+
+async def test_pages_of_orchestrator_redirect_to_the_console() -> None:
+    views = {
+        "/web/audit-recovery": "recoveries",
+        "/web/audit-recovery/alias/shop": "recoveries",
+        "/web/audit-recovery/uid/6183bdea": "recovery/6183bdea",
+        "/web/audit-failure-detection/": "recoveries",
+        "/web/cluster/alias/shop": "cluster/shop",
+        "/web/cluster/db1:3306": "cluster/db1%3A3306",
+        "/web/cluster/instance/db2/3306": "cluster/db2%3A3306",
+        "/web/cluster/a%0D%0Ab": "cluster/a%0D%0Ab",
+        "/web/clusters": "",
+    }
+    async with ScriptedNode(cluster_named("shop", 2)).behind_gateway() as port:
+        for path, view in views.items():
+            response = await fetch(port, path)
+            assert (response.status, response.headers["location"]) == (302, f"/#/{view}")

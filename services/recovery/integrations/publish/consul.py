@@ -85,7 +85,6 @@ class ConsulStore:
             # Index 0: only if the key does not exist.
             _operation("cas", key_of(key, TOKEN), write.put[TOKEN], write.version),
             *(_operation("set", key_of(key, name), value) for name, value in others.items()),
-            *(_operation("delete", key_of(key, name)) for name in write.delete),
         ]
         try:
             self._client.txn.put(operations)
@@ -100,10 +99,8 @@ class ConsulStore:
         return StoreUnavailable(f"{self.name}: {error}")
 
 
-def _operation(verb: str, key: str, value: str | None = None, index: int | None = None) -> dict[str, Any]:
-    fields: dict[str, Any] = {"Verb": verb, "Key": key}
-    if value is not None:
-        fields["Value"] = base64.b64encode(value.encode()).decode()
+def _operation(verb: str, key: str, value: str, index: int | None = None) -> dict[str, Any]:
+    fields: dict[str, Any] = {"Verb": verb, "Key": key, "Value": base64.b64encode(value.encode()).decode()}
     if index is not None:
         fields["Index"] = index
     return {"KV": fields}

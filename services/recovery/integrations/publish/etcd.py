@@ -34,13 +34,11 @@ _MESSAGES: Final[dict[str, dict[str, tuple[int, str]]]] = {
     "RangeRequest": {"key": (1, _BYTES), "range_end": (2, _BYTES)},
     "RangeResponse": {"kvs": (2, "[KeyValue]")},
     "PutRequest": {"key": (1, _BYTES), "value": (2, _BYTES)},
-    "DeleteRangeRequest": {"key": (1, _BYTES)},
     # result 0 = equal; target 2 = the revision of the last change, 0 for a key that is not there.
     "Compare": {"result": (1, _INT), "target": (2, _INT), "key": (3, _BYTES), "mod_revision": (6, _INT)},
     "RequestOp": {
         "request_range": (1, "RangeRequest"),
         "request_put": (2, "PutRequest"),
-        "request_delete_range": (3, "DeleteRangeRequest"),
     },
     "ResponseOp": {"response_range": (1, "RangeResponse")},
     "TxnRequest": {"compare": (1, "[Compare]"), "success": (2, "[RequestOp]")},
@@ -130,7 +128,6 @@ class EtcdStore:
         guard = {"result": _EQUAL, "target": _MOD_REVISION, "key": _key(key, TOKEN), "mod_revision": write.version}
         changes = [
             *({"request_put": {"key": _key(key, name), "value": value.encode()}} for name, value in write.put.items()),
-            *({"request_delete_range": {"key": _key(key, name)}} for name in write.delete),
         ]
         answer = await self._call(_Txn(compare=[guard], success=changes))
         return bool(answer.succeeded)

@@ -11,7 +11,7 @@ The entries are orchestrator's, and three more that order the updates:
     <prefix>/<alias>             host:port
     <prefix>/<alias>/hostname    host
     <prefix>/<alias>/port        port
-    <prefix>/<alias>/ipv4        address of the host, if it has one
+    <prefix>/<alias>/ipv4        address of the host; empty if it has none
     <prefix>/<alias>/ipv6        the same
     <prefix>/<alias>/epoch       epoch of the cluster: grows with each change of its primary
     <prefix>/<alias>/token       log index of the directory's entry: larger is newer, over all clusters
@@ -19,6 +19,9 @@ The entries are orchestrator's, and three more that order the updates:
 
 The token decides which entry is newer, whichever cluster has the alias now. If the store has a larger token than this
 node, the store is more up to date, and nothing is written. Any other difference is corrected.
+
+A withdrawn primary has empty values in orchestrator's entries. No key is ever deleted: consul-template waits for a
+missing key, and keeps its last output meanwhile.
 """
 
 from __future__ import annotations
@@ -80,8 +83,8 @@ ENDPOINT: Final = ""
 TOKEN: Final = "token"  # noqa: S105  # The name of a key, not a secret.
 IPV4: Final = "ipv4"
 IPV6: Final = "ipv6"
-NAMES: Final = (ENDPOINT, "hostname", "port", IPV4, IPV6, "epoch", TOKEN, "cluster_id")
-"""Names of all values below the alias."""
+_ROUTE: Final = (ENDPOINT, "hostname", "port", IPV4, IPV6)
+"""Names of the values that lead clients to the primary."""
 
 
 def key_of(prefix: str, name: str) -> str:
@@ -220,7 +223,6 @@ class Write:
     """
 
     put: Mapping[str, str]
-    delete: tuple[str, ...]
     version: int
     present: frozenset[str] = frozenset()
 
@@ -237,32 +239,34 @@ class Newer:
         return f"the store has {self.endpoint or 'no primary'}, epoch {self.epoch or '?'}, token {self.token}"
 
 
-def reconcile(wanted: Announcement, seen: StoredEntries) -> Write | Newer | None:
-    """Return the necessary changes, `Newer` if the store is more up to date, or None if it is correct."""
+def reconcile(wanted: Announcement, seen: StoredEntries, *, is_routed: bool | None = True) -> Write | Newer | None:
+    """Return the necessary changes, `Newer` if the store is more up to date, or None if it is correct.
+
+    Args:
+        is_routed: False withdraws the primary. None = not known: an earlier withdrawal of this primary remains.
+    """
     if seen.token > wanted.token:
         return Newer(seen.token, seen.values.get("epoch", ""), seen.values.get(ENDPOINT, ""))
-    values = wanted.values()
-    for name in (IPV4, IPV6):
-        address = _address(wanted, seen, name)
-        if address is not None:
-            values[name] = address
+    values = wanted.values() | {name: _address(wanted, seen, name) for name in (IPV4, IPV6)}
+    is_withdrawn = seen.values.get(ENDPOINT) == "" and seen.values.get("epoch") == values["epoch"]
+    if is_routed is False or (is_routed is None and is_withdrawn):
+        values |= dict.fromkeys(_ROUTE, "")
     put = {name: value for name, value in values.items() if seen.values.get(name) != value}
-    delete = tuple(name for name in NAMES if name in seen.values and name not in values)
-    if not put and not delete:
+    if not put:
         return None
-    return Write({**put, TOKEN: values[TOKEN]}, delete, seen.version, frozenset(seen.values))
+    return Write({**put, TOKEN: values[TOKEN]}, seen.version, frozenset(seen.values))
 
 
-def _address(wanted: Announcement, seen: StoredEntries, name: str) -> str | None:
-    """Return the expected address; None if the entry should have none.
+def _address(wanted: Announcement, seen: StoredEntries, name: str) -> str:
+    """Return the expected address; empty if the host has none, or if it is not known.
 
     An existing address stays if it is valid: nodes resolve names to addresses in any order.
     """
-    stored = seen.values.get(name)
+    stored = seen.values.get(name, "")
     same_host = seen.values.get("hostname") == wanted.endpoint.host
     if wanted.addresses is None:
-        return stored if same_host else None
+        return stored if same_host else ""
     fit = wanted.addresses_of(name)
     if same_host and stored in fit:
         return stored
-    return fit[0] if fit else None
+    return fit[0] if fit else ""

@@ -31,6 +31,7 @@ from services.recovery.core.model.step import StepState
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.integrations.publish.etcd import EtcdAccount, EtcdStore
 from services.recovery.integrations.publish.key_value_entries import (
+    ENDPOINT,
     TOKEN,
     Announcement,
     Newer,
@@ -46,6 +47,7 @@ from services.recovery.integrations.publish.ports import (
     error_of,
     keep_correct,
 )
+from services.recovery.integrations.publish.withdrawal import Withdrawals
 from services.shared.mysql.tcp import ADDRESSES, AddressCache
 from services.shared.runtime.rpc.grpc_client import open_channel
 from services.shared.topology.key import InstanceKey
@@ -74,18 +76,21 @@ class StorePublisher:
         prefix: str,
         wanted: Callable[[], Wanted],
         interval: timedelta,
+        is_routed: Callable[[str, int], bool | None] | None = None,
     ) -> None:
         """Create the publisher.
 
         Args:
             prefix: Prefix of all keys, without slashes at its ends.
             wanted: Returns the expected entries by alias, and why clusters cannot be published, by cluster ID.
+            is_routed: See `Withdrawals.is_routed`; None = no primary is ever withdrawn from this store.
         """
         self._store = store
         self._resolve = resolve
         self._prefix = prefix
         self._wanted = wanted
         self._interval = interval
+        self._is_routed = is_routed
         self._changed = asyncio.Event()
         self._logged_problems: dict[str, str] = {}
         self._known = KnownPrimaries(store.name)
@@ -142,7 +147,7 @@ class StorePublisher:
             if str(wanted.endpoint) != request.server:  # Only a write shows that the next one will be accepted.
                 key = f"{self._prefix}/{wanted.alias}"
                 stored = await self._store.read(key)
-                same = Write({TOKEN: str(stored.token)}, (), stored.version, frozenset(stored.values))
+                same = Write({TOKEN: str(stored.token)}, stored.version, frozenset(stored.values))
                 await self._store.write(key, same)
 
         error = await error_of(self.name, update(), request)
@@ -175,13 +180,18 @@ class StorePublisher:
         wanted = replace(wanted, addresses=await self._resolve(wanted.endpoint))
         key = f"{self._prefix}/{wanted.alias}"
         for _ in range(_ATTEMPTS):
-            outcome = reconcile(wanted, await self._store.read(key))
+            stored = await self._store.read(key)
+            is_routed = True if self._is_routed is None else self._is_routed(wanted.cluster_id, wanted.epoch)
+            outcome = reconcile(wanted, stored, is_routed=is_routed)
             if not isinstance(outcome, Write):
                 self._known.note(wanted.cluster_id, wanted.epoch, wanted.endpoint, is_written=outcome is None)
                 return outcome
             if await self._store.write(key, outcome):
                 facts = {"store": self.name, "key": key, "instance": str(wanted.endpoint), "epoch": wanted.epoch}
-                log.info("recovery.store_written", extra={**facts, "names": sorted((*outcome.put, *outcome.delete))})
+                if outcome.put.get(ENDPOINT) == "":
+                    log.warning("recovery.store_withdrawn", extra=facts)
+                else:
+                    log.info("recovery.store_written", extra={**facts, "names": sorted(outcome.put)})
         raise StoreUnavailable(f"{self.name}: {key} was changed by other writers at every attempt")
 
     def _log_once(self, subject: str, problem: str) -> None:
@@ -203,7 +213,10 @@ _MAX_WAIT: Final = timedelta(seconds=8)
 class Stores:
     """Publishes to every store independently: an unreachable store does not delay the others."""
 
-    def __init__(self, node_state: NodeState, publishers: Sequence[StorePublisher]) -> None:
+    def __init__(
+        self, node_state: NodeState, publishers: Sequence[StorePublisher], withdrawals: Withdrawals | None
+    ) -> None:
+        self._withdrawals = withdrawals
         self._node_state = node_state
         self._publishers = {publisher.name: publisher for publisher in publishers}
         self._noticed = node_state.publications
@@ -243,16 +256,23 @@ class Stores:
         return StepResult(number, StepState.FAILED, error=f"{problem}; it is retried until it succeeds")
 
     def notice(self) -> None:
+        if self._withdrawals is not None:
+            self._withdrawals.notice()
         if self._noticed != self._node_state.publications:
             self._noticed = self._node_state.publications
-            for publisher in self._publishers.values():
-                publisher.notice()
+            self._compare_all()
+
+    def _compare_all(self) -> None:
+        for publisher in self._publishers.values():
+            publisher.notice()
 
     async def run(self) -> None:
         try:
             async with asyncio.TaskGroup() as tasks:
                 for publisher in self._publishers.values():
                     tasks.create_task(publisher.run())
+                if self._withdrawals is not None:
+                    tasks.create_task(self._withdrawals.run(self._compare_all))
         finally:
             for publisher in self._publishers.values():
                 await publisher.close()

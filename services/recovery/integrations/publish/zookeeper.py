@@ -134,8 +134,6 @@ def _transaction(client: Any, path: str, write: Write) -> TransactionRequest:
             transaction.set_data(key_of(path, name), data)
         else:
             transaction.create(key_of(path, name), data)
-    for name in write.delete:
-        transaction.delete(key_of(path, name))
     return transaction
 
 

@@ -120,3 +120,10 @@ def test_mode_of_a_later_version_is_inherited() -> None:
 )
 def test_invalid_value_is_named(name: str, value: object) -> None:
     assert [field for field, _ in invalid_fields(stored_policy(**{name: value}))] == [name]
+
+
+def test_repair_of_intermediates_ends_at_a_narrower_mode_and_at_the_mode_of_the_node() -> None:
+    stored = policies(policy_item(FLEET, Mode.ADVISE, repair_intermediates=True), policy_item(C1, Mode.ADVISE))
+    assert effective_policy(stored, Policy(), "c2").repair_intermediates
+    assert not effective_policy(stored, Policy(), "c1").repair_intermediates
+    assert not effective_policy(stored, Policy(mode=Mode.ADVISE), "c2").repair_intermediates

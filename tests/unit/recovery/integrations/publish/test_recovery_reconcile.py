@@ -27,19 +27,19 @@ RIGHT = {
     "port": "3306",
     "ipv4": "10.0.0.2",
     "epoch": "4",
+    "ipv6": "",
     "token": "40",
     "cluster_id": "c1",
 }
 BEFORE = {**RIGHT, "": "db1:3306", "hostname": "db1", "ipv4": "10.0.0.1", "epoch": "3", "token": "30"}
 
 
-def written(seen: Mapping[str, str], wanted: Announcement = WANTED) -> dict[str, str | None]:
-    """Return what is put, and None for what is deleted."""
+def written(seen: Mapping[str, str], wanted: Announcement = WANTED) -> dict[str, str]:
     outcome = reconcile(wanted, StoredEntries(seen, 5))
     assert isinstance(outcome, Write)
     assert outcome.version == 5
     assert outcome.put["token"] == str(wanted.token)
-    return {**outcome.put, **dict.fromkeys(outcome.delete)}
+    return dict(outcome.put)
 
 
 def test_store_that_says_it_already_is_left_alone() -> None:
@@ -47,7 +47,7 @@ def test_store_that_says_it_already_is_left_alone() -> None:
 
 
 def test_empty_store_gets_every_value_under_the_condition_that_it_stays_empty() -> None:
-    assert reconcile(WANTED, StoredEntries()) == Write(RIGHT, (), 0)
+    assert reconcile(WANTED, StoredEntries()) == Write(RIGHT, 0)
 
 
 def test_new_primary_replaces_the_one_before() -> None:
@@ -98,7 +98,20 @@ def test_values_without_a_token_of_ours_are_taken_over(token: str) -> None:
 def test_address_of_the_former_primary_does_not_stay_beside_the_new_one() -> None:
     changes = written({**BEFORE, "ipv6": "::1"}, replace(WANTED, addresses=None))
 
-    assert (changes["hostname"], changes["ipv4"], changes["ipv6"]) == ("db2", None, None)
+    assert (changes["hostname"], changes["ipv4"], changes["ipv6"]) == ("db2", "", "")
+
+
+def test_withdrawn_primary_returns_only_with_evidence_or_a_successor() -> None:
+    empty = dict.fromkeys(("", "hostname", "port", "ipv4"), "")
+    withdrawn = StoredEntries({**RIGHT, **empty}, 5)
+
+    withdrawal = reconcile(WANTED, StoredEntries(RIGHT, 5), is_routed=False)
+    assert withdrawal == Write({**empty, "token": "40"}, 5, frozenset(RIGHT))
+    assert reconcile(WANTED, StoredEntries(RIGHT, 5), is_routed=None) is None
+    assert reconcile(WANTED, withdrawn, is_routed=None) is None
+    assert written(withdrawn.values)[""] == "db2:3306"
+    assert isinstance(reconcile(replace(WANTED, epoch=5, token=50), withdrawn, is_routed=None), Write)
+    assert isinstance(reconcile(replace(WANTED, token=30), StoredEntries(RIGHT, 5), is_routed=False), Newer)
 
 
 def test_address_stays_while_the_name_cannot_be_resolved() -> None:
