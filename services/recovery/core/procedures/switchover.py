@@ -295,7 +295,7 @@ def _why_not_healthy(situation: Situation) -> RefusedPlan | None:
     if not situation.cluster.is_serving(primary):
         return PlanRefusal.PRIMARY_READ_ONLY, f"{primary.key} is read-only, or its read_only is not known"
     if primary.co_primary and not any(replica.key in primary.sources for replica in situation.replicas):
-        remedy = f"first remove its channel with `primacy server replication reset {primary.key}`"
+        remedy = "first remove its replication channel"
         return PlanRefusal.NOT_SUPPORTED, f"{primary.key} is in a ring of three or more servers: {remedy}"
     if stays := why_upstream_stays(primary, situation):
         return PlanRefusal.VETO, stays

@@ -243,7 +243,8 @@ def test_replica_that_can_follow_the_successor_only_is_kept() -> None:
 
 
 def test_what_becomes_of_lost_replicas_is_planned() -> None:
-    servers = (primary(), replica("a"), replica("b", 90, binlog_format="MIXED"), replica("c", reading=UNREADABLE))
+    banned = replica("b", 90, binlog_format="MIXED", promotion_rule=PromotionRule.MUST_NOT)
+    servers = (primary(), replica("a"), banned, replica("c", reading=UNREADABLE))
     made = planned(*servers)
     assert (made.lost_replicas, hosts(made, StepKind.DETACH)) == ((key("b"), key("c")), ["b"])
     detach = next(step for step in made.steps if step.kind is StepKind.DETACH)

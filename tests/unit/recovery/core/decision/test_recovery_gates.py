@@ -14,7 +14,7 @@ from services.recovery.core.decision.gates import GATES, first_blocker, gate_sta
 from services.recovery.core.decision.registry_gates import CircuitBreaker, GateContext, circuit_breaker_of
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery, RecoveryOptions
-from services.recovery.core.model.step import RecoveryKind, RecoveryState
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.servers.record import MemberRecord, Pause
 from services.shared.advice.advice import by_hand
 from services.shared.registry.items import FLEET, Registry, Scope
@@ -406,3 +406,9 @@ def test_advice_to_resume_is_rehearsed_after_a_promotion_by_hand(old_primary: In
     blocked = first_blocker(FINDING, seen(cluster=cluster_of(old_primary, promoted, record=paused)))
     assert blocked is not None
     assert re.match(advice, blocked.advice.text)
+
+
+def test_recovery_that_kept_the_primary_does_not_block_a_failover_of_the_same_co_primary() -> None:
+    unpublished = Step(1, StepKind.PUBLISH, key("a"), state=StepState.SKIPPED)
+    earlier = record(RecoveryState.SUCCEEDED, kind=RecoveryKind.DEAD_CO_PRIMARY, steps=(unpublished,))
+    assert ask(replace(FINDING, kind=FindingKind.DEAD_CO_PRIMARY), records=(earlier,)) is None

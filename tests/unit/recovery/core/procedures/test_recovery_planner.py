@@ -101,8 +101,14 @@ def test_loss_of_transactions_is_worse_than_loss_of_replicas() -> None:
     mixed: dict[str, Any] = {"binlog_format": "MIXED"}
     others = replica("b", **mixed), replica("c", **mixed)
     assert plan(replica("a"), *others).successor == key("b")
-    planned = plan(replica("a", 120), *others)
+    planned = plan(replica("a", 120, purged_gtid_set=gtids(110)), *others)
     assert (planned.successor, names(planned.lost_replicas)) == (key("a"), ["b", "c"])
+
+
+@pytest.mark.parametrize("binlog_format", ["STATEMENT", "MIXED"])
+def test_replica_that_all_can_follow_fetches_from_one_that_logs_rows(binlog_format: str) -> None:
+    planned = plan(replica("a", 120), *(replica(name, binlog_format=binlog_format) for name in "bc"))
+    assert (planned.successor, planned.interim, planned.lost_replicas) == (key("b"), key("a"), ())
 
 
 def test_stopped_applier_without_error_may_be_promoted() -> None:

@@ -83,7 +83,7 @@ def test_example_e4_geographic_veto() -> None:
 
 CHOSEN = [
     pytest.param({"a": {}, "b": {"data_center": "west"}}, None, "a", id="nobody preferred"),
-    pytest.param({"a": {"data_center": "west"}, "b": {"received": 90}}, None, "a", id="place alone replaces nobody"),
+    pytest.param({"a": {"data_center": "west"}, "b": {"received": 90}}, None, "b", id="local one catches up"),
     pytest.param(
         {"a": {"promotion_rule": PREFER}, "b": {"received": 90, "promotion_rule": MUST}},
         None,
