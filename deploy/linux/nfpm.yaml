@@ -38,6 +38,8 @@ contents:
   - {src: "docs/reference/*.md", dst: /usr/share/doc/primacy/docs/reference/}
   # The files that those pages tell the reader to use.
   - {src: examples/ansible/patch.yml, dst: /usr/share/doc/primacy/examples/ansible/patch.yml}
+  - {src: examples/chat/bot.py, dst: /usr/share/doc/primacy/examples/chat/bot.py}
+  - {src: examples/consul-template/haproxy.cfg.tpl, dst: /usr/share/doc/primacy/examples/consul-template/haproxy.cfg.tpl}
   - {src: examples/dns/nsupdate.sh, dst: /usr/share/doc/primacy/examples/dns/nsupdate.sh}
   - {src: examples/haproxy/haproxy.cfg, dst: /usr/share/doc/primacy/examples/haproxy/haproxy.cfg}
   - {src: examples/hikari/Write.java, dst: /usr/share/doc/primacy/examples/hikari/Write.java}

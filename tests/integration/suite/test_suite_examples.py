@@ -8,6 +8,7 @@ import hmac
 import json
 import signal
 import sys
+import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -59,9 +60,10 @@ async def server_id_behind(rendered: Path, fleet: Fleet) -> int:
             cursor.execute("SELECT @@server_id")
             return int(cursor.fetchall()[0][0])
 
+    parent = Path(tempfile.gettempdir())  # HAProxy allows 97 characters for the path of its socket.
     configuration = await asyncio.to_thread(rendered.read_text)
     try:
-        async with HaProxy(configuration.replace("127.0.0.1:3306\n", f"{HOST}:{lease.port}\n"), rendered.parent):
+        async with HaProxy(configuration.replace("127.0.0.1:3306\n", f"{HOST}:{lease.port}\n"), parent):
             return await eventually(partial(asyncio.to_thread, query), within=20, retry_on=pymysql.OperationalError)
     finally:
         lease.release()

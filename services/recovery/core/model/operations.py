@@ -368,7 +368,7 @@ class SetBinlogFormat(Operation, frozen=True, tag="SetBinlogFormat"):
     binlog_format: str
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
-        return (f"SET GLOBAL binlog_format = '{self.binlog_format}'",)
+        return (f"SET GLOBAL binlog_format = {literal(self.binlog_format)}",)
 
     def apply(self, instance: Instance) -> Instance:
         return altered(instance, binlog_format=self.binlog_format)
