@@ -51,7 +51,9 @@ def _is_plain_probe(arguments: Sequence[str]) -> bool:
 def _run_command(arguments: Sequence[str]) -> int:
     from services.ctl.app import app, overview
 
-    if list(arguments) == ["--help"]:  # It needs no gRPC.
+    if list(arguments[:1]) == ["help"]:
+        arguments = [*arguments[1:], "--help"]
+    if list(arguments) in (["--help"], ["-h"]):  # It needs no gRPC.
         sys.stdout.write(overview())
         return 0
     from services.ctl.failure import CtlError, Exit

@@ -248,7 +248,12 @@ class _Root(_Group):
 
 
 app = typer.Typer(
-    name="primacy", cls=_Root, no_args_is_help=True, pretty_exceptions_enable=False, rich_markup_mode=None
+    name="primacy",
+    cls=_Root,
+    no_args_is_help=True,
+    pretty_exceptions_enable=False,
+    rich_markup_mode=None,
+    context_settings={"help_option_names": ["-h", "--help"]},
 )
 
 

@@ -29,6 +29,7 @@ WaitOption = Annotated[
     bool, typer.Option("--wait/--no-wait", help="Show the progress until the end, or return at once.")
 ]
 PlanOption = Annotated[bool, typer.Option("--plan", "--dry-run", help="Show what would be done without doing it.")]
+YesOption = Annotated[bool, typer.Option("--yes", help="Do not ask for a confirmation at a terminal.")]
 FullPlanOption = Annotated[bool, typer.Option("--full", help="Show each step of a plan with its statements.")]
 WaitTimeoutOption = Annotated[str, typer.Option(metavar="DURATION", help="Longest wait.")]
 ReasonOption = Annotated[str, typer.Option(metavar="TEXT", help="Reason, for the record.")]

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, Generic, TypeVar, get_a
 
 import typer
 from google.protobuf.message import Message
+from typer.core import TyperCommand
 
 from services.ctl.arguments import parse_seconds
 from services.ctl.client import Suite, load_ctl_settings
@@ -140,6 +141,21 @@ def json_shape(callback: Callable[..., Any]) -> Any:
     return vars(callback).get("json_shape")
 
 
+class _Command(TyperCommand):
+    """A command whose help has a section for each `rich_help_panel` of its options. Typer does that only with rich."""
+
+    def format_options(self, ctx: Any, formatter: Any) -> None:
+        sections: dict[str, list[tuple[str, str]]] = {"Arguments": [], "Options": []}
+        for parameter in self.get_params(ctx):
+            if (record := parameter.get_help_record(ctx)) is not None:
+                title = getattr(parameter, "rich_help_panel", None) or f"{parameter.param_type_name.capitalize()}s"
+                sections.setdefault(title, []).append(record)
+        for title, records in sections.items():
+            if records:
+                with formatter.section(title):
+                    formatter.write_dl(records)
+
+
 def command(
     app: typer.Typer | None = None, name: str | None = None, *, timeout: str = "", shape: Any = None
 ) -> Callable[[Callable[..., Any]], Callable[..., None]]:
@@ -190,7 +206,7 @@ def command(
         )
         vars(run).update(__signature__=signature, json_shape=shape or declared_shape)
         if app is not None:
-            app.command(name)(run)
+            app.command(name, cls=_Command)(run)
         return run
 
     return turned

@@ -28,6 +28,7 @@ from services.ctl.arguments import (
     PlanOption,
     ReasonOption,
     RequestIdOption,
+    YesOption,
     parse_endpoint,
     parse_request_id,
     parse_span,
@@ -38,6 +39,7 @@ from services.ctl.commands.export import export
 from services.ctl.commands.findings import list_findings
 from services.ctl.commands.recoveries import Progress, follow
 from services.ctl.failure import CtlError, Exit
+from services.ctl.prompt import confirm_destruction
 from services.ctl.session import CommandSession, OptionGroup, command, continues, requester
 from services.ctl.views.plan import change_lines, change_plan_lines, errant_lines, run_plan_line
 
@@ -330,8 +332,11 @@ async def skip(
     session: ChangeSession,
     channel: ChannelOption = "",
     step_timeout: StepTimeoutOption = _STEP_TIMEOUT,
+    yes: YesOption = False,
 ) -> Exit:
     """Skip the transaction at which the applier stopped with an error."""
+    warning = f"{change.instance} will never apply that transaction, so its data may differ from the primary's."
+    confirm_destruction(session.output, warning, skip=yes or change.plan)
     request = pb.SkipTransactionRequest(**_waiting(channel, step_timeout))
     return await change.run(session, request, "{instance} has skipped the transaction.")
 
@@ -403,8 +408,10 @@ async def gtid(
 
 
 @command(replication, timeout=_TIMEOUT)
-async def reset(change: Change, session: ChangeSession, channel: ChannelOption = "") -> Exit:
+async def reset(change: Change, session: ChangeSession, channel: ChannelOption = "", yes: YesOption = False) -> Exit:
     """Remove the source with its account and all settings; this cannot be undone."""
+    warning = f"This deletes the replication channel of {change.instance}, with its password and its relay logs."
+    confirm_destruction(session.output, warning, skip=yes or change.plan)
     request = pb.ResetReplicaRequest(channel=channel or None)
     return await change.run(session, request, "The replication channel of {instance} was removed.")
 

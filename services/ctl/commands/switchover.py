@@ -21,6 +21,7 @@ from services.ctl.arguments import (
     SkipHooksOption,
     WaitOption,
     WaitTimeoutOption,
+    YesOption,
     parse_endpoint,
     parse_instance,
     parse_optional_span,
@@ -31,6 +32,7 @@ from services.ctl.client import PRIMARIES, RECOVERY, Method, Suite, expected_epo
 from services.ctl.commands.plan import KINDS, show_offline_plan, show_plan
 from services.ctl.commands.recoveries import RecoveryOrPlan, show_started
 from services.ctl.failure import CtlError, Exit
+from services.ctl.prompt import confirm_destruction
 from services.ctl.session import CommandSession, command, requester
 from services.ctl.text import line, strong
 from services.ctl.views.plan import plan_lines, run_plan_line, warning_lines
@@ -287,6 +289,7 @@ async def rebuild(
     from_primary: Annotated[
         bool, typer.Option("--from-primary", help="Copy from the primary, even if a replica is healthy.")
     ] = False,
+    yes: YesOption = False,
     plan: PlanOption = False,
     full: FullPlanOption = False,
     expect_epoch: ExpectEpochOption = None,
@@ -310,6 +313,8 @@ async def rebuild(
         validate_only=plan,
         expected_epoch=await expected_epoch(session.suite, cluster or str(parse_instance(instance)), expect_epoch),
     )
+    warning = f"This erases all data of {request.instance}, and replaces it with a copy of the cluster."
+    confirm_destruction(session.output, warning, skip=yes or plan)
     answer = await session.suite.leader(RECOVERY.call(lambda stub: stub.StartRebuild, request))
     if plan:
         how_to_run = [] if answer.plan.refusal else [run_plan_line(request.expected_epoch)]

@@ -82,7 +82,7 @@ def plan_lines(
         *([line(strong("refused"), " ", bad(plan.refusal_reason))] if plan.refusal else []),
     ]
     foot = [
-        *([] if plan.refusal else [loss_line(plan.loss)]),
+        *([] if plan.refusal else [_loss_of_plan(plan)]),
         *lost_replicas_lines(plan.lost_replicas),
         *warning_lines(plan),
         *how_to_run,
@@ -263,6 +263,13 @@ def unfinished_lines(steps: Iterable[recovery_pb2.Step]) -> list[Line]:
 def remaining_lines(step: recovery_pb2.Step) -> list[Line]:
     """Return the statements that an operator must still execute after a failed step."""
     return indent([line(warn(f"remains: {statement}")) for statement in _terminated(step.remaining_statements)], by=5)
+
+
+def _loss_of_plan(plan: recovery_pb2.Plan) -> Line:
+    """Return the loss of the cluster's writes; for a rebuild, which loses none of them, what it does destroy."""
+    if plan.kind == recovery_pb2.RECOVERY_KIND_REBUILD:
+        return line(bad("erases"), " all data of that server; its errant transactions are exported first")
+    return loss_line(plan.loss)
 
 
 def loss_line(loss: recovery_pb2.Loss) -> Line:

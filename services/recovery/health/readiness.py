@@ -40,10 +40,9 @@ from services.recovery.health.replicas import no_ready_replica, server_problems
 from services.recovery.health.verdict import condition_of
 from services.shared.advice.advice import NO_ADVICE, Advice, RunSql, WaitUntil, by_hand
 from services.shared.advice.convert import advice_to_proto
-from services.shared.advice.login import ENABLE_TLS
+from services.shared.advice.login import own_login_remedy
 from services.shared.registry.items import Scope
 from services.shared.registry.policy import LossRule, Mode, Policy
-from services.shared.topology.channel import TLS_REQUIRED
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading_update import with_age
@@ -319,9 +318,11 @@ def with_restart_advice(condition: Condition, cluster: Cluster, name: str) -> Co
     return condition
 
 
-def login_failed(node: str, server: InstanceKey, error: str, file: Path | None, number: int = 0) -> Condition:
+def login_failed(node: str, server: InstanceKey, error: str, file: Path | None, number: int | None = None) -> Condition:
+    """Return the problem of a failed login; `number` is that of the `MysqlError`, if it was one."""
     advice = f"check the password in {file or 'mysql.password_file'} on {node}, and recovery's account on {server}"
-    advice = ENABLE_TLS if number == TLS_REQUIRED else advice
+    if number is not None:
+        advice = own_login_remedy(number, server) or advice
     return not_ready("login-failed", f"recovery on {node} cannot log in to {server}: {error}", advice, server)
 
 

@@ -16,6 +16,32 @@ ROUTER_UNCHECKED: Final = "router-unchecked"
 ALLOW_ROUTER: Final = "let the host of the router connect: open the firewall, or flush the host cache of that server"
 
 _HOST_BLOCKED: Final = 1129
+_REMEDIES: Final = {
+    (
+        _HOST_BLOCKED,
+    ): "run `mysqladmin flush-hosts` on {server}, which has blocked the node for failed connections",
+    (1130, 1698): "create primacy's account on {server} for the address of the node, with a password",
+    (1820, 1862): "renew the expired password of primacy's account on {server}, with PASSWORD EXPIRE NEVER",
+    (3118, 3955, 4151): "unlock primacy's account on {server} with ALTER USER … ACCOUNT UNLOCK",
+    (2059,): "give primacy's account on {server} the default authentication plugin",
+    (1040,): "raise max_connections on {server}, or end idle sessions",
+    (1203, 1226): "raise the connection limit of primacy's account on {server}",
+    (1142, 1143, 1227, 1370): "grant the privileges in docs/reference/accounts.md on {server}",
+    (NO_PUBLIC_KEY, TLS_REQUIRED): ENABLE_TLS,
+}
+"""By the error numbers of MySQL and MariaDB."""
+_FIRST_SERVER_ERROR: Final = 1000
+"""Lower numbers come from the operating system, and 0 is a timeout."""
+_CONNECTION_ERRORS: Final = (2002, 2003, 2005, 2006, 2013)
+
+
+def own_login_remedy(number: int, server: object) -> str:
+    """Return the remedy for a failed login of primacy by its error number; "" if the password is the likely cause."""
+    if number < _FIRST_SERVER_ERROR or number in _CONNECTION_ERRORS:
+        return f"check that {server} is running, and that the node can resolve its name and reach its port"
+    return next((remedy for numbers, remedy in _REMEDIES.items() if number in numbers), "").replace(
+        "{server}", str(server)
+    )
 
 
 def refused_login_remedy(channel: ReplicationChannel) -> str:

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import re
+import subprocess
+import sys
 
 import pytest
 
@@ -114,3 +117,26 @@ def test_dry_run_works_wherever_plan_does() -> None:
 def test_version_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(["--version"]) == 0
     assert capsys.readouterr().out.startswith("primacy 0.")
+
+
+@pytest.mark.parametrize("arguments", ["policy set -h", "help policy set"])
+def test_help_of_the_policy_has_sections(arguments: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(arguments.split()) == 0
+    shown = capsys.readouterr().out
+    assert shown.index("--reason") < shown.index("What is protected:") < shown.index("--loss-rule")
+    assert shown.index("--loss-rule") < shown.index("Repairs:") < shown.index("--rewind")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("words", ["rebuild", "replication skip", "replication reset"])
+def test_destructive_command_asks_at_a_terminal_before_it_calls_a_node(words: str) -> None:
+    keyboard, terminal = os.openpty()
+    os.write(keyboard, b"n\n")
+    arguments = ("server", *words.split(), "db1:3306", "--expect-epoch", "1", "--nodes", "127.0.0.1:1")
+    command = (sys.executable, "-m", "services.ctl", *arguments)
+    done = subprocess.run(command, stdin=terminal, stdout=terminal, stderr=terminal, check=False)
+    shown = os.read(keyboard, 4096).decode()
+    os.close(keyboard)
+    os.close(terminal)
+    assert done.returncode == 1
+    assert re.search(r"db1:3306.* Continue\? .*nothing was changed", shown, re.DOTALL), shown

@@ -28,7 +28,7 @@ from services.shared.advice.advice import (
     WaitUntil,
     by_hand,
 )
-from services.shared.advice.login import ENABLE_TLS, refused_login_remedy
+from services.shared.advice.login import ENABLE_TLS, own_login_remedy, refused_login_remedy
 from services.shared.mysql.commit_waits import MIN_WAIT_S
 from services.shared.mysql.extra_transactions import Has, Unknown, compare, lost_own, never_sent
 from services.shared.registry.durability import (
@@ -253,9 +253,9 @@ def refused(view: ClusterView) -> Iterator[Seen]:
         reason = OURS.get(instance.reading.failure_kind) if instance.reading.failure_kind is not None else None
         if reason is not None and not instance.reading.last_check_valid:
             description = f"{reason[0]}: {instance.reading.error}" if instance.reading.error else reason[0]
-            yield Seen(
-                instance.key, description, by_hand(f"{reason[1]}; until then a live server may be treated as dead")
-            )
+            is_denied = instance.reading.failure_kind is FailureKind.ACCESS_DENIED and instance.reading.error_number
+            remedy = (is_denied and own_login_remedy(instance.reading.error_number, instance.key)) or reason[1]
+            yield Seen(instance.key, description, by_hand(f"{remedy}; until then a live server may be treated as dead"))
 
 
 def unmonitored(view: ClusterView) -> Iterator[Seen]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import inspect
+import re
 from collections.abc import Callable
 from datetime import timedelta
 from typing import Annotated, Any, Final, TypedDict, get_args, get_type_hints
@@ -60,6 +61,17 @@ _TYPES: Final = {name: (get_args(hint) or (hint,))[0] for name, hint in get_type
 """The type of each field of the policy, or of its elements."""
 _UNATTAINABLE: Final = (recovery_pb2.PLAN_REFUSAL_NOT_SUPPORTED, recovery_pb2.PLAN_REFUSAL_PRIVILEGES_MISSING)
 
+_HELP_SECTIONS: Final = {
+    "What is protected": "mode|durability|degrade_after|loss_rule|max_lost_transactions|fence_required",
+    "When a primary counts as failed": r"\w+_observers|(failure|stall)_timeout|block_period|recover_read_only_primary",
+    "Which replica is promoted": r"\w*promot\w+|(prevent|lower|rescue)_\w+|replica_wait|\w+_filters",
+    "Repairs": r"rewind|(reopen|rejoin|rebuild|start|detach)_\w+|move_events|\w*intermediate\w*",
+    "Comparison of rows": r"verify_\w+",
+    "Binary logs": r"\w*(binlog|binary_log|purge)\w*",
+    "Planned work and routing": ".*",
+}
+"""A field is listed in the first section whose pattern matches its name."""
+
 
 def _duration(text: str) -> timedelta:
     try:
@@ -83,6 +95,7 @@ def _option(name: str) -> inspect.Parameter:
     else:
         choices: Any = enum.StrEnum  # With the spelling of the command line: `availability-first`.
         kind = choices(kind.__name__, {member.name: value_text(member) for member in kind})
+    details["rich_help_panel"] = next(title for title, names in _HELP_SECTIONS.items() if re.fullmatch(names, name))
     annotation: Any = Annotated[kind | None, typer.Option(flag, help=FIELDS[name].metadata["summary"], **details)]
     return inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None, annotation=annotation)
 

@@ -422,3 +422,13 @@ async def test_failed_check_of_the_rebuild_hook_is_a_warning() -> None:
     await scene.verdict(after_s=5)
     assert (text := status_text(scene.monitor)).startswith("WARNING")
     assert text.count("no SSH key") == 1, text
+
+
+@pytest.mark.parametrize(
+    ("number", "remedy"),
+    [(1045, "check the password"), (1129, "flush-hosts"), (111, "reach its port"), (0, "reach"), (3118, "UNLOCK")],
+)
+def test_advice_for_a_failed_login_follows_the_error_number(number: int, remedy: str) -> None:
+    advice = login_failed("node2", P, "refused", None, number).advice.text
+    assert remedy in advice
+    assert ("password" in advice) == (number == 1045)
