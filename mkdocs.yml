@@ -15,6 +15,8 @@ exclude_docs: |
 hooks: [docs/site_hooks.py]
 theme:
   name: material
+  logo: pictures/logo.svg
+  favicon: pictures/logo.svg
   font: false  # Readers send no requests to other hosts.
   features: [navigation.tabs, navigation.sections, navigation.footer, search.highlight, content.code.copy]
   palette:
@@ -96,15 +98,15 @@ nav:
       - concepts/benchmarks.md
   - Reference:
       - reference/glossary.md
-      - reference/commands.md
-      - reference/json.md
+      - Commands: reference/commands.md
+      - JSON output: reference/json.md
       - reference/settings.md
-      - reference/accounts.md
-      - reference/api.md
+      - Accounts: reference/accounts.md
+      - gRPC API: reference/api.md
       - reference/http.md
       - reference/findings.md
       - reference/metrics.md
-      - reference/events.md
+      - Log events: reference/events.md
       - reference/orchestrator.md
       - reference/consensus-rules.md
       - reference/compatibility.md

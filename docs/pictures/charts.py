@@ -18,7 +18,7 @@ def draw_bars(series: Mapping[str, Mapping[str, tuple[float, float, float]]], un
         series: Name in the legend -> case -> minimum, median and maximum.
     """
     cases = list(dict.fromkeys(case for figures in series.values() for case in figures))
-    figure = Figure(figsize=(8.5, 1.1 + 0.5 * len(cases)), layout="constrained")
+    figure = Figure(figsize=(8.5, 1.1 + 0.7 * len(cases)), layout="constrained")
     axes, height = figure.subplots(), 0.8 / len(series)
     for number, (name, figures) in enumerate(series.items()):
         rows = [cases.index(case) - 0.4 + (number + 0.5) * height for case in figures]

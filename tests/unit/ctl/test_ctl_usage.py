@@ -123,8 +123,8 @@ def test_version_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
 def test_help_of_the_policy_has_sections(arguments: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run(arguments.split()) == 0
     shown = capsys.readouterr().out
-    assert shown.index("--reason") < shown.index("What is protected:") < shown.index("--loss-rule")
-    assert shown.index("--loss-rule") < shown.index("Repairs:") < shown.index("--rewind")
+    assert shown.index("--reason") < shown.index("What is protected:") < shown.index("--max-lost")
+    assert shown.index("--max-lost") < shown.index("Repairs:") < shown.index("--rewind")
 
 
 @pytest.mark.slow
