@@ -59,11 +59,12 @@ class Ledger:
 class Application:
     """A thread that writes to `address`, which may be changed, and reconnects after each error."""
 
-    def __init__(self, host: Host, address: str, account: Account, ledger: Ledger) -> None:
+    def __init__(self, host: Host, address: str, account: Account, ledger: Ledger, *, tls: bool = True) -> None:
         self.host = host
         self.address = address
         self._account = account
         self._ledger = ledger
+        self._tls = tls
         self._closed = threading.Event()
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
@@ -80,7 +81,10 @@ class Application:
                 self._ledger.errors.append((time.time(), str(error)))
 
     def _write(self, address: str) -> None:
-        with connect(self.host, address, self._account, _TIMEOUT_S) as connection, connection.cursor() as cursor:
+        with (
+            connect(self.host, address, self._account, _TIMEOUT_S, tls=self._tls) as connection,
+            connection.cursor() as cursor,
+        ):
             cursor.execute("SELECT COALESCE(NULLIF(@@report_host, ''), @@hostname) AS host")
             server = f"{cursor.fetchall()[0]['host']}:{PORT}"
             while self.address == address and not self._closed.is_set():

@@ -86,8 +86,10 @@ class Layout:
     agents_copy: bool = False
 
 
-def connect(client: Host, address: str, account: Account, timeout_s: float) -> pymysql.Connection[DictCursor]:
-    """Open a connection with TLS and autocommit from a host; blocks."""
+def connect(
+    client: Host, address: str, account: Account, timeout_s: float, *, tls: bool = True
+) -> pymysql.Connection[DictCursor]:
+    """Open a connection with autocommit from a host; blocks."""
     with client.entered():
         return pymysql.connect(
             host=address,
@@ -100,7 +102,8 @@ def connect(client: Host, address: str, account: Account, timeout_s: float) -> p
             connect_timeout=1,
             read_timeout=timeout_s,
             write_timeout=timeout_s,
-            ssl=unverified(),
+            ssl=unverified() if tls else None,
+            ssl_disabled=not tls,
         )
 
 

@@ -176,7 +176,7 @@ def missing_statements(session: AdminSession, accounts: Sequence[MysqlAccount], 
         MysqlError: The accounts cannot be read.
     """
     statements = []
-    for account in accounts:
+    for account in (account for account in accounts if account.user):  # `mysql.reader_user` may be empty.
         hosts = _hosts_of(session, account)
         if hosts and (account.is_imported or session.why_not_primary):
             continue

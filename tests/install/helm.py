@@ -28,9 +28,9 @@ from lab.sites import SITES, SQL_ERRORS, Server, require_privileges
 from lab.sites.application import Application, Ledger
 from lab.sites.network import Host, Network
 from lab.sites.server import connect
+from tests.install.helm_servers import start_servers
 from tests.install.kubernetes import PAUSE_IMAGE, WITHIN_S, ZONE, Cluster
 from tests.install.page import REPOSITORY, commands_of
-from tests.install.servers import start_servers
 
 _PAGE: Final = "how-to/kubernetes.md"
 _IMAGE: Final = "registry.example.org/primacy:0.2.0"

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
+import select
 import shutil
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -94,11 +96,11 @@ class Machine:
         """Install it in a new directory; `addresses` are the entries of its /etc/hosts, by name."""
         self.name = name
         self.root = directory / "root"
-        self._host = host
+        self.host = host
         self._cgroup = _cgroups() / f"primacy-test-{os.getpid()}-{name}"
         self._nspawn: ServerProcess | None = None
         self._power: subprocess.Popen[bytes] | None = None
-        self._init_pid = 0
+        self.init_pid = 0
         directory.mkdir()
         run("cp", "--archive", image or empty_debian(), self.root)
         (self.root / "etc/hostname").write_text(f"{name}\n")
@@ -109,6 +111,11 @@ class Machine:
     def __repr__(self) -> str:
         return self.name
 
+    @property
+    def mounted_root(self) -> Path:
+        """Its root directory while it runs, with the file systems that it has mounted, such as `/run`."""
+        return Path(f"/proc/{self.init_pid}/root")
+
     async def boot(self) -> None:
         """Start systemd and wait until it has started all units."""
         programs = find_program(_NSPAWN)
@@ -117,7 +124,7 @@ class Machine:
             *("sh", "-ec", _ISOLATE, str(self._cgroup), "env", "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY=1"),
             *(loader, option, f"{libraries}:{programs}/usr/lib/x86_64-linux-gnu/systemd", program),
             *("--boot", f"--directory={self.root}", f"--machine={self.name}", "--register=no", "--keep-unit"),
-            *(f"--network-namespace-path={self._host.namespace}", "--resolv-conf=off", "--link-journal=no"),
+            *(f"--network-namespace-path={self.host.namespace}", "--resolv-conf=off", "--link-journal=no"),
             *("--console=read-only", "--capability=CAP_NET_ADMIN"),  # As on a real host; the agent needs it.
         )
         self._cgroup.mkdir()
@@ -130,8 +137,8 @@ class Machine:
             if not nspawn.running:
                 raise LabError(f"{self} does not boot:\n{(self.root.parent / 'output.log').read_text()[-2000:]}")
             children = psutil.Process(nspawn.pid).children()
-            self._init_pid = next((child.pid for child in children if child.name() == "systemd"), 0)
-            assert self._init_pid, "systemd has not started"
+            self.init_pid = next((child.pid for child in children if child.name() == "systemd"), 0)
+            assert self.init_pid, "systemd has not started"
             state = await self.run("systemctl is-system-running --wait || systemctl --failed")
             assert state.strip() == "running", state
             return True
@@ -152,10 +159,9 @@ class Machine:
         Raises:
             AssertionError: A command failed; the text has its output.
         """
-        command = ("nsenter", f"--target={self._init_pid}", "--all", "bash", "-eo", "pipefail", "-c", f"cd; {script}")
         result = await asyncio.to_thread(
             subprocess.run,
-            command,
+            self._entering(script),
             env=_ENVIRONMENT,
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -166,11 +172,41 @@ class Machine:
         assert result.returncode == 0, f"{self}# {script}\n{result.stdout}{result.stderr}exit code {result.returncode}"
         return result.stdout
 
+    async def run_at_terminal(self, script: str) -> str:
+        """Run shell commands as `run` does, but at a terminal, and answer each question with yes; return all output."""
+        code, output = await asyncio.to_thread(_agree_at_terminal, self._entering(script), _ENVIRONMENT, _COMMAND_S)
+        assert code == 0, f"{self}# {script}\n{output}exit code {code}"
+        return output
+
+    def _entering(self, script: str) -> tuple[str, ...]:
+        return ("nsenter", f"--target={self.init_pid}", "--all", "bash", "-eo", "pipefail", "-c", f"cd; {script}")
+
     def power_off(self) -> None:
         """Kill all its processes; harmless when repeated."""
         if self._power is not None:
             self._power.communicate(timeout=_BOOT_S)
             self._power = None
+
+
+def _agree_at_terminal(command: Sequence[str], environment: Mapping[str, str], silence_s: float) -> tuple[int, str]:
+    """Return the exit code and the output of a command; it is killed after `silence_s` without output."""
+    keyboard, terminal = os.openpty()
+    plain = {**environment, "TERM": "dumb", "NO_COLOR": "1"}
+    process = subprocess.Popen(
+        command, env=plain, stdin=terminal, stdout=terminal, stderr=terminal, start_new_session=True
+    )
+    os.close(terminal)
+    output, answer_count = b"", 0
+    with contextlib.suppress(OSError):  # The read fails when the command has closed the terminal.
+        while select.select([keyboard], [], [], silence_s)[0]:
+            output += os.read(keyboard, 65536)
+            if output.count(b"[y/N]") > answer_count:
+                answer_count += 1
+                os.write(keyboard, b"y\n")
+        process.kill()
+    code = process.wait()
+    os.close(keyboard)
+    return code, output.decode(errors="replace").replace("\r\n", "\n")
 
 
 async def until_success(machine: Machine, command: str) -> str:

@@ -1,82 +1,112 @@
-"""`python -m tests.install.mariadb PACKAGE.deb`: a blank MariaDB joins a primary under writes, through their agents.
+"""`python -m tests.install.mariadb FIRST.deb SECOND.deb`: a MariaDB pair, from the installation to the removal.
 
-Both servers are Debian's packages, in Debian's unit. The blank one is set up by the commands of
-docs/how-to/planned-work.md, with the option file that `primacy add` prints.
+The servers are Debian's packages. The pair and a small third host are set up by the commands of docs/how-to/install.md,
+with the usual mistakes on the way. After a power cut, a blank server is added by those of planned-work.md. Its host has
+only an agent, which is upgraded to the second package.
 """
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import re
-import shutil
 import sys
-import tempfile
-from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from lab.directory import RunDirectory
+from lab import Flavor
 from lab.errors import LabError
-from lab.sites import require_privileges
-from lab.sites.network import Network, address
-from tests.install.machine import Machine, debian_with_downloads, until_success
-from tests.install.page import commands_of
+from lab.sites.network import address
+from services.shared.runtime.security.enrollment import Invitation
+from tests.install.installation import PAGE, Installation, Layout, print_figures, stock_cluster
+from tests.install.machine import Machine, until_success
 
-_ADDRESSES: Final = {"db-a": address("dc1", 1), "db1": address("dc1", 11), "db4": address("dc1", 14)}
-_PACKAGES: Final = ("mariadb-server", "mariadb-backup")
-_OPTION_FILE: Final = "etc/mysql/mariadb.conf.d/90-primacy.cnf"
-_PRIMARY_OPTIONS: Final = """[mysqld]
-bind_address = *
-log_bin
-log_slave_updates
-binlog_format = ROW
-gtid_strict_mode = ON
-sync_binlog = 1
-"""
-_NODE_SETTINGS: Final = '[mysql]\nreplication_user = "repl"\nreplication_password_file = "repl"\n'
-_DATA: Final = """
-GRANT REPLICATION SLAVE ON *.* TO repl IDENTIFIED BY 'secret';
-CREATE DATABASE shop;
-CREATE TABLE shop.orders (id INT AUTO_INCREMENT PRIMARY KEY, note TEXT);
-INSERT INTO shop.orders (note) SELECT MD5(seq) FROM shop.seq_1_to_20000;
-"""
-_WRITE: Final = """systemd-run sh -c 'while sleep 0.2; do echo "INSERT shop.orders VALUES ();"; done | mariadb'"""
-_TOKEN: Final = re.compile(r"primacy_agent_[\w-]+")
+_SSH: Final = ("openssh-server", "sudo")
+LAYOUT: Final = Layout("pair", Flavor.MARIADB, ("db1", "db2", "node3"), {"db4": address("dc1", 14)}, _SSH)
+_OPTION_FILE: Final = "etc/mysql/mariadb.conf.d/90-own.cnf"
+_RAFT_PORT: Final = 14055
+_FILES: Final = "find /etc/primacy* /var/lib/primacy* -printf '%p %s\\n'"
+_AGENT_LOG: Final = "journalctl -o cat _SYSTEMD_INVOCATION_ID=$(systemctl show -P InvocationID primacy-agent)"
+"""Prints what the agent has logged since its last start."""
 
 
-async def _install_cluster(node: Machine, primary: Machine) -> None:
-    await asyncio.gather(
-        node.run("apt install --yes ./primacy.deb"),
-        primary.run(f"apt install --yes {' '.join(_PACKAGES)} ./primacy.deb"),
-    )
-    (node.root / "etc/primacy/primacy.toml").write_text(_NODE_SETTINGS)
-    await node.run("echo secret | tee root.txt | install -m 640 -g primacy /dev/stdin /etc/primacy/repl")
-    await node.run("primacy init --site dc1 --seed db1:3306 --account-host '10.%'")
-    (primary.root / _OPTION_FILE).write_text(_PRIMARY_OPTIONS)
-    (primary.root / "root/data.sql").write_text((node.root / "etc/primacy/accounts.sql").read_text() + _DATA)
-    await primary.run(f"systemctl restart mariadb; mariadb <data.sql; {_WRITE}")
-    invitation = await node.run(f"primacy access invite --agent {primary}")
-    await primary.run(f"{invitation.splitlines()[-1]} --allow-copy")
-    await until_success(node, "primacy discover db1:3306; primacy cluster name set db1:3306 shop")
+async def _allow_ssh(installation: Installation) -> None:
+    """Let root on the first host log in to each database host, which the page requires of them."""
+    machines = [server.machine for server in installation.servers]
+    await asyncio.gather(*(machine.run(f"apt install --yes {' '.join(_SSH)}; mkdir -p .ssh") for machine in machines))
+    await machines[0].run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519")
+    key = await machines[0].run("echo StrictHostKeyChecking accept-new >.ssh/config; cat .ssh/id_ed25519.pub")
+    for machine in machines:
+        await machine.run(f"echo '{key.strip()}' >.ssh/authorized_keys")
 
 
-async def _add_server(machines: Mapping[str, Machine]) -> None:
-    node, blank, token = machines["db-a"], machines["db4"], ""
-    commands = commands_of("how-to/planned-work.md", "Add a server")
+async def _install(installation: Installation) -> dict[str, object]:
+    commands = installation.commands_of(PAGE)
+    first_join = next(number for number, command in enumerate(commands) if command.text.startswith("primacy join"))
+    await installation.follow(commands[:first_join])
+    await _make_mistakes(installation, commands[first_join].text)
+    await installation.follow(commands[first_join:])
+    return await installation.check_result()
+
+
+async def _make_mistakes(installation: Installation, join: str) -> None:
+    """Each mistake of `join` gets one line, and leaves the group as it is and the token valid."""
+    primary, replica = installation.servers
+    machine, token = replica.machine, installation.tokens[0]
+
+    async def refused(expected: str, token: str = token) -> None:
+        error = await machine.run(f"! {join.replace('TOKEN', token)} --agent 2>&1 >/dev/null")
+        installation.report(error.strip())
+        assert expected in error, error
+        assert len(error.splitlines()) == 1, error
+
+    files = await machine.run(_FILES)
+    await refused("the token is unknown", Invitation("join", Invitation.parse(token).pin).token)
+    with installation.network.blocked(machine.host.address, _RAFT_PORT):
+        await refused(f"{primary.machine.host.address}:{_RAFT_PORT} accepts no connection")
+    await replica.sql("STOP REPLICA", "CHANGE MASTER TO MASTER_USE_GTID = no", "START REPLICA")
+    await refused("db2:3306 replicates without GTIDs")
+    await replica.sql("STOP REPLICA", "CHANGE MASTER TO MASTER_USE_GTID = slave_pos", "START REPLICA")
+    assert await machine.run(_FILES) == files
+
+    firewall = f"rule {{}} priority 10 ipproto tcp sport {_RAFT_PORT} blackhole"  # This host never answers there.
+    machine.host.configure(firewall.format("add"))
+    await refused(f"cannot connect to this host at {machine.host.address}:{_RAFT_PORT}")
+    machine.host.configure(firewall.format("delete"))
+    assert "db2" not in await primary.machine.run("primacy node list")
+
+
+async def _add_server(installation: Installation) -> None:
+    node, blank = installation.nodes[0], installation.systems["db4"]
+    await blank.boot()
+    await node.run("echo secret >root.txt")
+    commands = installation.commands_of("how-to/planned-work.md", "Add a server")
     for command in commands:
         if command.text == "systemctl restart mariadb":
             print(refusal := await node.run(f"! {commands[-1].text} 2>&1"))
             (blank.root / _OPTION_FILE).write_text(refusal[refusal.rindex("[mysqld]") :])
-        print(f"{command.host}# {command.text}", flush=True)
-        output = await machines[command.host].run(command.text.replace("TOKEN", token).replace("PASSWORD", "secret"))
-        token = next(iter(_TOKEN.findall(output)), token)
-    print(output, await node.run("primacy verify shop"), flush=True)
+        await installation.follow([replace(command, text=command.text.replace("PASSWORD", "secret"))])
+    await installation.enter(node, "primacy verify shop")
     await until_success(blank, "test ! -e /var/lib/mysql/.primacy-copy")
     assert not await blank.run("find /var/lib/mysql -user primacy-agent")
     journal = await blank.run("journalctl --unit mariadb --output cat")
     assert "was replaced with the copy" in journal, journal
     assert "Upgrade failed" not in journal, journal
+
+
+async def _upgrade_agent(installation: Installation, package: Path) -> None:
+    """The new agent must find the server, which keeps running, and all nodes."""
+    installation.provide(package)
+    machine = installation.systems["db4"]
+    show_pids = "systemctl show -P MainPID mariadb; systemctl show -P MainPID primacy-agent"
+    old_server, old_agent = (await machine.run(show_pids)).split()
+    await installation.follow(installation.commands_of("how-to/agent.md", "Upgrade"))
+    server, agent = (await machine.run(show_pids)).split()
+    assert server == old_server != "0", "the server has stopped"
+    assert agent not in (old_agent, "0"), "the agent was not restarted"
+    for event, count in (("agent.connected", len(installation.nodes)), ("agent.process_found", 1)):
+        await until_success(machine, f"[ $({_AGENT_LOG} | grep -c {event}) -ge {count} ]")
+    journal = await machine.run(_AGENT_LOG)
+    assert "agent.problem" not in journal, journal
 
 
 async def _reboot_with_and_without_socket(node: Machine, server: Machine) -> None:
@@ -94,30 +124,20 @@ async def _reboot_with_and_without_socket(node: Machine, server: Machine) -> Non
     )
 
 
-async def _main(package: Path) -> None:
-    require_privileges()
-    with contextlib.ExitStack() as cleanup:
-        directory = RunDirectory(Path(tempfile.gettempdir()))
-        cleanup.callback(directory.remove)
-        network, machines = cleanup.enter_context(contextlib.closing(Network())), dict[str, Machine]()
-        for name, host_address in _ADDRESSES.items():
-            host, image = network.add_host(host_address), debian_with_downloads(*_PACKAGES)
-            machine = machines[name] = Machine(name, host, directory.path / name, _ADDRESSES, image)
-            cleanup.callback(machine.power_off)
-            shutil.copy(package, machine.root / "root/primacy.deb")
-            await machine.boot()
-        try:
-            await _install_cluster(machines["db-a"], machines["db1"])
-            await _add_server(machines)
-            await _reboot_with_and_without_socket(machines["db-a"], machines["db4"])
-        except AssertionError:
-            for machine in machines.values():
-                print(f"--- {machine}", await machine.run("journalctl -u 'primacy*' -u mariadb -n 40"), sep="\n")
-            raise
+async def _main(first: Path, second: Path) -> None:
+    async with stock_cluster(LAYOUT, first) as installation:
+        await _allow_ssh(installation)
+        figures = await _install(installation) | await installation.cut_power()
+        await _add_server(installation)
+        await _upgrade_agent(installation, second)
+        await _reboot_with_and_without_socket(installation.nodes[0], installation.systems["db4"])
+        await installation.enter(installation.nodes[0], "primacy retire db4:3306 --undo-settings")
+        await installation.remove()
+    print_figures("a MariaDB pair with agents and copies, and a small third host", figures)
 
 
 if __name__ == "__main__":
     try:
-        asyncio.run(_main(Path(sys.argv[1])))
+        asyncio.run(_main(*map(Path, sys.argv[1:])))
     except LabError as error:
         sys.exit(str(error))

@@ -1,7 +1,7 @@
 """The commands of a page in docs/.
 
 A comment before a code block says where it runs: `<!-- run on: db-a db-b -->`. With `check on` instead, its commands
-only verify the result.
+only verify the result. `pair/db1` means that host only in the layout `pair`; see `installation.py`.
 """
 
 from __future__ import annotations

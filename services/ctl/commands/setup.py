@@ -455,7 +455,9 @@ async def invite(
     """
     settings = session.suite.settings
     if settings is None or not settings.tls_enabled:
-        raise CtlError("run this as root on a node that `primacy init` or `primacy join` has set up", Exit.REFUSED)
+        problem = "run this as root on a node that `primacy init` or `primacy join` has set up"
+        without_tls = "; for a node without TLS, as of `primacy up`, use `primacy router haproxy`" if router else ""
+        raise CtlError(problem + without_tls, Exit.REFUSED)
     if sum(map(bool, (user, agent, router))) > 1:
         raise CtlError("give only one of --user, --agent and --router", Exit.USAGE)
     address, grant = short_address(settings.address), str(parse_grant(role))

@@ -1,49 +1,86 @@
-"""The read-only trial of docs/tutorials/own-servers.md, with the commands of that page."""
+"""The trial of docs/tutorials/own-servers.md, with the commands of that page."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import re
 import shlex
 import sys
+import tempfile
+from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
 import pytest
 
 from lab import Lab
 from lab.eventually import eventually
+from lab.haproxy import HaProxy, RoutedWriter
 from lab.nodes.command_line import primacy
 from lab.nodes.suite import free_base_port
+from lab.ports import ports_in_a_row
+from services.shared.mysql.privileges import Task
 
 _PAGE = Path(__file__).parents[3] / "docs/tutorials/own-servers.md"
 
 
-@pytest.mark.mysql
-async def test_trial_needs_only_the_read_only_account(lab: Lab, tmp_path: Path) -> None:
-    fleet = await lab.deploy("db1 -> db2 db3")
-    await fleet["db2"].execute("SET GLOBAL sync_binlog = 0")
-    page = _PAGE.read_text(encoding="utf-8").replace("\\\n", "")
-    page = page.replace("-file password", f"-file {fleet.credentials.reader.password_file(tmp_path)}")
-    for server in fleet:
-        page = page.replace(f"{server.name}:3306", server.endpoint)
-    up, topology, preflight, _ = map(shlex.split, re.findall("^primacy (.+)$", page, re.MULTILINE))
-    base_port = free_base_port(1)
-    nodes = ("--nodes", f"127.0.0.1:{base_port}")
-
-    async def shows_all_servers() -> bool:
-        shown = await primacy(*topology, *nodes)
-        return all(endpoint in shown.out for endpoint in fleet.endpoints)
-
+@contextlib.asynccontextmanager
+async def running(arguments: Sequence[str], data: Path, base_port: int) -> AsyncIterator[None]:
     node = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "services.ctl", *up, "--data", f"{tmp_path}/data", "--base-port", str(base_port)),
+        *(sys.executable, "-m", "services.ctl", *arguments, "--data", str(data), "--base-port", str(base_port)),
         env={**os.environ, "PRIMACY_CONSENSUS_ALLOW_VOLATILE_STORE": "true"},  # Test directories may be on tmpfs.
     )
     try:
-        await eventually(shows_all_servers, within=120)
-        report = await primacy(*preflight, *nodes)
-        assert "sync_binlog" in report.out, report.err
-        assert "REPLICATION_SLAVE_ADMIN" in report.out
+        yield
     finally:
         node.terminate()
         await node.wait()
+
+
+@pytest.mark.mysql
+@pytest.mark.timeout(600)
+async def test_trial_begins_read_only_and_ends_with_a_routed_switchover(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("db1 -> db2 db3")
+    await fleet["db2"].execute("SET GLOBAL sync_binlog = 0")
+    await fleet.permit(Task.INSTALL_PLUGINS)  # The documented account has it.
+    base_port, port = free_base_port(1), ports_in_a_row(3)
+    page = _PAGE.read_text(encoding="utf-8").replace("\\\n", "").replace(":6446", f":{port}")
+    for name, account in (("password", fleet.credentials.reader), ("recovery_password", fleet.credentials.management)):
+        page = page.replace(f"-file {name}", f"-file {account.password_file(tmp_path)}")
+    for server in fleet:
+        page = page.replace(f"{server.name}:3306", server.endpoint)
+    commands = [shlex.split(text) for text in re.findall("^primacy ([^>\n]+)", page, re.MULTILINE)]
+    observe, topology, preflight, act, name_cluster, policy, apply, haproxy, script, switchover, status, forget = (
+        commands
+    )
+    environment = {**os.environ, "PRIMACY_NODES": f"127.0.0.1:{base_port}"}
+
+    async def require(*arguments: str) -> str:
+        done = await primacy(*arguments, environment=environment, within_s=120)
+        assert done.code == 0, done
+        return done.out
+
+    async def shows_all_servers() -> bool:
+        shown = await require(*topology)
+        return all(endpoint in shown for endpoint in fleet.endpoints)
+
+    async with running(observe, tmp_path / "data", base_port):
+        await eventually(shows_all_servers, within=120)
+        report = await primacy(*preflight, environment=environment)
+        assert "sync_binlog" in report.out, report.err
+        assert "REPLICATION_SLAVE_ADMIN" in report.out
+
+    async with running(act, tmp_path / "data", base_port):
+        await eventually(lambda: require(*name_cluster), within=120)
+        await eventually(lambda: require(*policy), within=120)
+        await require(*apply, "--yes")
+        assert "primacy router haproxy" in (await primacy("access", "invite", "--router", "app1")).err
+        configuration = await require(*haproxy, "--relay-port", str(port + 2))
+        async with HaProxy(configuration, Path(tempfile.gettempdir()), lua=await require(*script)):
+            with RoutedWriter(f"127.0.0.1:{port}", fleet.credentials.app, fleet.primary.tls) as writer:
+                await eventually(lambda: bool(writer.acknowledged), within=60)
+                await require(*switchover)
+                await eventually(lambda: writer.acknowledged[-1][1] == fleet["db2"].port, within=60)
+                await eventually(lambda: require(*status), within=120)
+        await require(*forget)
