@@ -67,11 +67,24 @@ def promote(work: Work[PromoteCommand]) -> StepResult:
     if state.channels and not in_pair:
         work.remember_account(state.channels[0].name)
     is_stopping = not in_pair and any(_is_stopping(work, channel) for channel in state.channels)
-    problem = "its IO thread has not stopped yet" if is_stopping else _send_remaining(work, rest, in_pair=in_pair)
-    reading = apply_all(writable if problem or in_pair else (*writable, *rest), state)
+    is_postponed = not (in_pair or is_stopping) and _do_commits_wait_for_repoints(work, state)
+    problem = "its IO thread has not stopped yet" if is_stopping else ""
+    if not (is_stopping or is_postponed):
+        problem = _send_remaining(work, rest, in_pair=in_pair)
+    reading = apply_all(writable if problem or in_pair or is_postponed else (*writable, *rest), state)
     outcome = ("writable" if opens else "promoted, with writes closed") + (f"; but {problem}" if problem else "")
     result = _with_events(work, PromoteResult(work.number, StepState.DONE, outcome, reading=reading))
     return replace(result, since=timedelta(seconds=monotonic_s() - began))
+
+
+def _do_commits_wait_for_repoints(work: AnyWork, state: Instance) -> bool:
+    """Return whether a later step should remove the channels, so that the replicas are re-pointed sooner.
+
+    To stop the applier and delete the relay log takes 40 to 120 ms. A channel that receives nothing can wait for that.
+    """
+    waits = any(switch.source for switch in work.command.step.operations_of(SetSemiSync))
+    is_frozen = all(channel.io_state is ThreadState.OFF for channel in state.channels)
+    return waits and is_frozen and work.command.recovery.kind.begins_with_freeze
 
 
 def _is_stopping(work: AnyWork, channel: ReplicationChannel) -> bool:
