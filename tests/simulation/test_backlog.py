@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
@@ -83,4 +84,28 @@ def test_no_server_stays_relaxed(fault: Callable[[Fleet, Server], Awaitable[None
         assert not any(member.saved_flushing for member in record.members)
 
     outcome = play(Scenario(1, replace(SEMI_SYNC, flavor=flavor), node_count=1), script=script)
+    assert not outcome.violations, outcome.report()
+
+
+def test_status_says_how_long_a_failover_would_wait_for_slow_replicas() -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster, (node,) = fleet.clusters[0], fleet.nodes
+        primary, *replicas = cluster.members
+        assert node.recovery is not None
+        for replica in replicas:
+            replica.flush_s = 0.25
+        for _ in range(200):
+            fleet.write_once(primary)
+            await asyncio.sleep(0.1)
+        story = " ".join(node.recovery.health.clusters[cluster.cluster_id].story.why)
+        stated = re.search(r"A failover would take about (\d+) s", story)
+        assert stated, story
+        backlog_s = min(len(primary.data.rows - replica.data.rows) for replica in replicas) * 0.25
+        assert backlog_s / 2 < int(stated[1]) < backlog_s * 1.2, story
+        for replica in replicas:
+            replica.flush_s = 0
+        await asyncio.sleep(15)
+        assert "relay log" not in " ".join(node.recovery.health.clusters[cluster.cluster_id].story.why)
+
+    outcome = play(Scenario(1, SEMI_SYNC, node_count=1), script=script)
     assert not outcome.violations, outcome.report()

@@ -12,7 +12,7 @@ import asyncio
 import enum
 import heapq
 import logging
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
 from copy import copy, deepcopy
 from dataclasses import dataclass, replace
@@ -33,8 +33,10 @@ from services.recovery.core.decision.standbys import standbys_of
 from services.recovery.core.model.finding import BlockedFinding
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.procedures.relocate import is_group_member
+from services.recovery.core.servers.positions import read_from
 from services.recovery.health import readiness
 from services.recovery.health.agents import Reports, agent_problems, agents_summary, unwatched_servers, why_no_copy
+from services.recovery.health.apply_time import NOTABLE, ApplierSpeed, applier_lag
 from services.recovery.health.budget import BURST_S, Budget
 from services.recovery.health.group import (
     NO_QUORUM,
@@ -192,6 +194,9 @@ class HealthMonitor:
         """The last assessment of each cluster, oldest first."""
         self._dry_runs: dict[str, _CachedDryRun] = {}
         self._histories = defaultdict[str, ClusterHistory](ClusterHistory)
+        self._speeds: dict[str, ApplierSpeed] = {}
+        """For the clusters whose successor lags."""
+        self._lag_turns: deque[str] = deque()
         self._waiting: dict[str, None] = {}
         """Clusters that wait for a dry run, longest first."""
         self._dry_run_budget, self._advice_budget = Budget(thread_cpu_s), Budget(monotonic_s)
@@ -285,7 +290,11 @@ class HealthMonitor:
         evidence = {cluster_id: self._evidence(cluster) for cluster_id, cluster in clusters.items()}
         unchanged = {key: last for key, last in self._assessed.items() if last.evidence == evidence.get(key)}
         affected = (cluster_id for cluster_id in evidence if cluster_id not in unchanged)
-        due = [key for key in dict.fromkeys((*requested, *self._turns(), *affected)) if key in evidence]
+        due = [
+            key
+            for key in dict.fromkeys((*requested, *self._turns(), *self._newly_lagging(), *affected))
+            if key in evidence
+        ]
 
         changed, slice_start_s = [], monotonic_s()
         for cluster_id in due:
@@ -319,6 +328,7 @@ class HealthMonitor:
     def _forget(self, cluster_id: str) -> None:
         for results in (self.clusters, self._assessed, self._dry_runs, self._rejoining, self._histories):
             results.pop(cluster_id, None)
+        self._speeds.pop(cluster_id, None)
         for queue in (self._waiting, self._unadvised):
             queue.pop(cluster_id, None)
 
@@ -342,6 +352,33 @@ class HealthMonitor:
                 overdue[last.interval].append((last.due_s, cluster_id))
         for interval in sorted(overdue):
             yield from (cluster_id for _, cluster_id in heapq.nsmallest(_TURNS_PER_TICK, overdue[interval]))
+
+    def _newly_lagging(self) -> Iterator[str]:
+        """Check a few clusters in turn, and yield those whose successor has begun to lag: positions are no evidence."""
+        self._lag_turns = self._lag_turns or deque(self._dry_runs)
+        for _ in range(min(_TURNS_PER_TICK, len(self._lag_turns))):
+            if (cluster_id := self._lag_turns.popleft()) not in self._speeds and self._lagging_successor(cluster_id):
+                yield cluster_id
+
+    def _lagging_successor(self, cluster_id: str) -> tuple[Instance, InstanceKey] | None:
+        """Return the replica that the last dry run has promoted, and its source, if its lag is notable."""
+        cached = self._dry_runs.get(cluster_id)
+        plan = cached.dry_run.plan if cached else None
+        successor = self._state.snapshot.at(plan.successor) if plan and plan.successor else None
+        if plan is None or successor is None or not successor.reading.last_check_valid:
+            return None
+        source = read_from(successor, plan.failed)
+        return (successor, source) if applier_lag(successor, source) > NOTABLE else None
+
+    def _add_apply_time(self, health: pb.ClusterHealth) -> None:
+        if (lagging := self._lagging_successor(health.cluster_id)) is None:
+            self._speeds.pop(health.cluster_id, None)
+            return
+        estimate = self._speeds.setdefault(health.cluster_id, ApplierSpeed()).time_to_apply(*lagging)
+        if health.rehearsal.successor:
+            health.rehearsal.successor_lag.FromTimedelta(applier_lag(*lagging))
+            if estimate is not None:
+                health.rehearsal.apply_duration.FromTimedelta(estimate)
 
     def _assess_group(self, topology: TopologySnapshot) -> Sequence[Condition]:
         """Return the conditions of the group, and update what follows from it for clusters."""
@@ -479,6 +516,7 @@ class HealthMonitor:
             outages = (recovery.outage for recovery in reversed(history) if recovery.counts_as_promotion)
             if outage := next(filter(None, outages), None):
                 health.rehearsal.expected_outage.FromTimedelta(outage)
+        self._add_apply_time(health)
         rejoining = self._dry_run_rejoins(cluster_id, budget) if cluster.replaced else ()
         held, has_account = self._held.get(cluster_id, ()), self._app.node.has_replication_account
         if shared.lacks_quorum:
@@ -577,4 +615,5 @@ def _interval_of(health: pb.ClusterHealth) -> _Interval:
     has_outage = health.story.writes not in (pb.Story.WRITES_WORK, pb.Story.WRITES_CLOSED)
     if has_outage or any(cause.pending for cause in causes):
         return _Interval.CHANGING
-    return _Interval.TROUBLED if causes or health.planned_work.drained or health.standbys else _Interval.HEALTHY
+    is_troubled = causes or health.planned_work.drained or health.standbys or health.rehearsal.HasField("successor_lag")
+    return _Interval.TROUBLED if is_troubled else _Interval.HEALTHY

@@ -64,6 +64,8 @@ class Sentence(enum.Enum):
     FURTHER_PROBLEMS = "`primacy status --full` lists {count} more."
     LOSSLESS_FAILOVER = "A failover now would promote {server}, and lose nothing."
     LOSSY_FAILOVER = "A failover now would promote {server}, and may lose the last writes."
+    SLOW_FAILOVER = "A failover would take about {span}, because {server} must first apply its relay log."
+    LAGGING_SUCCESSOR = "A failover would wait for {server} to apply its relay log, which is {span} behind."
     COULD_NOT_REJOIN = "{server} could not rejoin afterwards, because mysql.replication_user is not set."
 
     # Earlier. These follow that word, and end with a `LossPhrase`.

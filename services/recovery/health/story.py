@@ -26,6 +26,7 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.procedures.rebuild import is_cloned
 from services.recovery.core.safety.loss import with_actual_loss
+from services.recovery.health.apply_time import NOTABLE
 from services.recovery.health.readiness import RECOVERY_BLOCKED
 from services.recovery.health.sentences import LossPhrase, Sentence, age_text, names_text, span_text
 from services.recovery.health.verdict import PENDING_FOR, cause_of, causes_of, is_accepted_without_failover
@@ -540,6 +541,13 @@ def _outlook(health: pb.ClusterHealth, facts: ClusterFacts) -> Iterator[_Problem
         primary = facts.cluster.primary.instance if facts.cluster.primary else None
         if primary and not facts.has_replication_account and needs_account(primary, RecoveryKind.REJOIN):
             yield _Problem([Sentence.COULD_NOT_REJOIN(server=facts.name(primary.key))])
+    if health.rehearsal.HasField("successor_lag"):
+        server = facts.name(InstanceKey.parse(health.rehearsal.successor))
+        if not health.rehearsal.HasField("apply_duration"):
+            lag = health.rehearsal.successor_lag.ToTimedelta()
+            yield _Problem([Sentence.LAGGING_SUCCESSOR(server=server, span=span_text(lag))])
+        elif (duration := health.rehearsal.apply_duration.ToTimedelta()) > NOTABLE:
+            yield _Problem([Sentence.SLOW_FAILOVER(server=server, span=span_text(duration))])
 
 
 # To do.

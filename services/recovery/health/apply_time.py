@@ -1,0 +1,50 @@
+"""Estimates how long a failover would wait for the new primary to apply its relay log. Pure.
+
+The lag does not tell: it is the age of a transaction, and an applier that falls behind is slower than the primary was.
+So the estimate is the backlog divided by the measured speed. Example:
+
+1. The primary commits 100 transactions per second, and db2 applies 30.
+2. After 17 s, db2 is 12 s behind, with a backlog of 1,190 transactions.
+3. A failover would wait for 40 s.
+"""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Final
+
+from services.recovery.core.servers.positions import channel_from, executed, unapplied, without
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import InstanceKey
+
+NOTABLE: Final = timedelta(seconds=3)
+"""A shorter wait is not mentioned."""
+_MIN_WINDOW: Final = timedelta(seconds=2)
+
+
+def applier_lag(replica: Instance, source: InstanceKey) -> timedelta:
+    """Return the lag that a replica reports, without its configured delay; zero if it reports none."""
+    channel = channel_from(replica, source)
+    return timedelta() if channel is None or channel.lag is None else max(channel.lag - channel.sql_delay, timedelta())
+
+
+class ApplierSpeed:
+    """The speed of the replica that a failover of one cluster would promote, measured while it has a backlog."""
+
+    def __init__(self) -> None:
+        self._earlier: Instance | None = None
+        self._per_s = 0.0
+
+    def time_to_apply(self, replica: Instance, source: InstanceKey) -> timedelta | None:
+        """Take the newest reading of a lagging replica, and return the estimate; None: its speed is not known yet."""
+        backlog, earlier, read_time = unapplied(replica, source), self._earlier, replica.reading.last_seen_time
+        if backlog is None or read_time is None:
+            return None
+        if not backlog:
+            self._earlier = None
+            return timedelta()
+        if earlier is None or earlier.key != replica.key or earlier.reading.last_seen_time is None:
+            self._earlier, self._per_s = replica, 0.0
+        elif (window := read_time - earlier.reading.last_seen_time) >= _MIN_WINDOW and (applied := executed(replica)):
+            self._earlier, self._per_s = replica, without(applied, executed(earlier)).count() / window.total_seconds()
+        return timedelta(seconds=min(backlog.count() / self._per_s, 1e9)) if self._per_s else None
