@@ -201,7 +201,7 @@ pools: setup default-lab ## Run the Go connector, and HikariCP behind HAProxy, t
 	@cd examples/hikari && mvn --batch-mode --quiet dependency:copy-dependencies -DoutputDirectory=build
 	@TMPDIR=$(SCRATCH) $(PYTHON) -m tests.examples.pools
 
-bench: setup default-lab ## Measure: make bench NAME=failover|node|idle|consensus|analysis|probe|gtid|fleet|routing|console|availability|sites|planned|heal|verify [RUNS=10] [PROFILE=small|stock|busy|large|backlog] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|client|telemetry|forwarder|upstream] [INSTANCES=1000,3000] [AGENT=1] [BUSY=1] [DURABILITY=strict] [RTT_MS=20] [TIMEOUT_S=2] [SEED=1] [CELLS=pattern] [BEFORE=commit]
+bench: setup default-lab ## Measure: make bench NAME=failover|node|idle|consensus|analysis|probe|gtid|fleet|routing|console|availability|sites|planned|heal|verify [RUNS=10] [PROFILE=small|stock|busy|large|backlog] [MODE=kill|stop|leader|vanish|switchover|positions|haproxy|client|telemetry|forwarder|upstream] [INSTANCES=1000,3000] [AGENT=1] [BUSY=1] [CORES=0.5] [DURABILITY=strict] [RTT_MS=20] [TIMEOUT_S=2] [SEED=1] [CELLS=pattern] [BEFORE=commit]
 	@test -n "$(NAME)" || { echo "NAME=failover, node, idle, consensus, analysis, probe, gtid, fleet, routing, console, availability, sites, planned, heal or verify" >&2; exit 2; }
 	@RUNS=$(RUNS) PROFILE=$(PROFILE) MODE=$(MODE) INSTANCES=$(INSTANCES) $(PYTHON) -m $(if $(BEFORE),benchmarks.checkouts $(NAME),benchmarks.$(NAME))
 

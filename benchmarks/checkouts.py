@@ -23,7 +23,10 @@ _COMPARING: Final = ("node",)
 
 
 def commit_of(revision: str) -> str:
-    """Return the short id of a commit; exit with the reason if there is none."""
+    """Return the short id of a commit, or of a release such as `v0.2.0`; exit with the reason if there is none."""
+    recorded = REPOSITORY / "tests/testdata/stores" / revision.removeprefix("v") / "commit"
+    if recorded.is_file():  # A clone may have no tags.
+        revision = recorded.read_text(encoding="ascii").strip()
     command = ("git", "rev-parse", "--verify", "--quiet", "--short=8", f"{revision}^{{commit}}")
     commit = subprocess.run(command, cwd=REPOSITORY, capture_output=True, text=True, check=False).stdout.strip()
     if not commit:

@@ -10,11 +10,13 @@ processes of `primacy up`, itself included.
 | `start_cpu_s` | the processor time until then |
 | `idle_percent_of_a_core` | processor time for each node while nothing happens, over `SECONDS` |
 | `idle_pss_mb` | proportional set size for each node |
+| `pss_mb_after_N_failovers` | the same after each tenth failover, to show whether it levels off |
 | `write_outage_ms` | from `kill -9` of the primary until another server acknowledges a write |
 | `stated_outage_ms` | what primacy has recorded for the same failovers |
 | `failover_cpu_ms` | processor time of all nodes during the write outage; `follower_cpu_ms` is that of the followers |
 
 There are `RUNS` failovers for each `DURABILITY`, by default `semi-sync,strict`. The killed primary rejoins.
+With `CORES=0.5`, as root, the nodes and servers share a quota of that many cores from ten seconds before each failover.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ import os
 import signal
 import tempfile
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import timedelta
@@ -42,6 +44,7 @@ from primacy.recovery.v1 import health_pb2, recovery_pb2
 from benchmarks.checkouts import checkouts
 from benchmarks.report import percentile, progress, report, table
 from lab import Fleet, Lab, LabInstance, Writer
+from lab.busy import cpu_quota
 from lab.eventually import eventually
 from lab.nodes.registry_items import policy_item
 from lab.nodes.suite import SuiteNode, free_base_port
@@ -56,6 +59,8 @@ _SETTLE_S: Final = 3.0
 """Lets the work after a start or a rejoin end."""
 _POLL_S: Final = 0.1
 _WARM_WRITES: Final = 100
+_MEMORY_EVERY: Final = 10
+_STARVED_S: Final = 10.0
 
 _Figures = defaultdict[tuple[str, str], list[float]]
 """Values by metric and durability; the durability is empty where it does not apply."""
@@ -70,6 +75,9 @@ class _Nodes:
 
     def pids(self) -> list[int]:
         return [self.process.pid, *(child.pid for child in self.process.children(recursive=True))]
+
+    def pss_mb(self) -> float:
+        return float(sum(psutil.Process(pid).memory_full_info().pss for pid in self.pids())) / 1e6
 
     def pids_of(self, node: SuiteNode) -> list[int]:
         ports = range(node.node.base_port, node.node.base_port + PORT_STEP)
@@ -125,13 +133,18 @@ async def _measure(count: int, codes: Mapping[str, Path]) -> dict[str, _Figures]
     figures: dict[str, _Figures] = {code: defaultdict(list) for code in codes}
     async with contextlib.AsyncExitStack() as stack:
         suites = {code: await _started(stack, count, checkout, figures[code]) for code, checkout in codes.items()}
+        failover_counts = Counter[str]()
         primaries = {code: fleet.primary for code, (_, fleet) in suites.items()}
         for durability in (os.environ.get("DURABILITY") or "semi-sync,strict").split(","):
             for nodes, _ in suites.values():
                 await nodes.set_durability(durability)
             for code, (nodes, fleet) in [*suites.items()] * int(os.environ.get("RUNS") or "3"):
                 await _complete(nodes, fleet, primaries[code], is_strict=durability.startswith("strict"))
-                primaries[code], metrics = await _fail_over(nodes, fleet, primaries[code])
+                async with _starved(nodes, fleet):
+                    primaries[code], metrics = await _fail_over(nodes, fleet, primaries[code])
+                failover_counts[code] += 1
+                if failover_counts[code] % _MEMORY_EVERY == 0:
+                    figures[code][f"pss_mb_after_{failover_counts[code]}_failovers", ""].append(nodes.pss_mb() / count)
                 progress(
                     f"{code}, {durability}: " + ", ".join(f"{name} {value:.0f}" for name, value in metrics.items())
                 )
@@ -181,6 +194,17 @@ async def _up(fleet: Fleet, count: int, checkout: Path) -> AsyncIterator[_Nodes]
             await asyncio.to_thread(process.wait, _PATIENCE_S)
 
 
+@contextlib.asynccontextmanager
+async def _starved(nodes: _Nodes, fleet: Fleet) -> AsyncIterator[None]:
+    """Limit the nodes and their servers to `CORES`, if that is set."""
+    if not (cores := os.environ.get("CORES")):
+        yield
+        return
+    with cpu_quota([*nodes.pids(), *(server.pid for server in fleet)], float(cores)):
+        await asyncio.sleep(_STARVED_S)
+        yield
+
+
 async def _idle(nodes: _Nodes) -> dict[str, float]:
     await asyncio.sleep(_SETTLE_S)
     pids, seconds = nodes.pids(), float(os.environ.get("SECONDS") or "10")
@@ -188,7 +212,7 @@ async def _idle(nodes: _Nodes) -> dict[str, float]:
     await asyncio.sleep(seconds)
     return {
         "idle_percent_of_a_core": sum(_cpu_s_since(before).values()) / seconds * 100,
-        "idle_pss_mb": sum(psutil.Process(pid).memory_full_info().pss for pid in pids) / 1e6,
+        "idle_pss_mb": nodes.pss_mb(),
     }
 
 
