@@ -128,7 +128,9 @@ class Poller:
         self._bursts = ConfirmationProbes(
             settings, clock, topology, self._probe_for_burst, self.is_followed, self._note_suspicion
         )
-        self._probe_calls = ProbeCalls(settings, clock, self._note_long, self._note_slow, self._note_hanging)
+        self._probe_calls = ProbeCalls(
+            settings, clock, self._note_long, self._note_slow, self._note_hanging, self._timeout_of_primary
+        )
         self._running: dict[InstanceKey, asyncio.Task[ProbeResult | None]] = {}
         self._routine: set[InstanceKey] = set()  # Those that count towards `_max_routine`.
         self._max_routine = 4 * LEAST_ROUTINE
@@ -489,6 +491,9 @@ class Poller:
             for replica in self._topology.replicas(key):
                 if replica.flavor is Flavor.MARIADB:
                     self._probe_for_burst(replica.key, Rank.LEAF)
+
+    def _timeout_of_primary(self, key: InstanceKey) -> timedelta | None:
+        return self._topology.failure_timeout(key) if self._schedule.is_primary(key) else None
 
     def _note_slow(self, key: InstanceKey) -> None:
         if key not in self._probe_calls.failures:

@@ -6,12 +6,14 @@ import asyncio
 import logging
 import math
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Final
 
 from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.scheduling.schedule import LONG_S, NoSlot, Slot
 from services.discovery.ports import Clock, Prober
 from services.discovery.settings import DiscoverySettings
+from services.shared.registry.policy import MIN_LENIENT_TIMEOUT
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 
@@ -38,6 +40,7 @@ class ProbeCalls:
         on_long: Callable[[InstanceKey], None],
         on_slow: Callable[[InstanceKey], None],
         on_hanging: Callable[[InstanceKey], None],
+        failure_timeout_of: Callable[[InstanceKey], timedelta | None] = lambda _: None,
     ) -> None:
         """Create the runner.
 
@@ -45,12 +48,15 @@ class ProbeCalls:
             on_long: Called when a routine probe has taken 100 times as long as usual.
             on_slow: Called when a routine probe counts as slow.
             on_hanging: Called when a routine probe counts as hanging.
+            failure_timeout_of: Returns the failure timeout of a primary, if a policy sets one. Below 2 s, the times of
+                its routine probes shrink in proportion.
         """
         self._settings = settings
         self._clock = clock
         self._on_long = on_long
         self._on_slow = on_slow
         self._on_hanging = on_hanging
+        self._failure_timeout_of = failure_timeout_of
         self.failures: dict[InstanceKey, ProbeFailure] = {}
         self._full_ns: dict[InstanceKey, int] = {}  # When the last full probe of each server started.
         self._expired_ns: dict[InstanceKey, int] = {}  # A full probe that started earlier does not count.
@@ -109,12 +115,13 @@ class ProbeCalls:
             NoSlot: The probe did not start.
         """
         burst = depth is ProbeDepth.BURST
-        deadline = self._settings.burst_timeout if burst else self._settings.probe_timeout
+        share = min((self._failure_timeout_of(key) or MIN_LENIENT_TIMEOUT) / MIN_LENIENT_TIMEOUT, 1.0)
+        deadline = self._settings.burst_timeout if burst else self._settings.probe_timeout * share
         timers: list[asyncio.Handle] = []
 
         def on_long() -> None:
             if not burst:
-                self._start_timers(key, timers)
+                self._start_timers(key, share, timers)
                 self._on_long(key)
 
         started_ns = self._clock.boottime_ns()
@@ -130,7 +137,7 @@ class ProbeCalls:
             for timer in timers:
                 timer.cancel()
 
-    def _start_timers(self, key: InstanceKey, timers: list[asyncio.Handle]) -> None:
+    def _start_timers(self, key: InstanceKey, share: float, timers: list[asyncio.Handle]) -> None:
         """Start the timers that report a probe as slow and as hanging; the caller cancels them when the probe ends."""
         loop = asyncio.get_running_loop()
 
@@ -138,8 +145,8 @@ class ProbeCalls:
             # If the event loop is late, the response may already be there: then it is processed first.
             timers.append(loop.call_soon(callback, key))
 
-        timers.append(loop.call_later(HANGING_AFTER_S - LONG_S, tell, self._on_hanging))
-        timers.append(loop.call_later(self._settings.slow_after.total_seconds() - LONG_S, tell, self._on_slow))
+        timers.append(loop.call_later(HANGING_AFTER_S * share - LONG_S, tell, self._on_hanging))
+        timers.append(loop.call_later(self._settings.slow_after.total_seconds() * share - LONG_S, tell, self._on_slow))
 
 
 def not_understood(error: Exception) -> ProbeFailure:

@@ -17,7 +17,7 @@ from primacy.recovery.v1 import recovery_pb2
 
 from services.shared.registry.client import RegistryClient
 from services.shared.registry.items import Registry
-from services.shared.registry.policy import Policy, effective_policy
+from services.shared.registry.policy import MIN_LENIENT_TIMEOUT, Policy, effective_policy
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.rpc.grpc_client import follow
@@ -112,8 +112,12 @@ class DirectoryFollower:
         )
 
     def failure_timeout_s(self, primary: PublishedPrimary) -> float:
-        """Return how long at least the other nodes wait for a silent primary before they replace it."""
-        return self.policy_of(primary).failure_timeout.total_seconds()
+        """Return how long the other nodes wait for a silent primary before they replace it, but at least 2 s.
+
+        A shorter timeout needs a strict durability, under which a replaced primary completes no commit. Routes that
+        expired sooner would be withdrawn whenever a gateway is busy.
+        """
+        return max(self.policy_of(primary).failure_timeout, MIN_LENIENT_TIMEOUT).total_seconds()
 
     def policy_of(self, primary: PublishedPrimary) -> Policy:
         if primary not in self._effective:

@@ -160,6 +160,26 @@ def test_vanished_strict_primary_is_replaced_soon_after_a_short_failure_timeout(
     run(script, THREE, f"{STRICT} --failure-timeout 2s", flavor)
 
 
+@pytest.mark.parametrize(("flavor", "after_s"), [(Flavor.MYSQL, 3.0), (Flavor.MARIADB, 3.1)])
+def test_failure_timeout_of_one_second_replaces_a_vanished_primary_within_two(flavor: Flavor, after_s: float) -> None:
+    async def script(fleet: Fleet) -> None:
+        await asyncio.sleep(after_s)
+        with fleet.world.cut(fleet.clusters[0].members[0].host):
+            assert await outage_s(fleet) < 1.6
+
+    run(script, THREE, f"{STRICT} --failure-timeout 1s", flavor)
+
+
+def test_failure_timeout_of_one_second_needs_a_strict_durability() -> None:
+    async def script(fleet: Fleet) -> None:
+        command = "policy set fleet --failure-timeout 1s --reason test"
+        assert not await fleet.workstation.run(command)
+        assert await fleet.workstation.run(f"policy set fleet {STRICT} --reason test")
+        assert await fleet.workstation.run(command)
+
+    run(script, THREE, node_count=1)
+
+
 @pytest.mark.parametrize("flavor", Flavor)
 def test_reconciled_replicas_are_not_yet_reconnecting_when_a_vanished_primary_is_replaced(flavor: Flavor) -> None:
     async def script(fleet: Fleet) -> None:

@@ -18,7 +18,14 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from services.analysis.core.model import AnalysisLimits
 from services.shared.registry.durability import why_not_in_force
 from services.shared.registry.items import Registry, Scope, begin_of, end_of, scopes_of
-from services.shared.registry.policy import DEFAULT_POLICY, Durability, effective_policy, values_of
+from services.shared.registry.policy import (
+    DEFAULT_POLICY,
+    MIN_LENIENT_TIMEOUT,
+    Durability,
+    effective_policy,
+    has_strict_timeout,
+    values_of,
+)
 from services.shared.registry.settings import ANALYSIS, KNOWN
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -103,7 +110,10 @@ def limits_under(settings: Mapping[str, pb.Setting], own: AnalysisLimits) -> tup
 def limits_with_policy(limits: AnalysisLimits, policy: pb.Policy) -> AnalysisLimits:
     """Return limits with those values of a policy on which findings depend."""
     names = ("failure_timeout", "stall_timeout", "recover_read_only_primary")
-    return replace(limits, **{name: value for name, value in values_of(policy).items() if name in names})
+    values = {name: value for name, value in values_of(policy).items() if name in names}
+    if has_strict_timeout(policy):  # See `limits_with_durability`.
+        values["failure_timeout"] = MIN_LENIENT_TIMEOUT
+    return replace(limits, **values)
 
 
 def limits_with_durability(

@@ -38,7 +38,7 @@ from services.consensus.core.errors import IndexNotApplied
 from services.consensus.core.state.commands import RegistryCommand
 from services.consensus.core.state.registry import POLICY, TRUST_KINDS, Item, ItemKey, Registry
 from services.consensus.member_loop import MemberLoop
-from services.shared.registry.policy import require_supported
+from services.shared.registry.policy import has_strict_timeout, require_supported, values_of
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.errors import (
     ClusterUnknown,
@@ -305,12 +305,25 @@ class RegistryServicer(pb_grpc.RegistryServiceServicer):
         """Write an item; raise `InstanceUnknown` or `ClusterUnknown` for what is probably misspelled."""
         command = put_from_request(kind, request)
         if kind.name == POLICY:
-            require_supported(registry_pb2.Policy.FromString(command.data), self._app.loop.machine.group.version)
+            await self._check_policy(registry_pb2.Policy.FromString(command.data))
         instances, cluster_id = subjects_of(item_from_request(kind, request, kind.key))
         if (instances or cluster_id) and not request.force:
             published = self._app.loop.machine.directory.get(cluster_id) is not None
             await self._servers.require(instances, "" if published else cluster_id)
         return await self._write(command, request)
+
+    async def _check_policy(self, policy: registry_pb2.Policy) -> None:
+        """Refuse fields that need a newer group version, and a failure timeout that the durability does not allow.
+
+        The state machine does not check the timeout, because it must never prevent a lower durability in an outage.
+        """
+        require_supported(policy, self._app.loop.machine.group.version)
+        if has_strict_timeout(policy):
+            registry = await read_registry(self._app, linearizable=True, min_index=0)
+            durability = values_of(policy).get("durability") or registry.policy_of(policy.cluster_id).durability
+            if durability is None or not durability.is_strict:
+                problem = "may be below 2 s only under a strict durability, where a needless failover loses nothing"
+                raise InvalidField("policy.failure_timeout", problem)
 
     async def _write(self, command: RegistryCommand, request: Any) -> Item:
         """Commit a command, or only return what it would do to the newest committed state."""

@@ -67,6 +67,9 @@ _FAILURE_TIMEOUT: Final = timedelta(seconds=6)
 _STRICT_FAILURE_TIMEOUT: Final = timedelta(seconds=3)
 """The default under a strict durability, where a needless failover loses nothing. It outlasts two missed heartbeats and
 a probe that times out, and leaves a gateway time to withdraw the primary."""
+MIN_LENIENT_TIMEOUT: Final = timedelta(seconds=2)
+"""The shortest failure timeout unless a strict durability is in force: below it, a single slow probe decides. The usual
+deadlines of probes and periods of heartbeats are made for it."""
 
 
 def _field(default: Any, summary: str, option: str = "", *, since: GroupVersion = GroupVersion.V0_1) -> Any:
@@ -145,8 +148,9 @@ class Policy:
 
     @property
     def longest_failure_timeout(self) -> timedelta:
-        """The failure timeout without the shorter default of a strict durability."""
-        return _FAILURE_TIMEOUT if self.is_strict and "failure_timeout" not in self.sources else self.failure_timeout
+        """The failure timeout that applies while a strict durability is not in force."""
+        is_strict_default = self.is_strict and "failure_timeout" not in self.sources
+        return _FAILURE_TIMEOUT if is_strict_default else max(self.failure_timeout, MIN_LENIENT_TIMEOUT)
 
     def ignores(self, key: InstanceKey) -> str:
         """Return the item of `promotion_ignore_hosts` that matches an instance; empty if none does."""
@@ -168,8 +172,7 @@ FIELDS: Final = {declared.name: declared for declared in fields(Policy) if decla
 """The fields that operators set, by name."""
 _COMPANIONS: Final = {"loss_rule": "max_lost_transactions", "min_observers": "without_observers"}
 """A policy that sets the first field also decides the second: `lossless` must not inherit the limit of `bounded`."""
-_SHORTEST_TIMEOUTS: Final = dict.fromkeys(("failure_timeout", "stall_timeout"), timedelta(seconds=2))
-"""Anything shorter would let a single slow probe decide."""
+_SHORTEST_TIMEOUTS: Final = {"failure_timeout": timedelta(seconds=1), "stall_timeout": MIN_LENIENT_TIMEOUT}
 _MAY_BE_ZERO: Final = ("replica_wait", "rescue_timeout", "client_drain_timeout", "verify_interval", "degrade_after")
 _MAX_CLIENT_DRAIN: Final = timedelta(seconds=5)
 """Applications wait for this long, and the hold of the step that blocks writes must cover it."""
@@ -200,6 +203,13 @@ def require_supported(stored: pb.Policy, group_version: int) -> None:
     """Raise `UpgradeUnfinished` if a policy sets a field that needs a newer group version."""
     for name in values_of(stored):
         FIELDS[name].metadata["since"].require(group_version, f"the policy field `{name}`")
+    if has_strict_timeout(stored):  # An earlier release would also apply it to a degraded cluster.
+        GroupVersion.V0_3.require(group_version, "a failure timeout below 2 s")
+
+
+def has_strict_timeout(stored: pb.Policy) -> bool:
+    """Return whether a policy sets a failure timeout that only a strict durability allows."""
+    return stored.HasField("failure_timeout") and stored.failure_timeout.ToTimedelta() < MIN_LENIENT_TIMEOUT
 
 
 def stored_policy(**values: Any) -> pb.Policy:
@@ -237,6 +247,8 @@ def effective_policy(
         values.setdefault("failure_timeout", _STRICT_FAILURE_TIMEOUT)
         values.setdefault("rebuild_unacknowledged", True)  # Otherwise the next failover may leave no replica.
         sources |= dict.fromkeys(("loss_rule", "max_lost_transactions"), sources["durability"])
+    elif "failure_timeout" in values:  # The durability may have been lowered since.
+        values["failure_timeout"] = max(values["failure_timeout"], MIN_LENIENT_TIMEOUT)
     rank = list(Mode).index
     if "mode" in values and rank(values["mode"]) > rank(defaults.mode):
         del values["mode"], sources["mode"]

@@ -51,7 +51,7 @@ from services.recovery.core.safety.startup_options import (
 from services.recovery.core.steps.configure import record_degradation_step, release_step, restore_flushing_step
 from services.shared.mysql.option_file import option_lines
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back, why_not_in_force
-from services.shared.registry.policy import Durability
+from services.shared.registry.policy import MIN_LENIENT_TIMEOUT, Durability, Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -61,6 +61,8 @@ _TIMERS: Final = SetChannelTimers("", timedelta(seconds=1), timedelta(seconds=1)
 """Heartbeats show a silent source within the default failure timeout. The net timeout ends after a failover has begun:
 an IO thread that is connecting to a silent host needs 2 s to stop, and under strict durability commits wait for it."""
 WRITE_OPTION_FILE: Final = "let its agent write the option file for the next start"
+_FAST_TIMERS: Final = altered(_TIMERS, heartbeat_period=timedelta(milliseconds=250))
+"""For a failure timeout below 2 s, in which a replica could not miss two of the usual heartbeats."""
 
 
 def reconcile(run: Run) -> Procedure[None]:
@@ -186,7 +188,7 @@ def _steps(situation: Situation) -> Iterator[Step]:
         if server.key not in surplus or has_enough or must_wait or not primary.semi_sync.source_enabled:
             yield _replica_step(server, goal)
     if durability is not None:
-        yield from (timers_step(server) for server, _ in replicas)
+        yield from (timers_step(server, situation.policy) for server, _ in replicas)
     if is_degraded:
         yield from _end_of_degradation(situation, own)
     has_reconnected = any(step.operations_of(StopReplica) for step in situation.steps)
@@ -255,26 +257,27 @@ def _replica_step(replica: Instance, goal: SetSemiSync) -> Step:
     return _step(replica, purpose, *operations)
 
 
-def timers_step(replica: Instance, *, always: bool = False) -> Step:
+def timers_step(replica: Instance, policy: Policy, *, always: bool = False) -> Step:
     """Return the step that shortens the timers of a channel; it has no operations if that is needless or unsafe now.
 
     Args:
         always: Also if they are short, for the number of attempts.
     """
     purpose, channel, mariadb = "notice a lost connection soon", replica.channels[0], dialect_of(replica).mariadb
+    wanted = _FAST_TIMERS if policy.failure_timeout < MIN_LENIENT_TIMEOUT else _TIMERS
     current = {
         "heartbeat_period": channel.heartbeat_period,
         "connect_retry": channel.settings.connect_retry if channel.settings else None,
         "net_timeout": replica.settings.replica_net_timeout if replica.settings else None,
     }
-    short = {name: value for name, value in current.items() if value and value <= getattr(_TIMERS, name)}
+    short = {name: value for name, value in current.items() if value and value <= getattr(wanted, name)}
     is_done = not always and all(value is None or name in short for name, value in current.items())
     has_backlog = mariadb and (channel.sql_delay or (channel.lag or timedelta()) > _TIMERS.heartbeat_period)
     if is_done or has_backlog or len(replica.channels) > 1 or not channel.replicating or channel.runs_until:
         return _step(replica, purpose)
     start = StartReplica(Threads.BOTH if mariadb else Threads.IO)
     stops = (StopReplica(Threads.IO), *([StopReplica()] if mariadb else []))
-    return _step(replica, purpose, *stops, altered(_TIMERS, channel=channel.name, **short), start, undo=(start,))
+    return _step(replica, purpose, *stops, altered(wanted, channel=channel.name, **short), start, undo=(start,))
 
 
 def _option_files(situation: Situation) -> Iterator[tuple[Instance, Mapping[str, str]]]:

@@ -12,6 +12,7 @@ from lab.nodes.registry_items import policy_item, written
 from services.shared.registry.items import FLEET, Scope
 from services.shared.registry.policy import (
     FIELDS,
+    Durability,
     LossRule,
     Mode,
     Policy,
@@ -112,7 +113,7 @@ def test_mode_of_a_later_version_is_inherited() -> None:
         ("promotion_ignore_hosts", ("[",)),
         ("promotion_ignore_hosts", ("",)),
         ("fail_promotion_on_lag", timedelta()),
-        ("failure_timeout", timedelta(seconds=1)),
+        ("failure_timeout", timedelta(milliseconds=900)),
         ("stall_timeout", timedelta(seconds=1)),
         ("replica_wait", timedelta(seconds=-1)),
         ("min_observers", 0),
@@ -127,3 +128,11 @@ def test_repair_of_intermediates_ends_at_a_narrower_mode_and_at_the_mode_of_the_
     assert effective_policy(stored, Policy(), "c2").repair_intermediates
     assert not effective_policy(stored, Policy(), "c1").repair_intermediates
     assert not effective_policy(stored, Policy(mode=Mode.ADVISE), "c2").repair_intermediates
+
+
+@pytest.mark.parametrize(("durability", "seconds"), [(Durability.STRICT, 1), (Durability.SEMI_SYNC, 2)])
+def test_timeout_of_one_second_ends_with_the_strict_durability(durability: Durability, seconds: int) -> None:
+    stored = stored_policy(durability=durability, failure_timeout=timedelta(seconds=1))
+    stored.cluster_id = "c1"
+    policy = effective_policy(policies(stored), Policy(), "c1")
+    assert (policy.failure_timeout.seconds, policy.longest_failure_timeout.seconds) == (seconds, 2)

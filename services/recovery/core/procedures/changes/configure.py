@@ -36,7 +36,7 @@ def plan_configure(context: ChangeContext) -> ChangePlan:
         if server.cluster_id != context.instance.cluster_id:  # The caller may have rights for only one.
             raise Refused(ChangeRefusal.UNSUPPORTED, f"{key} is not in the cluster of {context.instance.key}")
         if fix.channel_timers and server.sources:
-            if (step := timers_step(server, always=True)).operations:
+            if (step := timers_step(server, context.policy, always=True)).operations:
                 steps.append(replace(step, kind=StepKind.CHANGE, lane=1))
             else:
                 reason = "its channel keeps its timers, because it is stopped, has a backlog, or is one of several"
