@@ -26,6 +26,7 @@ from services.analysis.core.registry import JournalChanges
 from services.analysis.ports import Health, TopologySource
 from services.shared.registry.client import RegistryClient
 from services.shared.registry.items import Registry
+from services.shared.runtime.clock import until_tick_s
 from services.shared.runtime.errors import ClusterUnknown, DependencyUnavailable, InstanceUnknown, InvalidField
 from services.shared.runtime.rpc.grpc_client import resubscribe
 from services.shared.runtime.rpc.paging import page_of
@@ -172,7 +173,7 @@ class AnalysisApp:
 
     async def _keep_changelog(self) -> NoReturn:
         while True:
-            await asyncio.sleep(KEEP_PERIOD_S)
+            await asyncio.sleep(until_tick_s(KEEP_PERIOD_S))
             await self.write_changelog()
 
     async def write_changelog(self) -> None:
@@ -229,7 +230,7 @@ class AnalysisApp:
         """Request immediate probes of the instances that open findings depend on."""
         running: set[asyncio.Task[None]] = set()
         while True:
-            await asyncio.sleep(READ_AGAIN_PERIOD_S)
+            await asyncio.sleep(until_tick_s(READ_AGAIN_PERIOD_S))
             if not self._alive:
                 continue
             room = READS_AT_ONCE - len(running)
@@ -249,7 +250,7 @@ class AnalysisApp:
         """Once a second, update the notices and conditions of the clusters that have changed."""
         pass_time = self._clock()
         while True:
-            await asyncio.sleep(REVIEW_PERIOD_S)
+            await asyncio.sleep(until_tick_s(REVIEW_PERIOD_S))
             since, pass_time = pass_time, self._clock()
             self._publish(self._analyst.matured(since, pass_time))
             self._analyst.note_doubts()
@@ -371,7 +372,7 @@ class AnalysisApp:
         with watchers.join() as watcher, suppress(WatchEnded):
             yield everything()
             while True:
-                yield await watcher.next(PROGRESS_PERIOD_S)
+                yield await watcher.next(until_tick_s(PROGRESS_PERIOD_S))
 
     def end_watches(self) -> None:
         """End all streams, because an open stream would block a graceful shutdown indefinitely."""

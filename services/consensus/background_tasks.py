@@ -20,12 +20,12 @@ from services.consensus.group_changes import GroupChanges
 from services.consensus.lease_holders import LeaseHolders, Readiness
 from services.consensus.pending import MemberChangeRefused, NotLeading
 from services.consensus.ports import WallClock
-from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.clock import until_tick_s
 from services.shared.runtime.errors import DomainError
 
 log = logging.getLogger(__name__)
 
-ROUND_S: Final = 0.25
+ROUND_S: Final = 0.5
 """Interval at which a leader looks for work that no event announces."""
 _CALM_S: Final = 5.0
 """Interval at which a member that transfers no leadership checks whether it should be draining."""
@@ -38,7 +38,7 @@ async def keep_draining(app: ConsensusApp) -> None:
         if loop.view.draining and not app.holders_active():
             loop.drained(relied_on=relies_on_time(loop.machine))
         if loop.view.draining:
-            await app.ended.wait_beyond(app.ended.count, ROUND_S)
+            await app.ended.wait_beyond(app.ended.count, ROUND_S / 2)
         else:
             # This signal also fires when draining starts.
             await loop.view.changed.wait_beyond(loop.view.changed.count, _CALM_S)
@@ -95,8 +95,7 @@ class BackgroundTasks:
                 await work()
             except (DomainError, NotLeading, MemberChangeRefused) as refusal:
                 log.debug("consensus.task_refused", extra={"work": work.__name__, "problem": str(refusal)})
-            # All tasks wake at the same time: one wake-up of an idle member costs less than one for each task.
-            await asyncio.sleep(ROUND_S - monotonic_s() % ROUND_S)
+            await asyncio.sleep(until_tick_s(ROUND_S))
 
     async def _report_readiness(self) -> None:
         expected = bool(self._app.member().recovery_endpoint)

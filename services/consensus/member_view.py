@@ -57,7 +57,7 @@ class MemberView:
         quarantine: Why the store of this member is not trusted; empty = it is.
         backoff_ns: By how much repeated timeouts have lengthened the election timeout (E14). The other services of an
             overloaded node are as late as its member, so their heartbeats get this much more time.
-        changed: Fires when any of these changes, except the lease and the back-off.
+        changed: Fires when any of these changes, except the back-off and the end of the lease's validity.
         lease_changed: Fires when lease holders should be notified.
     """
 
@@ -122,6 +122,8 @@ class MemberView:
         """Store a changed leader lease. Each response extends it; holders are notified of half a heartbeat or more."""
         self.lease, reported = lease, self._reported_lease
         longer = lease.valid_until - reported.valid_until
+        if lease.seq != reported.seq:  # A holder at rest follows only this signal.
+            self.changed.fire()
         if lease.seq != reported.seq or not 0 <= longer < heartbeat_ns // 2:
             self._reported_lease = lease
             self.lease_changed.fire()

@@ -14,7 +14,7 @@ from services.consensus.app import ConsensusApp
 from services.consensus.core import errors
 from services.consensus.settings import ConsensusSettings
 from services.consensus.transport.handshake import MemberRemoved, PeerRefused, StoreForgotten, VersionMismatch
-from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.clock import until_tick_s
 from services.shared.runtime.errors import EpochChanged, InvalidField, NoLeader, RecordChanged
 from services.shared.runtime.rpc.assembly import Api
 from services.shared.runtime.rpc.audit_trail import Send
@@ -88,7 +88,7 @@ ERRORS: Final[ErrorTable] = {
 
 LEADER_HEALTH: Final = "primacy.leader"
 """Health service name that reports SERVING on the member that leads with a valid lease and is ready."""
-_LOOK_S: Final = 0.25
+_LOOK_S: Final = 0.5
 _LEADERLESS_NS: Final = 2_000_000_000
 """How long there may be no leader before a member reports NOT_SERVING: an election is not an outage."""
 
@@ -141,8 +141,7 @@ class ApiServer:
                 sent = now
                 await self._server.set_all_serving(serving=now[0])
                 await self._server.set_serving(LEADER_HEALTH, serving=now[1])
-            # Wake at the same time as the background tasks, which saves wake-ups.
-            await signal.wait_beyond(count, _LOOK_S - monotonic_s() % _LOOK_S)
+            await signal.wait_beyond(count, until_tick_s(_LOOK_S))
 
     async def stop_serving(self) -> None:
         """Report NOT_SERVING, so that clients move away; calls are still answered."""

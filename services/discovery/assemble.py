@@ -24,6 +24,7 @@ from services.discovery.peers import PeersInterceptor, learn
 from services.discovery.ports import Clock, History, Prober, ProfileReader, QueryRunner, Resolver, Store
 from services.discovery.server import DOMAIN, ERRORS, SERVICE, DiscoveryServicer
 from services.discovery.settings import DiscoverySettings
+from services.shared.runtime.clock import until_tick_s
 from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.rpc.assembly import Api, OpenChannel, SetServing
 from services.shared.runtime.rpc.peers import Peers
@@ -166,4 +167,4 @@ async def _keep_health(set_serving: SetServing, app: DiscoveryApp) -> None:
             was_serving = app.serving
             await set_serving(was_serving)
             log.info("discovery.health", extra={"serving": was_serving})
-        await asyncio.sleep(HEALTH_PERIOD_S)
+        await asyncio.sleep(until_tick_s(HEALTH_PERIOD_S))

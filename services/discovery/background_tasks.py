@@ -16,6 +16,7 @@ from services.discovery.core.topology.topology import Topology
 from services.discovery.ports import Clock, QueryRunner, Resolver
 from services.discovery.publisher import Publisher
 from services.discovery.settings import DiscoverySettings
+from services.shared.runtime.clock import until_tick_s
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -51,7 +52,7 @@ class NameRefresher:
                     if host not in self._probe_calls:
                         self._probe_calls.add(host)
                         tasks.create_task(guarded(self._ask(resolver, host), host))
-                await asyncio.sleep(PERIOD_S)
+                await asyncio.sleep(until_tick_s(PERIOD_S))
 
     async def _ask(self, resolver: Resolver, host: str) -> None:
         try:

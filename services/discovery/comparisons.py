@@ -16,7 +16,7 @@ from services.discovery.ports import Clock, ProfileReader
 from services.discovery.publisher import Publisher
 from services.discovery.schemas import ClusterSchemas
 from services.discovery.settings import DiscoverySettings
-from services.shared.runtime.clock import from_wall
+from services.shared.runtime.clock import from_wall, until_tick_s
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
@@ -83,8 +83,8 @@ class Comparer:
                     reads_per_s = _OVERLOADED_READS_PER_S if is_overloaded() else _MAX_READS_PER_S
                     await asyncio.sleep(len(servers) * (1 + with_schemas) / reads_per_s)
                 if number % _CLUSTERS_PER_TICK == 0:
-                    await asyncio.sleep(_TICK_S)
-            await asyncio.sleep(_TICK_S)
+                    await asyncio.sleep(until_tick_s(_TICK_S))
+            await asyncio.sleep(until_tick_s(_TICK_S))
 
     def _are_schemas_due(self, turns: _Turns, servers: list[Instance]) -> bool:
         """A replica that only misses some probes is no reason to read the schemas early, unlike a new process."""

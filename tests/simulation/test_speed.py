@@ -31,11 +31,11 @@ ALL: Final = tuple(Link)
     ("flavor", "durability", "links", "budget"),
     [
         (Flavor.MYSQL, "semi-sync", ALL, 10),
-        (Flavor.MYSQL, "strict", ALL, 18),
-        (Flavor.MYSQL, "strict", [Link.SERVERS], 11),
+        (Flavor.MYSQL, "strict", ALL, 16),
+        (Flavor.MYSQL, "strict", [Link.SERVERS], 9),
         (Flavor.MYSQL, "strict", [Link.NODES], 1),
         (Flavor.MYSQL, "strict", [Link.RAFT], 3),
-        (Flavor.MARIADB, "strict", ALL, 20),
+        (Flavor.MARIADB, "strict", ALL, 18),
     ],
 )
 def test_round_trips_stay_within_their_budget(flavor: Flavor, durability: str, links: list[Link], budget: int) -> None:

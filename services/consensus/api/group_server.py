@@ -16,6 +16,7 @@ from services.consensus.api.convert_group import status_to_proto
 from services.consensus.app import ConsensusApp
 from services.consensus.core.raft.model import Configuration
 from services.consensus.group_changes import GroupChange, GroupChanges
+from services.shared.runtime.clock import until_tick_s
 from services.shared.runtime.rpc.progress import PROGRESS_S
 from services.shared.runtime.rpc.requests import fields_from_request
 
@@ -48,7 +49,7 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
                 draining=loop.view.draining,
                 store_server_uuid=self._app.identity.store_server_uuid,
             )
-            progress = not await loop.view.changed.wait_beyond(count, PROGRESS_S)
+            progress = not await loop.view.changed.wait_beyond(count, until_tick_s(PROGRESS_S))
 
     async def AddMember(self, request: pb.AddMemberRequest, context: Any) -> pb.AddMemberResponse:
         given = fields_from_request(request, "member", member=convert.learner_from_request)

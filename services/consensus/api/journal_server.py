@@ -22,7 +22,7 @@ from services.consensus.core.state.commands import AddAuditRecords, AuditRecord
 from services.consensus.core.state.recovery_record import RecoveryRecord
 from services.consensus.member_loop import MemberLoop
 from services.shared.registry.settings import AUDIT_KEEP, DEFAULT_AUDIT_KEEP, KNOWN
-from services.shared.runtime.clock import monotonic_s, wall_clock_ms
+from services.shared.runtime.clock import monotonic_s, until_tick_s, wall_clock_ms
 from services.shared.runtime.errors import ClusterUnknown, InvalidField
 from services.shared.runtime.rpc.paging import Place, foreign_token, format_token, page_of
 from services.shared.runtime.rpc.progress import PROGRESS_S, progress_interval_s
@@ -50,7 +50,7 @@ async def watch_changes(
         for chunk in chunks(changed):
             yield revision, chunk
         # Entries about something else send no message; without a keep-alive, the client would consider the stream dead.
-        changed, silent_until_s = (), monotonic_s() + progress_s
+        changed, silent_until_s = (), monotonic_s() + until_tick_s(progress_s)
         while not changed and (left_s := silent_until_s - monotonic_s()) > 0:
             await loop.applied.wait_beyond(count, left_s)
             count = loop.applied.count

@@ -19,7 +19,6 @@ from services.shared.runtime.rpc.progress import PROGRESS_S, progress_interval_s
 
 MIN_EXTENSION_NS: Final = 30_000_000
 """A lease's validity is sent again when it has grown by half a heartbeat."""
-_EXTENSION_AT_REST_NS: Final = 1_000_000_000
 _BACKOFF_DIVISOR: Final = 12
 """This part of a back-off is added, at most 0.6 s: an overloaded holder reads few messages, and needs recent ones."""
 _NO_LEASE: Final = 0
@@ -33,6 +32,8 @@ class _Stream:
     token: int
     at_rest: bool = False
     sent_until_ns: int = 0
+    rest: asyncio.Timeout | None = None
+    """Expires to end the wait of a stream at rest."""
 
 
 class LeaseServicer(lease_pb2_grpc.LeaseServiceServicer):
@@ -91,9 +92,10 @@ class LeaseServicer(lease_pb2_grpc.LeaseServiceServicer):
     def _record_keep_alive(self, request: pb.KeepAliveRequest, stream: _Stream) -> None:
         if stream.token:
             self._holders.touch(stream.token)
-        if stream.at_rest and not request.at_rest:  # Work is waiting for the validity.
+        if stream.at_rest:  # Each request gets the validity; work may be waiting for it.
             stream.sent_until_ns = 0
-            self._holders.app.loop.view.lease_changed.fire()
+        if stream.rest is not None and not stream.rest.expired():
+            stream.rest.reschedule(0)
         stream.at_rest = request.at_rest
         if stream.name == RECOVERY_LEASE:
             self._readiness.beat(self._holders.app.loop.read_clock(), able=not request.not_ready)
@@ -108,7 +110,7 @@ class LeaseServicer(lease_pb2_grpc.LeaseServiceServicer):
         loop = self._holders.app.loop
         seq, state = 0, pb.KeepAliveResponse.STATE_UNSPECIFIED
         while not reader.done():
-            count = loop.view.lease_changed.count
+            count, view_count = loop.view.lease_changed.count, loop.view.changed.count
             validity = self._holders.validity(stream.name, stream.token)
             if validity is None:
                 yield pb.KeepAliveResponse(state=pb.KeepAliveResponse.STATE_LOST)
@@ -116,11 +118,24 @@ class LeaseServicer(lease_pb2_grpc.LeaseServiceServicer):
             now = pb.KeepAliveResponse.STATE_DRAINING if loop.view.draining else pb.KeepAliveResponse.STATE_LIVE
             # Every acknowledgement extends the leader lease a little; one message per heartbeat is enough.
             step_ns = MIN_EXTENSION_NS + loop.view.backoff_ns // _BACKOFF_DIVISOR
-            due_ns = stream.sent_until_ns + (_EXTENSION_AT_REST_NS if stream.at_rest else step_ns)
-            if now != state or validity.lease_seq > seq or validity.valid_until_ns >= due_ns:
+            if now != state or validity.lease_seq > seq or validity.valid_until_ns >= stream.sent_until_ns + step_ns:
                 stream.sent_until_ns, seq, state = validity.valid_until_ns, validity.lease_seq, now
                 yield pb.KeepAliveResponse(state=state, validity=self._validity(validity))
-            await loop.view.lease_changed.wait_beyond(count, PROGRESS_S)
+            if not stream.sent_until_ns and validity.valid_until_ns >= step_ns:
+                continue  # A request has arrived during the last message.
+            if not stream.at_rest:
+                await loop.view.lease_changed.wait_beyond(count, PROGRESS_S)
+            else:
+                await self._rest(stream, view_count)
+
+    async def _rest(self, stream: _Stream, count: int) -> None:
+        """Wait for the next request, or until the leadership changes, or the lease lapses or becomes valid again."""
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(None) as stream.rest:
+                    await self._holders.app.loop.view.changed.wait_beyond(count, 2 * PROGRESS_S)
+        finally:
+            stream.rest = None
 
     def _validity(self, validity: Validity) -> pb.LeaseValidity:
         return convert.validity_to_proto(validity, self._boot_id)

@@ -39,7 +39,7 @@ from services.consensus.core.state.commands import RegistryCommand
 from services.consensus.core.state.registry import POLICY, TRUST_KINDS, Item, ItemKey, Registry
 from services.consensus.member_loop import MemberLoop
 from services.shared.registry.policy import has_strict_timeout, require_supported, values_of
-from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.clock import monotonic_s, until_tick_s
 from services.shared.runtime.errors import (
     ClusterUnknown,
     DependencyUnavailable,
@@ -142,7 +142,7 @@ async def watch_registry(loop: MemberLoop, progress_s: float = PROGRESS_S) -> As
         version = loop.machine.group.version
         yield RegistryDelta(loop.machine.mark.applied_index, changed, removed, registry.policy_revision, version)
         # Entries about something else send no message; without a keep-alive, the client would consider the stream dead.
-        silent_until_s = monotonic_s() + progress_s
+        silent_until_s = monotonic_s() + until_tick_s(progress_s)
         while (
             loop.machine.registry is registry and registry.revision == looked and loop.machine.group.version == version
         ):

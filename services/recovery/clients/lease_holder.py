@@ -35,6 +35,7 @@ from services.recovery.clients.consensus_client import (
 )
 from services.recovery.core.engine.lease import MARGIN_NS, LeaseGuard, LeaseState
 from services.recovery.ports import LeaseRefused
+from services.shared.runtime.clock import until_tick_s
 from services.shared.runtime.rpc.grpc_client import end_if_cancelled
 from services.shared.runtime.rpc.progress import QUIET_SILENCE
 from services.shared.runtime.rpc.status import transport_message
@@ -178,7 +179,6 @@ class LeaseHolder:
                 await asyncio.sleep(_RETRY_S)
                 continue
             log.info("recovery.lease_acquired", extra={"fencing_token": state.token, "lease_seq": state.lease_seq})
-            self.wake()
             self._set(state)
             await self._keep(state.token)
 
@@ -228,7 +228,7 @@ class LeaseHolder:
                 keep_alive_message(self._session_id, able=self._was_able, fencing_token=token, at_rest=at_rest)
             )
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_KEEP_ALIVE_S):
+                async with asyncio.timeout(until_tick_s(_KEEP_ALIVE_S)):
                     await self._woken.wait()
 
     async def _listen(self, call: Any, token: int) -> None:
@@ -255,6 +255,7 @@ class LeaseHolder:
         self._rests &= self._has_asked_to_rest
         self._late_ns = now_ns + (state.valid_until_ns - now_ns) // 3
         if before is None or (before.lease_seq, before.draining) != (state.lease_seq, state.draining):
+            self.wake()
             self._changed()
 
     def _lose(self, token: int) -> None:
@@ -349,7 +350,7 @@ class Presence:
         with contextlib.suppress(asyncio.InvalidStateError, grpc.aio.AioRpcError):
             while True:
                 await call.write(keep_alive_message(self._session_id, able=self._able()))
-                await asyncio.sleep(_BEAT_S)
+                await asyncio.sleep(until_tick_s(_BEAT_S))
 
     async def _listen(self, call: Any) -> None:
         while True:

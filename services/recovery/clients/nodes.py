@@ -35,7 +35,7 @@ from services.recovery.core.model.hooks import HookPoint, Hooks, RunProgram
 from services.recovery.health import group, reach
 from services.recovery.ports import RouterPort
 from services.recovery.settings import RecoverySettings
-from services.shared.runtime.clock import from_wall, monotonic_s, utc_now, wall_clock_step
+from services.shared.runtime.clock import from_wall, monotonic_s, until_tick_s, utc_now, wall_clock_step
 from services.shared.runtime.rpc.assembly import OpenChannel
 from services.shared.runtime.rpc.grpc_client import end_if_cancelled
 from services.shared.runtime.rpc.timestamps import shifted
@@ -269,15 +269,26 @@ class GroupWatch:
         if self._cut_off or (is_lasting and reach.was_probed_since(cut_off, snapshot, state.primaries, since)):
             self._cut_off = cut_off
 
+    def _is_calm(self) -> bool:
+        """Return whether the last polls have found no problem, and the group has had the same leader since."""
+        status, leadership = self._status, self._node.state.leadership
+        if status is None or not leadership.leader or status.term != leadership.term or self._behind_since:
+            return False
+        reports = (self.report(), *(self._reports.get(member.name) for member in self._members))
+        return all(report is not None and not report.problems for report in reports) and any(
+            report.holds_lease for report in filter(None, reports)
+        )
+
     async def run(self) -> None:
         """Poll until cancelled."""
+        repeat = partial(_repeat, is_calm=self._is_calm)
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(_repeat(self._read_status, _GROUP_INTERVAL_S))
-                tasks.create_task(_repeat(self._compare_with_peers, _GROUP_INTERVAL_S))
-                tasks.create_task(_repeat(self._check_node, _NODE_INTERVAL_S))
+                tasks.create_task(repeat(self._read_status, _GROUP_INTERVAL_S))
+                tasks.create_task(repeat(self._compare_with_peers, _GROUP_INTERVAL_S))
+                tasks.create_task(repeat(self._check_node, _NODE_INTERVAL_S))
                 if self._check_host is not None:  # It may wait for the network, which must not delay the others.
-                    tasks.create_task(_repeat(partial(self._read_host, self._check_host), _NODE_INTERVAL_S))
+                    tasks.create_task(repeat(partial(self._read_host, self._check_host), _NODE_INTERVAL_S))
         finally:
             self._status, self._reports = None, {}
             self._reach = self._behind_since = self._cut_off = None
@@ -337,12 +348,18 @@ class GroupWatch:
         return problems
 
 
-async def _repeat(poll: Callable[[], Awaitable[None]], interval_s: float) -> NoReturn:
+async def _repeat(poll: Callable[[], Awaitable[None]], interval_s: float, is_calm: Callable[[], bool]) -> NoReturn:
+    """Poll at an interval, or at twice that interval while nothing is wrong: each call takes 2 ms of processor time."""
     pause_s = _FIRST_INTERVAL_S
-    while True:
+    while pause_s < interval_s:
         await poll()
         await asyncio.sleep(pause_s)
-        pause_s = min(1.25 * pause_s, interval_s)
+        pause_s *= 1.25
+    while True:
+        await poll()
+        await asyncio.sleep(until_tick_s(interval_s))
+        if is_calm():
+            await asyncio.sleep(until_tick_s(interval_s))
 
 
 async def _or_none(call: Awaitable[T]) -> T | None:

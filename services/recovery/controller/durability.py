@@ -34,7 +34,7 @@ from services.recovery.core.servers.record import ClusterRecord
 from services.recovery.core.steps.configure import record_degradation_step
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.registry.durability import why_not_in_force
-from services.shared.runtime.clock import monotonic_s, utc_now
+from services.shared.runtime.clock import monotonic_s, until_tick_s, utc_now
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.value import altered
 
@@ -97,7 +97,7 @@ class DurabilityKeeper:
     async def run(self) -> NoReturn:
         async with asyncio.TaskGroup() as tasks:
             while True:
-                await asyncio.sleep(_TICK_S)
+                await asyncio.sleep(until_tick_s(_TICK_S))
                 if self._state.ready_in_part and self._node.may_act:
                     self._note_changes()
                     for cluster_id in self._due():

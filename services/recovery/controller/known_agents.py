@@ -12,7 +12,7 @@ from primacy.consensus.v1.registry_pb2 import KnownAgent
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.ports import JournalRefused, JournalUnavailable
 from services.shared.group_version import GroupVersion
-from services.shared.runtime.clock import utc_now
+from services.shared.runtime.clock import until_tick_s, utc_now
 from services.shared.topology.convert import key_to_proto
 
 _INTERVAL_S: Final = 2.0
@@ -22,7 +22,7 @@ async def store_agents(node: RecoveryNode, store: Callable[[KnownAgent], Awaitab
     """Store each agent that is new or has other virtual IPs, until cancelled."""
     state = node.state
     while True:
-        await asyncio.sleep(_INTERVAL_S)
+        await asyncio.sleep(until_tick_s(_INTERVAL_S))
         if not state.leadership.local or state.registry.group_version < GroupVersion.V0_3:
             continue
         with suppress(JournalRefused, JournalUnavailable):

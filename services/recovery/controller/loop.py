@@ -45,7 +45,7 @@ from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.servers.record import ClusterRecord
 from services.shared.registry.observers import Observation
-from services.shared.runtime.clock import monotonic_s, utc_now
+from services.shared.runtime.clock import monotonic_s, until_tick_s, utc_now
 from services.shared.runtime.system import new_uuid
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
@@ -141,7 +141,7 @@ class RecoveryApp:
                 complete = await self._consider()
                 # Block periods end without an event, and postponed work continues after a pause.
                 is_postponed = self._is_crowded or (self._new_clusters and self._state.leadership.local)
-                tick_s = _SHORT_TICK_S if is_postponed or self._unanswered_failures() else _TICK_S
+                tick_s = _SHORT_TICK_S if is_postponed or self._unanswered_failures() else until_tick_s(_TICK_S)
                 with suppress(TimeoutError):
                     async with asyncio.timeout(tick_s if complete else min(tick_s, self._pace.rest_s)):
                         await self._changed.wait()

@@ -16,7 +16,7 @@ from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.rebuild import is_cloned
-from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.clock import monotonic_s, until_tick_s
 from services.shared.topology.key import InstanceKey
 
 _TIMEOUT: Final = timedelta(seconds=30)
@@ -54,7 +54,7 @@ class RebuildHookChecks:
         if not _checks(self._node):
             await asyncio.Event().wait()
         while True:
-            await asyncio.sleep(_TICK_S)
+            await asyncio.sleep(until_tick_s(_TICK_S))
             for cluster_id in list(self._node.state.primaries):
                 if self._due_s.get(cluster_id, 0) <= monotonic_s():
                     await self._check(cluster_id)

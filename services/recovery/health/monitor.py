@@ -74,7 +74,7 @@ from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.mapping import duration_to_proto, time_to_proto
 from services.shared.registry.observers import Observation, Observer, ObserverStanding
 from services.shared.registry.policy import Policy
-from services.shared.runtime.clock import monotonic_s, thread_cpu_s, utc_now
+from services.shared.runtime.clock import monotonic_s, thread_cpu_s, until_tick_s, utc_now
 from services.shared.runtime.watching import WatchEnded, Watchers
 from services.shared.topology.convert import upstream_to_proto
 from services.shared.topology.findings import FindingKind
@@ -203,10 +203,14 @@ class HealthMonitor:
 
     async def run(self) -> NoReturn:
         """Refresh the verdict until cancelled."""
+        has_skipped = True
         while True:
-            await self.refresh(is_requested=False)
+            # A few healthy clusters need only every second turn. A client's request always refreshes the verdict.
+            is_calm = self.fleet.verdict == pb.VERDICT_HEALTHY and len(self.clusters) <= _TURNS_PER_TICK
+            if not (has_skipped := is_calm and not has_skipped):
+                await self.refresh(is_requested=False)
             self._watchers.publish(pb.WatchHealthResponse(fleet=self.fleet))
-            await self._pause(_TICK_S)
+            await self._pause(until_tick_s(_TICK_S))
 
     async def _pause(self, pause_s: float) -> None:
         due_s = monotonic_s() + pause_s

@@ -28,6 +28,16 @@ def monotonic_s() -> float:
     return SYSTEM.get().monotonic_s()
 
 
+def until_tick_s(period_s: float) -> float:
+    """Return the time until the next multiple of a period, for periodic work.
+
+    Work that waits for this long shares its wake-ups with all other such work on the host. On an idle node, waking up
+    costs more than most of the work.
+    """
+    left_s = period_s - monotonic_s() % period_s
+    return left_s if left_s > period_s / 100 else left_s + period_s  # A timer may fire a moment early.
+
+
 def sleep(seconds: float) -> None:
     """Block the calling thread, which must not be that of the event loop."""
     SYSTEM.get().sleep(seconds)

@@ -117,6 +117,10 @@ failure is detected.
 _MS: Final = timedelta(milliseconds=1)
 SETTLED_WAIT_MS: Final = 100
 """While a failure is checked, the pause between probes of a server whose result is clear, such as "source lost"."""
+_LATE_FACTOR, _MAX_LATE_WAIT_MS = 9, 900
+"""That pause grows by this multiple of the time for which this node was late during the last probe, up to this limit.
+Each result also costs analysis and recovery time. At a fixed pause, the probes would take all of a scarce processor,
+and the longer the failover took, the more of them there would be."""
 
 
 class Burst:
@@ -140,12 +144,13 @@ class Burst:
         self._settled: set[InstanceKey] = set()
         self._receiving: dict[InstanceKey, bool] = {}
         self._silence_ms: dict[InstanceKey, int] = {}
+        self._late_ms: dict[InstanceKey, int] = {}
 
     def record(self, result: ProbeResult) -> None:
         """Record a probe of the suspect server, its source or its replica, unless it began before the suspicion."""
         if result.started_ns < self.started_ns:
             return
-        outcome = result.outcome
+        outcome, self._late_ms[result.key] = result.outcome, result.late_ns // 1_000_000
         if result.key == self.subject:
             self._answered = isinstance(outcome, Instance)
             self._failed = not self._answered
@@ -190,7 +195,7 @@ class Burst:
             probed: How often it was probed in this burst, at least 1.
         """
         if target in self._settled:
-            return SETTLED_WAIT_MS
+            return SETTLED_WAIT_MS + min(_LATE_FACTOR * self._late_ms[target], _MAX_LATE_WAIT_MS)
         usual = WAITS_MS[min(probed, len(WAITS_MS)) - 1]
         return min(usual, max(self._silence_ms.get(target, usual), WAITS_MS[0]))
 

@@ -55,7 +55,7 @@ from services.shared.mysql.privileges import (
     missing_privileges,
 )
 from services.shared.registry.policy import Mode, Policy
-from services.shared.runtime.clock import utc_now
+from services.shared.runtime.clock import until_tick_s, utc_now
 from services.shared.runtime.logs import TaskThreads
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -153,7 +153,7 @@ class LoginChecks:
         try:
             async with asyncio.TaskGroup() as tasks:
                 while True:
-                    await asyncio.sleep(_TICK_S)
+                    await asyncio.sleep(until_tick_s(_TICK_S))
                     if not state.ready or state.is_failing_over(utc_now()):
                         continue
                     await self._update_clusters()
@@ -275,7 +275,7 @@ class LoginChecks:
         if time.monotonic() - due_s > _LATE_S:
             self._next_login_s += _TICK_S
         if self._node.state.is_failing_over(utc_now()):  # A login with TLS takes 10 ms of CPU time at each end.
-            await asyncio.sleep(_TICK_S)
+            await asyncio.sleep(until_tick_s(_TICK_S))
         session, limit = MysqlAdapter(self._settings).session(server.key), TimeLimit(_TIMEOUT)
         policy = self._node.policies.policy(server.cluster_id, server.key)
         try:

@@ -22,7 +22,7 @@ from typing import Any, Final, NoReturn, Protocol, Self, TypeVar
 
 import grpc
 
-from services.shared.runtime.clock import monotonic_s, wall_clock_step
+from services.shared.runtime.clock import monotonic_s, until_tick_s, wall_clock_step
 from services.shared.runtime.errors import DependencyUnavailable
 from services.shared.runtime.rpc.status import transport_message
 
@@ -289,11 +289,11 @@ def _expiring_when(timeout: asyncio.Timeout, is_due: Callable[[], bool]) -> Iter
     def check() -> None:
         nonlocal timer
         if not is_due():
-            timer = loop.call_later(_LOOK_S, check)
+            timer = loop.call_later(until_tick_s(_LOOK_S), check)
         elif not timeout.expired():
             timeout.reschedule(0)
 
-    timer = loop.call_later(_LOOK_S, check)
+    timer = loop.call_later(until_tick_s(_LOOK_S), check)
     try:
         yield
     finally:

@@ -81,6 +81,12 @@ def test_pauses_grow_and_are_long_for_those_who_said_all() -> None:
     assert made.wait_ms(R2, 1) < SETTLED_WAIT_MS
 
 
+def test_late_node_repeats_clear_results_less_often() -> None:
+    refused = found(REFUSED)
+    waits = [burst(replace(refused, late_ns=late_ms * 1_000_000)).wait_ms(refused.key, 1) for late_ms in (0, 50, 5000)]
+    assert waits == [SETTLED_WAIT_MS, 550, 1000]
+
+
 def seen(one: Instance, *, valid: bool = True) -> Instance:
     return replace(one, reading=Reading(at(0), at(0), at(0), last_check_valid=valid))
 
