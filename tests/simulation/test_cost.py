@@ -61,7 +61,7 @@ def _messages(fleet: Fleet) -> Counter[str]:
     return sum((process.message_counts for process in processes), Counter[str]())
 
 
-@pytest.mark.parametrize(("node_count", "budget"), [(1, 1200), (3, 4300)])
+@pytest.mark.parametrize(("node_count", "budget"), [(1, 1080), (3, 3600)])
 def test_messages_of_an_idle_minute_stay_within_their_budget(node_count: int, budget: int) -> None:
     async def script(fleet: Fleet) -> None:
         await asyncio.sleep(15)
