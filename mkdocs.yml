@@ -80,6 +80,7 @@ nav:
           - how-to/backup.md
           - how-to/remove.md
           - how-to/consensus.md
+          - how-to/shared-backend.md
   - Concepts:
       - concepts/architecture.md
       - What primacy does: concepts/roles.md

@@ -10,8 +10,10 @@ import sys
 import threading
 from collections.abc import Iterator, Mapping
 from functools import partial
-from typing import NoReturn
+from typing import Final, NoReturn
 
+from services.consensus.backend_url import BackendUrl
+from services.consensus.core.backend_rows import SHARED_GROUP_PREFIX
 from services.consensus.core.raft.model import InvariantViolated
 from services.consensus.member_loop import EXIT_HALTED
 from services.consensus.node import STOP_S, Node
@@ -32,14 +34,17 @@ from services.shared.runtime.config.nodes import Service
 from services.shared.runtime.config.values import EXIT_CONFIG
 from services.shared.runtime.rpc.grpc_server import UnsafeListener
 from services.shared.runtime.service import Serve, ServiceFailed, run_alone
+from services.shared.topology.key import InstanceKey
 
 log = logging.getLogger("services.consensus")
+
+_CHECK_S: Final = 5.0
 
 
 def main(internal: Mapping[str, object] | None = None) -> int:
     """Run a member until SIGTERM, a store failure or a broken invariant."""
-    only_creates = sys.argv[1:] == ["--create-store"]  # For `primacy init`.
-    return run_alone("consensus", ConsensusSettings, _created if only_creates else prepared, internal)
+    for_init = {"--create-store": _created, "--prepare-backend": _backend_prepared}
+    return run_alone("consensus", ConsensusSettings, for_init.get("".join(sys.argv[1:2]), prepared), internal)
 
 
 @contextlib.contextmanager
@@ -56,6 +61,19 @@ def _created(settings: ConsensusSettings) -> Iterator[Serve]:
     yield lambda _stop: asyncio.sleep(0)
 
 
+@contextlib.contextmanager
+def _backend_prepared(settings: ConsensusSettings) -> Iterator[Serve]:
+    """Check the shared backend against the seeds in the arguments, create its tables, and serve nothing."""
+    from services.consensus.shared_backend.tables import BackendTables
+
+    try:
+        with contextlib.closing(BackendTables(BackendUrl.parse(settings.shared_backend), _CHECK_S)) as tables:
+            tables.prepare_new_group(map(InstanceKey.parse, sys.argv[2:]))
+    except StoreError as error:
+        _refuse(EXIT_CONFIG, f"cannot use the shared backend: {error}")
+    yield lambda _stop: asyncio.sleep(0)
+
+
 def _open(settings: ConsensusSettings, statistics: StoreStatistics) -> tuple[Store, StoredState]:
     identity = StoreIdentity(settings.group_id, settings.member.member_id, settings.group_name)
     options = StoreOptions(
@@ -69,13 +87,18 @@ def _open(settings: ConsensusSettings, statistics: StoreStatistics) -> tuple[Sto
     )
     try:
         store = open_store(settings.store_of(Service.CONSENSUS), identity, options)
-        return store, store.load()
+        stored = store.load()
     except StoreRefused as error:
         _refuse(EXIT_CONFIG, str(error))
     except StoreLost as error:
         _refuse(EXIT_STORE_LOST, f"cannot reach the database: {error}")
     except StoreError as error:
         _refuse(EXIT_STORE, f"cannot use the store: {error}")
+    # Otherwise two nodes that have lost the setting could elect a leader, while the third holds the backend's lease.
+    if stored.group_id and stored.group_id.startswith(SHARED_GROUP_PREFIX) != bool(settings.shared_backend):
+        remedy = "Raft: remove" if settings.shared_backend else "a shared backend: set"
+        _refuse(EXIT_CONFIG, f"the group of this node uses {remedy} consensus.shared_backend")
+    return store, stored
 
 
 def _log_stored_state(settings: ConsensusSettings, stored: StoredState) -> None:

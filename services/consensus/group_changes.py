@@ -183,7 +183,7 @@ class GroupChanges:
                     return self._judge(make(), force=force)
                 configuration = await loop.change_members(make(), self._app.commit_s, force=force)
                 index = loop.machine.mark.configuration_index
-                return GroupChange(configuration, index, configuration_warnings(configuration))
+                return GroupChange(configuration, index, configuration_warnings(configuration, loop.status().backend))
             except NotLeading:
                 raise self._app.not_leader() from None
             except MemberChangeRefused as refusal:
@@ -196,7 +196,7 @@ class GroupChanges:
         if blocker is not None:
             raise MemberChangeRefused(blocker)
         after = changed(change, self._app.loop.view.configuration, 0)
-        return GroupChange(after, 0, configuration_warnings(after))
+        return GroupChange(after, 0, configuration_warnings(after, self._app.loop.status().backend))
 
     async def _present(self) -> GroupChange:
         """Return the current configuration once it is committed."""
@@ -206,7 +206,9 @@ class GroupChanges:
         except NotLeading:
             raise NoLeader from None
         return GroupChange(
-            status.configuration, status.configuration_index, configuration_warnings(status.configuration)
+            status.configuration,
+            status.configuration_index,
+            configuration_warnings(status.configuration, status.backend),
         )
 
     def _find(self, member_id: int) -> RaftMember | None:

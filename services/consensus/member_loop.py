@@ -108,7 +108,7 @@ class MemberLoop(MemberRequests):
         self._applying = Applier(machine, self._writes, self._rows)
         self._retention = retention
         self._sending = SnapshotSender(lambda: self.machine, group_id, self._put)
-        self._installing = SnapshotInstaller(group_id, lambda: core.status().commit_index, self._step_now)
+        self._installing = SnapshotInstaller(group_id, lambda: core.status().commit_index, self.step_now)
 
     def start(self, writer: Writer, transport: Transport) -> None:
         """Start to run in the current event loop."""
@@ -248,7 +248,7 @@ class MemberLoop(MemberRequests):
         if self._inbox or self._writes.ready:
             self._schedule()
 
-    def _step_now(self, event: Event) -> None:
+    def step_now(self, event: Event) -> None:
         """Process an event before the queued ones, and carry out its consequences before this returns."""
         self._inbox.appendleft(event)
         self._run_iteration()
@@ -259,7 +259,7 @@ class MemberLoop(MemberRequests):
         if applied_index:
             self._core.step(Applied(applied_index), began)
         for stepped in range(MAX_TURN_EVENTS):
-            # The first event is processed however long this process has waited for the CPU: `_step_now` relies on it.
+            # The first event is processed however long this process has waited for the CPU: `step_now` relies on it.
             if not self._inbox or (self._read_clock() - began > MAX_TURN_NS and stepped):
                 break
             try:

@@ -13,6 +13,8 @@ from primacy.consensus.v1 import raft_pb2 as pb
 
 from services.consensus.app import MemberIdentity
 from services.consensus.assemble import ConsensusPorts, assemble
+from services.consensus.backend_url import BackendUrl
+from services.consensus.core.backend_core import BackendCore
 from services.consensus.core.raft.core import RaftCore
 from services.consensus.core.raft.model import BootState
 from services.consensus.core.state.group import PeerInfo
@@ -37,6 +39,7 @@ from services.shared.runtime.system import in_thread, random_bits
 
 if TYPE_CHECKING:
     from services.consensus.metrics import MemberMetrics
+    from services.consensus.shared_backend.link import BackendLink
     from services.shared.runtime.telemetry.tracing import Tracing
 
 log = logging.getLogger(__name__)
@@ -91,7 +94,9 @@ class Node:
         spans = None if self._tracing is None else CommandSpans(self._tracing.tracer, boottime_ns, wall_clock_ms)
         if spans is not None:
             observers.append(spans)
-        core = RaftCore(settings.core(), boot, random_bits(63), boottime_ns())
+        core, self._backend = _make_core(settings, boot, lambda: self._group_id)
+        if self._backend is not None:
+            observers.append(self._backend)
         self.loop = MemberLoop(
             core,
             Machine(stored.mark, stored.tables, max_group_version=settings.max_group_version),
@@ -165,6 +170,8 @@ class Node:
         await self._api.start()
         parts = [self._transport.run(), self._api.keep_health(), self._service.run()]
         parts += [self._trust.follow_log(), self._trust.follow_leader(self.app)]
+        if self._backend is not None:
+            parts += [self._backend.run(self.loop), self._backend.keep_compacting(self.loop)]
         if self._metrics is not None:
             parts.append(self._metrics.run(self.app, self._service.holders, self._statistics))
         self._tasks = [run_part(part, self._halt) for part in parts]
@@ -226,6 +233,20 @@ class Node:
     def _adopt_group(self, group_id: str) -> None:
         self._group_id = group_id
         self.loop.adopt_group(group_id)
+
+
+def _make_core(
+    settings: ConsensusSettings, boot: BootState, group_id: Callable[[], str]
+) -> tuple[RaftCore, BackendLink | None]:
+    """Return the core that orders the log, and its link to a shared backend if the group has one."""
+    if not settings.shared_backend:
+        return RaftCore(settings.core(), boot, random_bits(63), boottime_ns()), None
+    # Imported here because a Raft member with a SQLite store needs no MySQL driver.
+    from services.consensus.shared_backend.link import BackendLink
+
+    url = BackendUrl.parse(settings.shared_backend)
+    core = BackendCore(settings.core(), boot, random_bits(63), boottime_ns(), name=str(url), group_id=group_id)
+    return core, BackendLink(url, core, group_id)
 
 
 def _metrics(settings: ConsensusSettings) -> MemberMetrics:

@@ -7,9 +7,11 @@ from datetime import timedelta
 from pathlib import Path
 from typing import ClassVar, Final, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, model_validator
+from pydantic import BaseModel, ConfigDict, Field, field_validator, model_validator
 from pydantic_settings import SettingsConfigDict
 
+from services.consensus.backend_url import BackendUrl
+from services.consensus.core.backend_rows import SHARED_GROUP_PREFIX
 from services.consensus.core.raft.log import Retention
 from services.consensus.core.raft.model import (
     DEFAULT_PREFERENCE,
@@ -39,6 +41,8 @@ _GROUPS: Final = uuid.UUID("6f2c1d0e-7a57-4c1c-9f0b-0d4f0c6a5b11")
 _MAX_MEMBER_ID: Final = 2**63 - 1
 _MAX_MEMBERS: Final = 7
 _WAN: Final = {"heartbeat": "200ms", "election_min": "1200ms", "election_max": "2400ms"}
+_SHARED: Final = {"heartbeat": "250ms", "election_min": "3s", "election_max": "4500ms"}
+"""With a shared backend, `election_min` is the duration of the lease."""
 
 
 class MemberSettings(BaseModel):
@@ -99,6 +103,10 @@ class ConsensusSettings(ServiceSettings):
     profile: Literal["lan", "wan"] = "lan"
     """`lan`: heartbeat 60 ms, election after 300 to 600 ms. `wan`, for round trips of more than 30 ms between nodes:
     heartbeat 200 ms, election after 1.2 to 2.4 s. Use the same on all nodes."""
+    shared_backend: str = Field(default="", repr=False)
+    """Experimental: the group agrees through this database in place of Raft, and `profile` has no effect.
+    `mysql://USER:PASSWORD@HOST:PORT,.../SCHEMA`, with `?ssl_ca=FILE` to require TLS and verify the servers. `primacy
+    init` writes it; an existing group cannot change between Raft and a shared backend. Empty: Raft."""
 
     # Not settings: derived from the address of the node, or constants for which tests pass other values.
     metrics_listen: Internal[OptionalHostPort] = metrics_listener(Service.CONSENSUS)
@@ -176,7 +184,16 @@ class ConsensusSettings(ServiceSettings):
     @model_validator(mode="before")
     @classmethod
     def _profile_fills_in(cls, values: dict[str, object]) -> dict[str, object]:
+        if values.get("shared_backend"):
+            return {**_SHARED, **values}
         return {**_WAN, **values} if values.get("profile") == "wan" else values
+
+    @field_validator("shared_backend")
+    @classmethod
+    def _check_backend(cls, text: str) -> str:
+        if text:
+            BackendUrl.parse(text)
+        return text
 
     @model_validator(mode="after")
     def _members_agree(self) -> Self:
@@ -241,7 +258,8 @@ class ConsensusSettings(ServiceSettings):
         if self.join:
             return ""
         listed = ",".join(f"{member.member_id}={member.name}" for member in self.group)
-        return str(uuid.uuid5(_GROUPS, f"{self.group_name}:{listed}"))
+        prefix = SHARED_GROUP_PREFIX if self.shared_backend else ""
+        return prefix + str(uuid.uuid5(_GROUPS, f"{self.group_name}:{listed}"))
 
     def configuration(self) -> Configuration:
         """Return the first configuration of a new group; without members for a member that joins a group."""

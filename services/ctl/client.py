@@ -217,6 +217,7 @@ _RECHECK_S: Final = 2.0
 _OUTDATED: Final = frozenset(
     {
         consensus_pb2.BLOCKER_NO_QUORUM,
+        consensus_pb2.BLOCKER_NO_BACKEND,
         consensus_pb2.BLOCKER_STORE_STALLED,
         consensus_pb2.BLOCKER_STORE_FAILED,
         consensus_pb2.BLOCKER_QUARANTINED,
@@ -348,7 +349,10 @@ class Suite:
             while pending and (left_s := deadline - monotonic_s()) > 0:
                 done, pending = await asyncio.wait(pending, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
                 statuses = filter(None, (call.result().value for call in done))
-                if any(_follows_majority(status) and status.quorum_need > 1 for status in statuses):
+                if any(
+                    _follows_majority(status) and (status.quorum_need > 1 or status.shared_backend)
+                    for status in statuses
+                ):
                     deadline = min(deadline, monotonic_s() + _STRAGGLERS_S)
         finally:
             for call in pending:

@@ -234,14 +234,21 @@ class NodeFiles:
         return MysqlAccount(prefix, str(user), str(file), password, tasks)
 
     def prepare_first(
-        self, node: NodeIdentity, seeds: Sequence[str], accounts: Sequence[MysqlAccount], account_host: str
+        self,
+        node: NodeIdentity,
+        seeds: Sequence[str],
+        accounts: Sequence[MysqlAccount],
+        account_host: str,
+        shared_backend: str = "",
     ) -> None:
-        """Write the authority, the passwords, the SQL for the accounts and the pending configuration."""
+        """Write the authority, the passwords, the accounts' SQL and the pending configuration; check the backend."""
         mysql = dict(_MYSQL_DEFAULTS)
         for account in accounts:
             mysql |= {f"{account.prefix}user": account.user, f"{account.prefix}password_file": account.password_file}
         config = self._completed({"mysql": mysql, "discovery": {}}, node, FIRST_MEMBER_ID)
         config["discovery"]["seeds"] = list(seeds)
+        if shared_backend:
+            config["consensus"]["shared_backend"] = shared_backend
         self.joined_file.unlink(missing_ok=True)
         if self.own_certificate is None:
             self.keys.signer_key.unlink(missing_ok=True)  # Certificates of an earlier group must not be valid here.
@@ -256,6 +263,8 @@ class NodeFiles:
         ]
         replace_file(self.accounts_file, accounts_script(*created).encode())
         self._write_pending(config)
+        if config["consensus"].get("shared_backend"):
+            self._run_consensus("the shared backend was refused", "--prepare-backend", *seeds)
 
     def prepare_further(self, node: NodeIdentity, authority: bytes, enrollment: Enrollment) -> None:
         """Write what the group has sent, and the pending configuration."""
@@ -310,12 +319,13 @@ class NodeFiles:
 
     def create_store(self) -> None:
         """Create the store of a new group from the pending configuration; an existing one is only opened."""
+        self._run_consensus("the store was not created", "--create-store")
+
+    def _run_consensus(self, failure: str, *arguments: str) -> None:
         variables = {CONFIG_VARIABLE: str(self.pending_file), "PRIMACY_CONSENSUS_MEMBER_ID": "0"}
-        done = run_program(
-            "services.consensus", ["--create-store"], capture=True, environment=variables, home=self.data_dir
-        )
+        done = run_program("services.consensus", arguments, capture=True, environment=variables, home=self.data_dir)
         if done.returncode:
-            raise CtlError("the store was not created; correct this, then repeat the command", Exit.REFUSED)
+            raise CtlError(f"{failure}; correct this, then repeat the command", Exit.REFUSED)
 
     def activate(self) -> None:
         """Put the pending configuration in force."""

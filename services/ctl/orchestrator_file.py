@@ -79,7 +79,10 @@ _GROUP_DURATIONS: Final = {
 }
 _REASONS: Final = (
     ("MySQLTopology(User|Password|Cred.*)", "`primacy init` creates its own accounts; a fence ends all their sessions"),
-    ("MySQLOrchestrator.*|BackendDB|SQLite3.*|Skip.*Database.*|PanicIf.*", "each node has its own store"),
+    (
+        "MySQLOrchestrator.*|BackendDB|SQLite3.*|Skip.*Database.*|PanicIf.*",
+        "each node has its own store; see init --shared-backend",
+    ),
     ("Raft.*|DefaultRaftPort|ExpectFailure.*", "`primacy init` and `primacy join` form the group"),
     (".*PseudoGTID.*|.*Binlog.*", "Pseudo-GTID is not supported"),
     (".*Agent.*|.*Seed.*", "there are no agents; see `primacy server rebuild`"),

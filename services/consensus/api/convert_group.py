@@ -146,6 +146,8 @@ def status_to_proto(app: ConsensusApp, listed: Configuration) -> pb.GetStatusRes
         holds=[convert.hold_to_proto(hold) for hold in machine.journal.holds()],
         warnings=status.warnings(core, app.local_conditions(), listed),
         store_health=app.loop.watch.health.value,
+        shared_backend=core.backend.name if core.backend else "",
+        backend_problem=core.backend.problem if core.backend else "",
     )
 
 

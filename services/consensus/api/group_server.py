@@ -37,7 +37,7 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
         loop = self._app.loop
         progress = False
         while True:
-            count = loop.view.changed.count
+            count, status = loop.view.changed.count, loop.status()
             yield pb.WatchLeaderResponse(
                 revision=count,
                 leader=convert.leader_to_proto(self._app.leader()),
@@ -45,9 +45,10 @@ class GroupServicer(pb_grpc.GroupServiceServicer):
                 leads_with_lease=loop.leads_with_lease(),
                 progress=progress,
                 members=convert.members_to_proto(loop.view.configuration),
-                configuration_index=loop.status().configuration_index,
+                configuration_index=status.configuration_index,
                 draining=loop.view.draining,
                 store_server_uuid=self._app.identity.store_server_uuid,
+                backend_server_uuid=status.backend.server_uuid if status.backend else "",
             )
             progress = not await loop.view.changed.wait_beyond(count, until_tick_s(PROGRESS_S))
 

@@ -22,6 +22,7 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 
+from services.consensus.core.backend_rows import SHARED_GROUP_PREFIX
 from services.consensus.core.raft.model import (
     DEFAULT_PREFERENCE,
     MILLISECOND,
@@ -280,7 +281,8 @@ def _new_group(reading: LoadedStore) -> NewGroup:
     position = reading.position
     _, configuration_index = newest_configuration(reading)
     incarnation = str(uuid.uuid4())
-    member = replace(position.member, group_id=str(uuid.uuid4()), incarnation=incarnation, quarantine="")
+    prefix = SHARED_GROUP_PREFIX if position.member.group_id.startswith(SHARED_GROUP_PREFIX) else ""
+    member = replace(position.member, group_id=f"{prefix}{uuid.uuid4()}", incarnation=incarnation, quarantine="")
     configuration = configuration_of([replace(only_member(reading), incarnation=incarnation)], configuration_index)
     term, now_ms = position.hard_state.current_term + TERMS, time.time_ns() // MILLISECOND
     state = restored(_after_whole_log(reading), term, now_ms)

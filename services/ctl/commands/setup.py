@@ -167,6 +167,14 @@ def init(
     cluster: Annotated[
         str, typer.Option(metavar="NAME", help="Name the cluster of the first seed; the accounts must exist by then.")
     ] = "",
+    shared_backend: Annotated[
+        str,
+        typer.Option(
+            metavar="URL",
+            help="Experimental: agree through this database in place of Raft, "
+            "mysql://USER:PASSWORD@HOST:PORT,.../SCHEMA; - reads standard input.",
+        ),
+    ] = "",
 ) -> None:
     """Set up the first node of a new group.
 
@@ -178,6 +186,8 @@ def init(
     seeds = [parse_endpoint(part) for text in seed for part in text.split(",")]
     if names_instance(cluster):
         raise CtlError(f"--cluster: {cluster} names a server; give a name such as shop", Exit.USAGE)
+    if shared_backend == "-" and not (shared_backend := sys.stdin.readline().strip()):
+        raise CtlError("--shared-backend: standard input has no URL", Exit.USAGE)
     with file_errors(), contextlib.ExitStack() as sessions:
         files = NodeFiles.of(options.data_dir)
         node = options.identity(files, [parse_node(seed).host for seed in seeds])
@@ -189,7 +199,7 @@ def init(
             require_open_servers(seeds, node.address)
         if not files.member_id and not files.has_store:
             files.create_directories()
-            files.prepare_first(node, seeds, account_plan.accounts, account_options.host_or_default)
+            files.prepare_first(node, seeds, account_plan.accounts, account_options.host_or_default, shared_backend)
         for text in account_plan.carry_out():
             options.progress(text)
         if not files.member_id:
@@ -197,6 +207,8 @@ def init(
             files.activate()
             options.progress(f"Wrote {files.config_file}, and the certificates and passwords of a new group.")
             files = NodeFiles.of(files.data_dir)
+    if shared_backend not in ("", files.config["consensus"].get("shared_backend")):
+        raise CtlError(f"this group was created without that shared backend; see {files.config_file}", Exit.REFUSED)
     has_accounts = bool(account_plan.sessions)
 
     async def start_and_invite() -> tuple[JoinedAgent | None, list[str]]:
@@ -339,18 +351,18 @@ def join(
             asyncio.run(_add_member(files, node, inviter, replace, preference, options))
             files.activate()
 
-    async def start() -> tuple[bool, JoinedAgent | None, Sequence[consensus_pb2.Member]]:
+    async def start() -> tuple[bool, JoinedAgent | None, consensus_pb2.GetStatusResponse]:
         async with _suite(files.config_file, inviter, node.address) as suite:
             if not await _is_member(suite, inviter, files.joining_id()):
                 raise CtlError(f"{node.name} is not a member of this group any more. {_empty(files)}", Exit.REFUSED)
             serving = await _start(suite, node, options)
             agent = await _add_agent(suite, files, node, agent_plan, options) if serving else None
-            return serving, agent, (await _leader_status(suite)).members
+            return serving, agent, await _leader_status(suite)
 
-    serving, agent, group_members = asyncio.run(start())
-    voters = sorted(member.name for member in group_members if member.kind == consensus_pb2.MEMBER_KIND_VOTER)
+    serving, agent, status = asyncio.run(start())
+    voters = sorted(member.name for member in status.members if member.kind == consensus_pb2.MEMBER_KIND_VOTER)
     lines = [line(strong(node.name), good(" is serving"), f" at {node.address_text}. Voters: {', '.join(voters)}.")]
-    if len(voters) == 2:
+    if len(voters) == 2 and not status.shared_backend:
         lines.append(line("Add a third node: two cannot continue if either is lost."))
     if not serving:
         lines = [_not_started(node, is_incomplete=agent_plan is not None)]

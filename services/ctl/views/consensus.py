@@ -25,6 +25,7 @@ from services.ctl.text import (
 
 BLOCKER_SENTENCES: Final[Mapping[str, str]] = {
     "NO_QUORUM": "only a minority of the voters is in contact; start or reconnect members",
+    "NO_BACKEND": "it cannot use the shared backend, so it starts no recovery",
     "STORE_STALLED": "writes to its store take too long; check its disk",
     "STORE_FAILED": "its store failed or is full; check its disk; it then recovers automatically",
     "NO_LEADER": "there is no leader, so no recovery can start",
@@ -69,6 +70,9 @@ def _headline(group: pb.GetStatusResponse) -> Line:
 
 
 def _quorum(group: pb.GetStatusResponse) -> Cell:
+    if group.shared_backend:
+        text = f"shared backend {group.shared_backend}"
+        return bad(text) if group.backend_problem else text
     text = f"{group.quorum_have} voter{'' if group.quorum_have == 1 else 's'} in contact, {group.quorum_need} needed"
     if group.quorum_have < group.quorum_need:
         return bad(text)
@@ -112,6 +116,7 @@ def _problem_lines(group: pb.GetStatusResponse) -> list[Line]:
     blockers = [enum_code(pb.Blocker, blocker) for blocker in group.blockers]
     return [
         *(line(bad(code), ": ", BLOCKER_SENTENCES.get(code, "")) for code in blockers),
+        *([line(bad("shared backend"), f": {group.backend_problem}")] if group.backend_problem else []),
         *([line(bad("quarantined"), f": {group.quarantine}")] if group.quarantine else []),
         *(line(warn("warning"), f": {warning}") for warning in group.warnings),
     ]

@@ -312,6 +312,8 @@ def _lease(group: consensus_pb2.GetStatusResponse) -> Cell:
 
 
 def _quorum(group: consensus_pb2.GetStatusResponse) -> Cell:
+    if group.shared_backend:
+        return bad("no backend") if group.backend_problem else "has backend"
     text = _voters_in_contact(group)
     if group.role == consensus_pb2.ROLE_FOLLOWER and group.quorum_have >= group.quorum_need:
         return "has quorum"  # A follower counts only itself and the leader: "2 of 3" would suggest a failure.

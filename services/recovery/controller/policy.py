@@ -76,7 +76,12 @@ class Policies:
             self._cache, self._cache_of = {}, registry
         if scope not in self._cache:
             self._cache[scope] = effective_policy(registry.policies, self._defaults, cluster_id, instance)
-        return self._cache[scope]
+        policy = self._cache[scope]
+        if self._node_state.has_shared_backend(cluster_id):
+            # A switchover there would make the backend read-only, and then lose the lease that it needs to continue.
+            sources = {name: source for name, source in policy.sources.items() if name != "mode"}
+            return replace(policy, mode=Mode.OBSERVE, sources=sources, is_shared_backend=True)
+        return policy
 
     @property
     def circuit_breaker(self) -> CircuitBreaker:
@@ -121,7 +126,7 @@ class Policies:
         """Raise `ObserveOnly` unless the effective policy lets primacy change this cluster, or this server of it."""
         policy = self.policy(cluster_id, instance)
         if not mode_allows(policy, kind):
-            advice = allowing_changes(policy.scope_of("mode"), self._node_state.registry)
+            advice = allowing_changes(policy, self._node_state.registry)
             raise ObserveOnly(policy.mode.value, policy.source_of("mode"), advice)
 
     def allows_changes(self, cluster_id: str, instance: InstanceKey) -> bool:

@@ -178,6 +178,13 @@ class NodeState:
         else:
             self.option_files[server] = file
 
+    def has_shared_backend(self, cluster_id: str) -> bool:
+        """Return whether a server of this cluster is the shared backend of the consensus group."""
+        if not (uuid := self.leadership.backend_server_uuid):
+            return False
+        snapshot = self.snapshot
+        return any(snapshot.instances[key].cluster_id == cluster_id for key in snapshot.with_uuid(uuid))
+
     def version_of(self, cluster_id: str) -> tuple[int, int]:
         """Return a counter pair that changes whenever cached plans for a cluster become invalid.
 

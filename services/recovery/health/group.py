@@ -36,8 +36,10 @@ _not_monitored: Final = partial(problem, Condition.TYPE_MONITORED)
 _not_serving: Final = partial(problem, Condition.TYPE_SERVICES)
 
 _QUORUM: Final = by_hand("start or reconnect a majority of the nodes")
+_BACKEND: Final = by_hand("make the shared backend reachable and writable; if it has lost commits, create a new group")
 _MEMBER_BLOCKERS: Final = {
     "NO_QUORUM": ("has no contact with a majority of the voters", "check its network"),
+    "NO_BACKEND": ("cannot use the shared backend", "see `primacy node status` on that node"),
     "NO_LEADER": ("knows no leader", "check its network"),
     "STORE_STALLED": ("takes too long to write to its store", "check its disk"),
     "STORE_FAILED": ("has a store that has failed or is full", "check its disk"),
@@ -75,6 +77,10 @@ class GroupView:
     def reports(self) -> list[NodeReport]:
         """The reports of all nodes that respond, in the same order on every node."""
         return sorted((self.local, *filter(None, self.peers.values())), key=lambda report: report.node)
+
+    @property
+    def has_shared_backend(self) -> bool:
+        return self.status is not None and bool(self.status.shared_backend)
 
     def may_lead(self, node: str) -> bool:
         return may_lead(node, self.status)
@@ -201,7 +207,7 @@ def group_conditions(
     """
     no_quorum = _quorum_problem(view, leader)
     problems = [
-        *((no_quorum, not_ready(no_quorum.reason, no_quorum.evidence, _QUORUM)) if no_quorum else ()),
+        *((no_quorum, not_ready(no_quorum.reason, no_quorum.evidence, _quorum_advice(view))) if no_quorum else ()),
         *_coverage_problems(view, cluster_ids),
         *_automation_problems(view, leader, registry, paused_until),
         *(reported for report in view.reports for reported in report.problems),
@@ -210,10 +216,11 @@ def group_conditions(
         *_silent_nodes(view),
         *_differences(view.reports),
     ]
+    led = "through the shared backend" if view.has_shared_backend else "a majority of the voters"
     proofs = {
         Condition.TYPE_MONITORED: "every responding node reads its servers in time",
         Condition.TYPE_FAILOVER_READY: "automatic recoveries are neither switched off nor paused",
-        Condition.TYPE_QUORUM: f"{leader} leads a majority of the voters",
+        Condition.TYPE_QUORUM: f"{leader} leads {led}",
         Condition.TYPE_SERVICES: f"all services are serving on {', '.join(report.node for report in view.reports)}",
         Condition.TYPE_CERTIFICATES: f"no certificate in use expires within {RENEW_WITHIN.days} days",
         Condition.TYPE_VERSIONS: f"all nodes run version {view.local.version}",
@@ -229,7 +236,13 @@ def _quorum_problem(view: GroupView, leader: str) -> Condition | None:
     if leader and status.quorum_have >= status.quorum_need:
         return None
     evidence = f"{view.local.node} knows no leader with a quorum; without one, no failed primary is replaced"
-    return problem(Condition.TYPE_QUORUM, NO_QUORUM, evidence, _QUORUM, critical=True)
+    if status.backend_problem:
+        evidence = f"{view.local.node} cannot use the shared backend, and starts no failover: {status.backend_problem}"
+    return problem(Condition.TYPE_QUORUM, NO_QUORUM, evidence, _quorum_advice(view), critical=True)
+
+
+def _quorum_advice(view: GroupView) -> Advice:
+    return _BACKEND if view.has_shared_backend else _QUORUM
 
 
 def _coverage_problems(view: GroupView, cluster_ids: Collection[str]) -> Iterator[Condition]:

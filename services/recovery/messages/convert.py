@@ -481,7 +481,12 @@ def members_to_proto(members: Iterable[MemberRecord]) -> list[cluster_pb2.Cluste
 def leadership_from_proto(message: consensus_pb2.WatchLeaderResponse) -> ConsensusLeader:
     leader = message.leader if message.HasField("leader") else consensus_pb2.Member()
     return ConsensusLeader(
-        leader.name, leader.recovery_endpoint, message.leads_with_lease, message.term, message.store_server_uuid
+        leader.name,
+        leader.recovery_endpoint,
+        message.leads_with_lease,
+        message.term,
+        message.store_server_uuid,
+        message.backend_server_uuid,
     )
 
 

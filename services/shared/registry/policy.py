@@ -86,6 +86,7 @@ class Policy:
 
     Attributes:
         sources: The stored policy that sets a field, by the field's name. Other fields have their defaults.
+        is_shared_backend: The cluster holds the shared backend of the consensus group, so its mode is `observe`.
     """
 
     mode: Mode = _field(Mode.ACT, "What automatic recovery may do.")
@@ -136,6 +137,7 @@ class Policy:
     verify_ignore_tables: tuple[str, ...] = _field((), "Do not compare these tables: DB.TABLE, in which `*` matches.")
 
     sources: Mapping[str, pb.Policy] = field(default_factory=dict, compare=False, repr=False)
+    is_shared_backend: bool = False
 
     @property
     def is_strict(self) -> bool:
@@ -162,6 +164,8 @@ class Policy:
 
     def source_of(self, name: str) -> str:
         """Return where the value of a field comes from, as part of a sentence."""
+        if name == "mode" and self.is_shared_backend:
+            return "the rule that primacy never changes its own shared backend"
         source = self.sources.get(name)
         return "the default" if source is None else f"the policy of {Scope.of(source)}, set by {author(source.written)}"
 
@@ -182,7 +186,7 @@ _MAX_TIMEOUT: Final = timedelta(days=366)
 policy_to_proto, _from_proto = mapping(
     Policy,
     pb.Policy,
-    names={"sources": ""},
+    names={"sources": "", "is_shared_backend": ""},
     without=("fleet", "cluster_id", "instance", "expire_time", "written", "etag"),
 )
 

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
+from services.consensus.backend_url import BackendUrl
 from services.consensus.core.raft.model import MILLISECOND, NO_MEMBERS
 from services.consensus.settings import ConsensusSettings
 
@@ -106,3 +107,22 @@ def test_exporter_of_spans_has_to_be_installed() -> None:
     assert made(spans_exporter="console").spans_exporter == "console"
     with pytest.raises(ValidationError, match="installed: console"):
         made(spans_exporter="carrier-pigeon")
+
+
+def test_shared_backend_has_its_own_timers_and_group_id() -> None:
+    settings = made(shared_backend="mysql://us%40er:p/a@s%25s@db1,[::1]:3307/log?ssl_ca=/ca.pem", profile="wan")
+    url = BackendUrl.parse(settings.shared_backend)
+    assert (url.user, url.password, url.ssl_ca) == ("us@er", "p/a@s%s", "/ca.pem")
+    assert str(url) == "db1:3306,[::1]:3307/log"
+    assert "p/a" not in f"{url!r}{settings!r}"
+    assert settings.core().election_min == 3_000 * MILLISECOND
+    assert settings.group_id != made().group_id
+
+
+@pytest.mark.parametrize(
+    "text", ["u:secret@db/log", "mysql://u:secret/log", "mysql://u:secret@db", "mysql://u:secret@db/log?ssl=1"]
+)
+def test_invalid_shared_backend_is_not_quoted(text: str) -> None:
+    with pytest.raises(ValueError, match="must be mysql://") as refused:
+        BackendUrl.parse(text)
+    assert "secret" not in str(refused.value)

@@ -207,9 +207,9 @@ def test_show_has_the_origin_of_each_value_and_no_secret(
     assert "hunter2" not in printed
 
 
-def test_there_are_at_most_72_settings() -> None:
+def test_there_are_at_most_73_settings() -> None:
     """Each key that the file or a variable can set counts; a list, such as that of hooks, counts once."""
-    assert len(SETTINGS) <= 72
+    assert len(SETTINGS) <= 73
 
 
 def test_repository_names_only_settings_that_exist() -> None:

@@ -219,7 +219,7 @@ class Leader:
             heartbeat = Heartbeat(
                 member.member_id,
                 member.term,
-                min(member.commit_index, peer.match_index),
+                self._announced_commit(peer),
                 member.now,
                 member.settings.election_min,
                 self._round,
@@ -228,6 +228,10 @@ class Leader:
             )
             member.send(peer.member_id, heartbeat)
         self._member.read_results += self._reads.confirmed(self._confirmed_round())
+
+    def _announced_commit(self, peer: Progress) -> int:
+        """Return the commit index for a heartbeat: beyond its match, the peer may have other entries (R7)."""
+        return min(self._member.commit_index, peer.match_index)
 
     def _confirmed_round(self) -> int:
         return self.replication.reached([peer.round for peer in self.replication.voters], self._round)

@@ -257,6 +257,21 @@ class PeerProgress:
 
 
 @dataclass(frozen=True, slots=True)
+class BackendStatus:
+    """A member's view of its shared backend.
+
+    Attributes:
+        name: Its servers and its schema.
+        problem: Why the member cannot use it now; empty = it can.
+        server_uuid: Identity of the server that responded last, as discovery derives it; empty = none yet.
+    """
+
+    name: str
+    problem: str
+    server_uuid: str
+
+
+@dataclass(frozen=True, slots=True)
 class CoreStatus:
     """The state of the core on one member, for status calls and tests.
 
@@ -272,6 +287,7 @@ class CoreStatus:
         quarantine: Why this member distrusts its store; empty = it does not.
         removed: This member was taken out of the group (M7).
         clock_drift_exceeded: A voter's clock rate differs by more than clock_drift: no lease (L5).
+        backend: None in a Raft group. With a shared backend, one voter that reaches the backend is a quorum.
     """
 
     member_id: int
@@ -301,3 +317,4 @@ class CoreStatus:
     draining: bool = False
     surrendered: bool = False
     clock_drift_exceeded: bool = False
+    backend: BackendStatus | None = None

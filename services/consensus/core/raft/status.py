@@ -8,7 +8,7 @@ from enum import Enum
 from typing import Final
 
 from services.consensus.core.raft.model import MILLISECOND, NO_MEMBER, Configuration, RaftRole, StoreHealth
-from services.consensus.core.raft.outputs import CoreStatus, PeerProgress
+from services.consensus.core.raft.outputs import BackendStatus, CoreStatus, PeerProgress
 
 FAR_BEHIND: Final = 10_000
 """Number of entries that a member may lag without the blocker CATCHING_UP."""
@@ -31,6 +31,7 @@ class MemberBlocker(Enum):
     CATCHING_UP = "catching_up"
     VERSION = "version"
     REMOVED = "removed"
+    NO_BACKEND = "no_backend"
 
 
 def blockers(
@@ -44,13 +45,14 @@ def blockers(
         max_group_version: Newest version that this member supports.
     """
     behind = status.commit_index - status.applied_index
+    no_quorum = MemberBlocker.NO_QUORUM if status.backend is None else MemberBlocker.NO_BACKEND
     conditions = (
         (status.removed, MemberBlocker.REMOVED),
         (bool(status.quarantine), MemberBlocker.QUARANTINED),
         (group_version > max_group_version, MemberBlocker.VERSION),
         (store_health is StoreHealth.STALLED, MemberBlocker.STORE_STALLED),
         (store_health in (StoreHealth.FULL, StoreHealth.FAILED), MemberBlocker.STORE_FAILED),
-        (status.quorum_have < status.quorum_need, MemberBlocker.NO_QUORUM),
+        (status.quorum_have < status.quorum_need, no_quorum),
         (status.leader == NO_MEMBER, MemberBlocker.NO_LEADER),
         (status.clock_drift_exceeded, MemberBlocker.CLOCK_DRIFT),
         (behind > FAR_BEHIND, MemberBlocker.CATCHING_UP),
@@ -92,7 +94,7 @@ class LocalConditions:
 def warnings(status: CoreStatus, around: LocalConditions, listed: Configuration) -> tuple[str, ...]:
     """Return the warnings for operators, one sentence each; `listed` are the members in the settings, if any."""
     return (
-        *configuration_warnings(status.configuration),
+        *configuration_warnings(status.configuration, status.backend),
         *_no_further_loss(status),
         *_unreached(status, around.unreached),
         *_timing(status, around.election_min_ns),
@@ -101,10 +103,10 @@ def warnings(status: CoreStatus, around: LocalConditions, listed: Configuration)
     )
 
 
-def configuration_warnings(configuration: Configuration) -> tuple[str, ...]:
-    """Return the warnings about a configuration."""
+def configuration_warnings(configuration: Configuration, backend: BackendStatus | None = None) -> tuple[str, ...]:
+    """Return the warnings about a configuration; with a shared backend, any number of voters will do."""
     count = len(configuration.voters)
-    if count and count % 2 == 0:
+    if count and count % 2 == 0 and backend is None:
         return (f"{count} voters survive no more losses than {count - 1} do; an odd number is better",)
     return ()
 

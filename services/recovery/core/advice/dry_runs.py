@@ -116,7 +116,7 @@ def allowed(known: DecisionInput, server: InstanceKey, advice: Advice) -> Advice
     if policy.mode is Mode.ACT:
         return advice
     finding = Finding(known.cluster.cluster_id, "", server, FindingKind.UNKNOWN, actionable=False)
-    (option,) = allowing_changes(policy.scope_of("mode"), known.gate_context(finding).registry).options
+    (option,) = allowing_changes(policy, known.gate_context(finding).registry).options
     return advice.after(*option.steps)
 
 

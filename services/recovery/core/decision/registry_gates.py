@@ -170,13 +170,11 @@ class Closed:
 Check = Callable[[Finding, GateContext], Closed | None]
 
 
-def allowing_changes(scope: Scope | None, registry: Registry) -> Advice:
-    """Return advice on setting the policy's mode to `act`, which allows primacy to change servers.
-
-    Args:
-        scope: Scope of the policy; None = it is a setting of the node.
-    """
-    if scope is None:
+def allowing_changes(policy: Policy, registry: Registry) -> Advice:
+    """Return advice on setting the policy's mode to `act`, which allows primacy to change servers."""
+    if policy.is_shared_backend:
+        return by_hand("move the shared backend to a database that primacy does not manage")
+    if (scope := policy.scope_of("mode")) is None:
         return by_hand("recovery.policy = act allows recoveries by this node")
     request = advised.set_policy(scope, _name(scope, registry) or "fleet", mode=Mode.ACT)
     return Advice.of(request.that("allows recoveries"))
@@ -195,7 +193,7 @@ def policy(finding: Finding, context: GateContext) -> Closed | None:
     reason = f"the mode is `{mode.value}`, from {source}, so no server is changed, not even on request"
     stored = context.policy.sources.get("mode", pb.Policy())
     until = stored.expire_time.ToDatetime(UTC) if stored.HasField("expire_time") else None
-    advice = allowing_changes(context.policy.scope_of("mode"), context.registry)
+    advice = allowing_changes(context.policy, context.registry)
     return Closed(BlockerKind.POLICY, reason, advice, until, stored.written.owner)
 
 

@@ -124,6 +124,7 @@ class ConsensusLeader:
     Attributes:
         local: The local member is the leader, and its leader lease is valid.
         store_server_uuid: Server UUID of the MySQL server with the local member's store; empty = none, or not known.
+        backend_server_uuid: Server UUID of the group's shared backend, likewise.
     """
 
     leader: str = ""
@@ -131,3 +132,4 @@ class ConsensusLeader:
     local: bool = False
     term: int = 0
     store_server_uuid: str = ""
+    backend_server_uuid: str = ""
