@@ -289,9 +289,10 @@ build/test-install/.complete: $(VENV)/.complete $(NFPM) $(shell find services de
 	@$(PYTHON) -m deploy.packages $(@D) --nfpm $(NFPM) --formats deb --releases 1 2 --compression none
 	@touch $@
 
-test-install: default-lab build/test-install/.complete ## Follow the installation page for a MariaDB pair and for three MySQL servers; cut the power, upgrade and remove; as root
+test-install: default-lab build/test-install/.complete ## Follow the installation page for a MariaDB pair and for three MySQL servers; cut the power, upgrade and remove; run the Ansible role; as root
 	@$(PYTHON) -m tests.install.mariadb build/test-install/*.deb
 	@$(PYTHON) -m tests.install build/test-install/*.deb
+	@$(PYTHON) -m tests.install.ansible build/test-install/*.deb
 
 test-helm: setup default-lab ## Run the Helm chart under kubelets through a rolling update and a failover; as root, needs Docker [PYTHON_IMAGE=name]
 	@$(PYTHON) -m tests.install.helm

@@ -17,9 +17,7 @@ ALLOW_ROUTER: Final = "let the host of the router connect: open the firewall, or
 
 _HOST_BLOCKED: Final = 1129
 _REMEDIES: Final = {
-    (
-        _HOST_BLOCKED,
-    ): "run `mysqladmin flush-hosts` on {server}, which has blocked the node for failed connections",
+    (_HOST_BLOCKED,): "run `mysqladmin flush-hosts` on {server}, which has blocked the node for failed connections",
     (1130, 1698): "create primacy's account on {server} for the address of the node, with a password",
     (1820, 1862): "renew the expired password of primacy's account on {server}, with PASSWORD EXPIRE NEVER",
     (3118, 3955, 4151): "unlock primacy's account on {server} with ALTER USER … ACCOUNT UNLOCK",
