@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Sequence
 
 from services.recovery.core.model.errors import GivenUp, LeaseLost
 from services.recovery.execute.adapter import Threads
-from services.recovery.execute.session import Session
+from services.recovery.execute.session import Ahead, Session
 from services.shared.mysql.errors import MysqlError, ServerTimeout
 from services.shared.runtime.exclusive_resource import ExclusiveResource, Lock
 from services.shared.topology.instance import Instance
@@ -89,7 +89,7 @@ class IdleSessions:
             has_session = server.key in self._sessions or server.key in self._opening or server.key in in_use
             if server.reading.last_check_valid and not has_session:
                 self._opening.add(server.key)
-                self._pool.submit(self._open, server.key, token)
+                self._pool.submit(self._open, server.key, token, bool(server.read_only))
 
     def take(self, key: InstanceKey, token: int) -> Session | None:
         """Return the session on a server, which then belongs to the caller; None = there is none."""
@@ -105,12 +105,15 @@ class IdleSessions:
         self._pool.shutdown(wait=False, cancel_futures=True)
         self.keep((), 0)
 
-    def _open(self, key: InstanceKey, token: int) -> None:
+    def _open(self, key: InstanceKey, token: int, is_replica: bool) -> None:
         session = self._make(key, token)
         try:
             session.open()
+            if is_replica:  # The first query of each system table is slow: 13 to 30 ms of a promotion in all.
+                session.read_ahead(*Ahead)
+                session.discard_answers()
         except MysqlError:
-            pass  # It is retried; discovery reports the error.
+            session.close()  # It is retried; discovery reports the error.
         else:
             session.was_idle = True
             self._sessions[key] = session
