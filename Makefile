@@ -43,7 +43,7 @@ SCRATCH = $(or $(TMPDIR),$(shell test "$$(df -k --output=avail /dev/shm 2>/dev/n
   && echo /dev/shm || echo /tmp))
 # With a fixed seed of hashes, sets have the same order in every run.
 PYTEST = PYTHONHASHSEED=0 $(BIN)/pytest --numprocesses $(JOBS) --dist loadfile --no-loadscope-reorder
-SUPPORTED_VERSIONS := mysql-8.0 mysql-8.4 mysql-9.7 mariadb-10.11 mariadb-11.8
+SUPPORTED_VERSIONS := mysql-5.7 mysql-8.0 mysql-8.4 mysql-9.7 mariadb-10.11 mariadb-11.8
 VERSIONS ?= $(SUPPORTED_VERSIONS)
 OLDEST_AND_NEWEST_PYTHON := 3.11 3.14
 PYTHONS ?= $(OLDEST_AND_NEWEST_PYTHON)

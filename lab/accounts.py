@@ -14,10 +14,11 @@ from services.shared.topology.server import Flavor
 
 _TABLES: Final = (
     "CREATE DATABASE IF NOT EXISTS lab",
-    "CREATE TABLE lab.placement (id TINYINT PRIMARY KEY DEFAULT 1, data_center VARCHAR(64) NOT NULL)",
+    "CREATE TABLE lab.placement (id TINYINT PRIMARY KEY DEFAULT 1, data_center VARCHAR(64) NOT NULL) ENGINE = InnoDB",
     "CREATE DATABASE IF NOT EXISTS app",
-    "CREATE TABLE app.writes (id BIGINT PRIMARY KEY, writer VARCHAR(64) NOT NULL DEFAULT '')",
+    "CREATE TABLE app.writes (id BIGINT PRIMARY KEY, writer VARCHAR(64) NOT NULL DEFAULT '') ENGINE = InnoDB",
 )
+"""While MySQL 5.7 initialises its data directory, the default engine is MyISAM."""
 
 
 @dataclass(frozen=True, slots=True)

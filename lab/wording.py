@@ -20,11 +20,12 @@ _RENAMED: Final[tuple[tuple[Version, str, str], ...]] = (
     ((8, 0, 26), r"\bsemisync_replica\b", "semisync_slave"),
     ((8, 0, 26), r"\b(rpl[-_]semi[-_]sync)([-_])source", r"\1\2master"),
     ((8, 0, 26), r"\b(rpl[-_]semi[-_]sync)([-_])replica", r"\1\2slave"),
-    ((8, 0, 26), r"\breplica([-_](?:net|parallel|preserve)[-_])", r"slave\1"),
+    ((8, 0, 26), r"\breplica([-_](?:net|parallel|preserve|max|transaction)[-_])", r"slave\1"),
     ((8, 0, 26), r"\blog([-_])replica([-_])updates", r"log\1slave\2updates"),
     ((8, 0, 23), r"\bCHANGE REPLICATION SOURCE\b", "CHANGE MASTER"),
     ((8, 0, 23), r"\b(GET_)?SOURCE_(?=[A-Z_]+ ?=)", r"\1MASTER_"),
-    ((8, 0, 4), r"\bGET_MASTER_PUBLIC_KEY ?= ?1, ", ""),
+    ((8, 0, 4), r",\s*GET_MASTER_PUBLIC_KEY ?= ?[01]", ""),
+    ((8, 0, 22), r"\bperformance_schema\.processlist\b", "information_schema.processlist"),
     ((8, 0, 22), r"\b(SHOW|START|STOP|RESET) REPLICA\b", r"\1 SLAVE"),
 )
 """From which version on a name exists, how it is found in a text, and what was there before."""

@@ -51,7 +51,11 @@ WAITING_COMMIT = (Send("a", WAIT_FOR_REPLICAS), Write("a", 1))
     scope="module",
     loop_scope="module",
     params=[
-        pytest.param(Flavor.MYSQL, id="mysql", marks=pytest.mark.mysql),
+        pytest.param(
+            Flavor.MYSQL,
+            id="mysql",
+            marks=[pytest.mark.mysql, pytest.mark.needs_mysql("8.0", "the releases of the model")],
+        ),
         pytest.param(Flavor.MARIADB, id="mariadb", marks=pytest.mark.mariadb),
     ],
 )

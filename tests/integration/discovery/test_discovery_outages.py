@@ -224,6 +224,7 @@ async def test_replica_that_was_promoted_unseen_is_read_although_a_probe_hangs_b
         assert (promoted.read_only, promoted.channels) == (False, ())
 
 
+@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize(
     ("flavor", "side"),
     [

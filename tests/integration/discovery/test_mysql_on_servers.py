@@ -208,6 +208,7 @@ async def test_operator_query_that_waits_for_a_lock_is_a_gap_and_leaves_what_was
 PROBED: Final = ("p", "r1")
 
 
+@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize(
     "flavor", [pytest.param("mysql", marks=pytest.mark.mysql), pytest.param("mariadb", marks=pytest.mark.mariadb)]
 )
@@ -266,7 +267,8 @@ async def test_uuid_of_a_replica_cannot_make_the_answer_of_its_primary_endless(l
     connection = MysqlConnection.connect(key(fleet["p"]), settings(fleet.credentials.management))
     client: Any = fleet["p"].connect(account=fleet.credentials.replication)
     with client, client.cursor() as cursor:
-        cursor.execute("SET @slave_uuid = REPEAT('x', 30000000), @source_binlog_checksum = 'NONE'")
+        cursor.execute("SET @slave_uuid = REPEAT('x', 30000000)")
+        cursor.execute("SET @source_binlog_checksum = 'NONE', @master_binlog_checksum = 'NONE'")
         client._execute_command(COMMAND.COM_BINLOG_DUMP, struct.pack("<IHI", 4, 0, 666))
         client._read_packet()
         uuids = [row["uuid"] for row in connection.query(SELECT_DUMP_UUIDS)]

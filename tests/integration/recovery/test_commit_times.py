@@ -18,7 +18,11 @@ from services.shared.topology.server import ServerSettings
 from tests.support.recovery.fakes import FakeConsensus
 from tests.support.recovery.lab_world import LabWorld, insert, key_of, new_recovery, rows, told
 
-pytestmark = [pytest.mark.mysql, pytest.mark.timeout(200)]
+pytestmark = [
+    pytest.mark.mysql,
+    pytest.mark.needs_mysql("8.0.20", "commit times, and compressed transactions"),
+    pytest.mark.timeout(200),
+]
 
 
 async def test_each_transaction_is_read_once_across_segments_rotations_and_a_crash(lab: Lab) -> None:

@@ -74,6 +74,7 @@ async def commits_wait(server: LabInstance) -> bool:
     return bool(await server.query("SELECT 1 FROM information_schema.processlist WHERE STATE LIKE 'Waiting for semi%'"))
 
 
+@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_wait_is_enabled_again_only_after_the_released_commits_have_ended(flavor: Flavor) -> None:
     async with semi_synchronous("p -> r", flavor) as world:
@@ -92,6 +93,7 @@ async def test_wait_is_enabled_again_only_after_the_released_commits_have_ended(
         await commit
 
 
+@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 @pytest.mark.parametrize(
     "kind", [StepKind.FENCE, pytest.param(StepKind.LOCK_OUT, marks=pytest.mark.core(StepKind.LOCK_OUT)), StepKind.BLOCK]
@@ -115,6 +117,7 @@ async def test_no_waiting_commit_is_acknowledged_to_privileged_clients_that_reco
         assert not acknowledged(applications)
 
 
+@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_server_that_has_the_alias_of_a_former_primary_is_not_locked_out(flavor: Flavor) -> None:
     async with semi_synchronous("p", flavor) as world:
@@ -149,6 +152,7 @@ async def test_lock_out_before_a_kill_is_sent_only_if_no_commit_waits(commit_cou
         assert all(await commits), "no waiting commit is acknowledged"
 
 
+@pytest.mark.needs_mysql("8.0", "dynamic privileges")
 @pytest.mark.mysql
 async def test_fence_that_cannot_kill_a_writer_leaves_its_commit_waiting() -> None:
     async with semi_synchronous("p", Flavor.MYSQL) as world:
@@ -205,6 +209,7 @@ async def test_applications_can_commit_after_a_lossless_promotion_beside_another
         assert await r1.status("Rpl_semi_sync_master_yes_tx") == "1"
 
 
+@pytest.mark.needs_mysql("8.0", "the backup lock")
 @pytest.mark.mysql
 @pytest.mark.parametrize("kind", [RecoveryKind.DEAD_PRIMARY, RecoveryKind.SWITCHOVER])
 async def test_promotion_during_a_physical_backup_removes_the_channel(lab: Lab, kind: RecoveryKind) -> None:
@@ -266,6 +271,7 @@ async def test_promotion_ends_the_sessions_that_lock_tables_or_rows(lab: Lab, fl
         world.executor.stop()
 
 
+@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_verification_fails_while_commits_would_wait(flavor: Flavor) -> None:
     async with semi_synchronous("p", flavor) as world:
@@ -280,6 +286,7 @@ async def test_verification_fails_while_commits_would_wait(flavor: Flavor) -> No
             assert "global read lock" in (await verify()).error
 
 
+@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_verification_times_the_transfer_that_commits_wait_for(flavor: Flavor) -> None:
     async with semi_synchronous("p -> r1", flavor) as world:
@@ -311,6 +318,7 @@ async def test_verification_times_the_transfer_that_commits_wait_for(flavor: Fla
         assert await transfer_time() == timedelta()
 
 
+@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.core(StepKind.SUSPEND)
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_primary_without_replicas_imports_what_a_member_has_and_admits_no_writes(flavor: Flavor) -> None:

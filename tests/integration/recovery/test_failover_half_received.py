@@ -66,6 +66,7 @@ async def test_half_a_transaction_delays_no_promotion_and_keeps_no_replica_apart
             node_state.executor.stop()
 
 
+@pytest.mark.needs_mysql("8.0", "the backup lock")
 @MYSQL
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("backup", ["DO 0", "LOCK INSTANCE FOR BACKUP"])

@@ -155,7 +155,6 @@ async def has(instance: LabInstance, expected: list[int]) -> bool:
 async def test_replica_that_gets_on_within_a_large_transaction_is_waited_for(flavor: Flavor, version: str) -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2", flavor=flavor, version=version)
-        await fleet["p"].execute("ALTER TABLE app.writes ENGINE = InnoDB")  # The lab's 5.7 has it in MyISAM.
         node_state = await LabWorld.of(fleet)
         p, r1, r2 = fleet
         try:

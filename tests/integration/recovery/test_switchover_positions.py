@@ -70,6 +70,7 @@ async def test_old_primary_may_write_to_its_log_what_changes_no_data(flavor: Fla
             node_state.executor.stop()
 
 
+@pytest.mark.needs_mysql("8.0", "dynamic privileges")
 @pytest.mark.mysql
 async def test_target_whose_applier_was_stopped_to_tell_where_it_is_goes_on_when_it_is_not_promoted() -> None:
     async with Lab() as lab:

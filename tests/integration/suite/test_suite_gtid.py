@@ -47,6 +47,7 @@ async def _refuses_an_unsafe_workload(operator: Operator, primary: LabInstance) 
     await primary.execute(_RESET_COUNTS)
 
 
+@pytest.mark.needs_mysql("8.0", "SET PERSIST")
 @pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
 async def test_gtids_are_enabled_without_an_application_error_and_a_failover_keeps_every_replica(
     lab: Lab, tmp_path: Path, flavor: Flavor

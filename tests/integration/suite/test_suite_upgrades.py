@@ -13,7 +13,9 @@ import pytest
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.nodes.operator import named_shop, suite_of
+from lab.writer import Writer
 from services.shared.topology.server import Flavor
+from tests.support.recovery.lab_world import insert, rows
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(400)]
 
@@ -96,6 +98,46 @@ async def test_roll_soaks_pauses_before_the_primary_and_continues(lab: Lab, tmp_
 
         assert "the roll is complete" in await operator.run(f"{roll} -- {command}", within_s=100)
         assert (await fleet["p"].variable("version")).startswith("11.8")
+
+
+async def test_upgrade_from_mysql_5_7_survives_a_crash_of_the_primary(lab: Lab, tmp_path: Path) -> None:
+    fleet = await lab.deploy("p -> a b", version="5.7")
+    p, (first, second) = fleet["p"], sorted(fleet.replicas, key=lambda replica: replica.port)
+
+    async def have_equal_rows() -> bool:
+        tables = [await rows(server) for server in fleet if server.running]
+        return all(table == tables[0] for table in tables)
+
+    async def upgrade(server: LabInstance) -> None:
+        if server.version.startswith("5.7"):
+            await server.upgrade("8.0")
+
+    async def upgrade_and_crash(server: LabInstance) -> None:
+        await upgrade(server)
+        await insert(p, -1)
+        await eventually(have_equal_rows, within=60)
+        await suite.caught_up()
+        p.kill()
+        await operator.await_roles("shop", {"p": "deposed", first.name: "replica", second.name: "primary"})
+
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        # Only the replica that still runs 5.7 can be the source of both versions.
+        async with command_for(fleet, tmp_path, upgrade_and_crash) as command:
+            assert "no further server is drained" in await operator.run(f"roll shop -- {command}", code=1, within_s=200)
+        await insert(second, -2)
+        await p.start()
+        await operator.await_roles("shop", {"p": "replica", first.name: "replica", second.name: "primary"})
+
+        with Writer(list(fleet), pause_s=0.05) as writer:
+            async with command_for(fleet, tmp_path, upgrade) as command:
+                assert "the roll is complete" in await operator.run(f"roll shop -- {command}", within_s=300)
+            count = writer.count
+            await eventually(lambda: writer.count > count, within=30)
+        await eventually(have_equal_rows, within=60)
+        assert (await rows(p))[:2] == [-2, -1]
+        assert not await writer.lost_ids(p)
+        assert [(await server.variable("version"))[:3] for server in fleet] == ["8.0"] * 3
 
 
 async def _has_run_for_two_seconds(server: LabInstance) -> bool:

@@ -40,7 +40,7 @@ from services.shared.mysql.privileges import (
 from services.shared.mysql.read_only import exempting_privilege, is_set_by_hand
 from services.shared.wording import and_more
 
-_SUPPORTED: Final = {False: ((8, 0), (8, 4), (9, 7)), True: ((10, 11), (11, 8))}
+_SUPPORTED: Final = {False: ((5, 7), (8, 0), (8, 4), (9, 7)), True: ((10, 11), (11, 8))}
 """The series of MySQL, and of MariaDB."""
 _READ_ONLY: Final = ("read_only", "super_read_only")
 _COMPILED: Final = ("compiled", "compile-time")
