@@ -46,6 +46,8 @@ _BEFORE_MYSQL_8: Final = (
     "--log-slave-updates=ON",
     "--master-info-repository=TABLE",
     "--relay-log-info-repository=TABLE",
+    "--max-allowed-packet=64M",
+    "--performance-schema-instrument=wait/lock/metadata/sql/mdl=ON",
 )
 """What is the default, or the only way, since 8.0."""
 _READ_ONLY: Final = {

@@ -43,7 +43,10 @@ async def switch_gtid_off(primary: LabInstance, *replicas: LabInstance) -> None:
         await position_by_file(replica)
     for mode in _DOWN_TO_OFF if primary.flavor is Flavor.MYSQL else ():
         for each in (primary, *replicas):
-            await each.execute(f"SET GLOBAL gtid_mode = {mode}")
+            # MySQL 5.7.20 writes `mysql.gtid_executed` for this, which its `super_read_only` forbids.
+            must_lift = each.version.startswith("5.7") and await each.variable("super_read_only") == "ON"
+            lift, restore = ([f"SET GLOBAL super_read_only = {is_on}"] * must_lift for is_on in (0, 1))
+            await each.execute(*lift, f"SET GLOBAL gtid_mode = {mode}", *restore)
 
 
 async def is_replicating(replica: LabInstance) -> bool:

@@ -38,7 +38,7 @@ from tests.support.impostor import impostor
 from tests.support.other_user import NOBODY
 from tests.support.recovery.lab_world import insert, rows
 
-pytestmark = pytest.mark.timeout(240)
+pytestmark = [pytest.mark.timeout(240), pytest.mark.needs_mysql("5.7.28", "TLS 1.2, which a rescue uses")]
 FLAVORS = [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)]
 
 

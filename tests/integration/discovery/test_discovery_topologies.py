@@ -85,7 +85,8 @@ async def test_whole_tree_is_found_from_a_leaf(lab: Lab, start_discovery: StartD
         assert found["p"].server_uuid == fleet["p"].server_uuid
         assert found["r1"].channels[0].source_uuid == fleet["p"].server_uuid
         assert found["r1"].channels[0].heartbeat_period is not None
-        assert found["r1"].channels[0].between_transactions, "nothing is arriving"
+        if not fleet["r1"].version.startswith("5.7"):  # It does not show which transaction a channel receives.
+            assert found["r1"].channels[0].between_transactions, "nothing is arriving"
     await eventually(lambda: health_is(discovery, SERVING), within=5)
 
 

@@ -35,6 +35,11 @@ from services.shared.topology.server import Flavor
 
 UUIDS = ("3e11fa47-71ca-11e1-9e33-c80aa9429562", "4350f323-7565-4e59-8763-4b1b83a0ce0e")
 
+_WITH_AND_WITHOUT_TLS = [
+    pytest.param(False, id="plain"),
+    pytest.param(True, id="tls", marks=pytest.mark.needs_mysql("5.7.28", "TLS 1.2")),
+]
+
 
 def settings(account: Account, *, tls: bool = False, read_s: float = 5) -> ConnectionSettings:
     context = tls_context(None, verify_names=False) if tls else None
@@ -100,7 +105,7 @@ async def test_gtid_arithmetic_is_that_of_the_server(lab: Lab) -> None:
 
 
 @pytest.mark.mysql
-@pytest.mark.parametrize("tls", [pytest.param(False, id="plain"), pytest.param(True, id="tls")])
+@pytest.mark.parametrize("tls", _WITH_AND_WITHOUT_TLS)
 async def test_connection_tells_errors_apart(lab: Lab, tls: bool) -> None:
     fleet = await lab.deploy("p")
     with pytest.raises(AccessDenied):
@@ -108,7 +113,7 @@ async def test_connection_tells_errors_apart(lab: Lab, tls: bool) -> None:
     connection = MysqlConnection.connect(key(fleet["p"]), settings(fleet.credentials.app, tls=tls, read_s=2))
     assert connection.fileno() > 0
     with pytest.raises(PrivilegeMissing):
-        connection.query("SHOW REPLICA STATUS")
+        connection.query("SHOW BINARY LOGS")
     with pytest.raises(StatementFailed) as refused:
         connection.query_each("SELECT 1 AS one", "SELECT nonsense", "SELECT 2")
     assert [list(rows) for rows in refused.value.completed] == [[{"one": 1}]]
@@ -127,7 +132,7 @@ async def test_connection_tells_errors_apart(lab: Lab, tls: bool) -> None:
 
 
 @pytest.mark.mysql
-@pytest.mark.parametrize("tls", [pytest.param(False, id="plain"), pytest.param(True, id="tls")])
+@pytest.mark.parametrize("tls", _WITH_AND_WITHOUT_TLS)
 async def test_answer_is_read_without_waiting_or_from_where_it_is(lab: Lab, tls: bool) -> None:
     fleet = await lab.deploy("p")
     reading = replace(settings(fleet.credentials.management, tls=tls), multi_statements=True)

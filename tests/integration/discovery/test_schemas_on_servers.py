@@ -23,7 +23,11 @@ from services.shared.topology.server import Flavor
 from services.shared.topology.shortfall import Lack
 from tests.support.recovery.comparison import instance_of
 
-pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.timeout(300)]
+pytestmark = [
+    pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.timeout(300),
+    pytest.mark.needs_mysql("8.0.16", "expressions as defaults, and CHECK constraints"),
+]
 
 _SCHEMA: Final = (
     "CREATE DATABASE s CHARACTER SET utf8mb4",

@@ -29,7 +29,12 @@ MYSQL, MARIADB = (pytest.mark.mysql, pytest.mark.mariadb)
     ("flavor", "gtid"),
     [
         pytest.param(Flavor.MYSQL, True, id="mysql", marks=MYSQL),
-        pytest.param(Flavor.MYSQL, False, id="mysql-positions", marks=MYSQL),
+        pytest.param(
+            Flavor.MYSQL,
+            False,
+            id="mysql-positions",
+            marks=[MYSQL, pytest.mark.needs_mysql("8.0", "the end of a relay log without GTIDs")],
+        ),
         pytest.param(Flavor.MARIADB, False, id="mariadb-positions", marks=MARIADB),
     ],
 )

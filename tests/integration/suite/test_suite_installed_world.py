@@ -14,7 +14,7 @@ from lab.eventually import eventually
 from lab.sites import CLUSTER, Environment, Layout, Naming, OptionFile, Server, World, install_world
 from lab.sites.node import NodeUnavailable
 
-pytestmark = [pytest.mark.timeout(600), pytest.mark.needs_mysql("8.0", "the option files of the installed world")]
+pytestmark = pytest.mark.timeout(600)
 
 MYSQL = pytest.mark.mysql
 MARIADB = pytest.mark.mariadb
@@ -112,6 +112,7 @@ async def test_third_node_that_reaches_no_server_is_healthy_and_completes_the_qu
 
 @pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @MYSQL
+@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_strict_primary_that_dies_just_after_its_replica_has_reconnected_is_replaced() -> None:
     """This also follows the first switchover of a cluster, after which primacy shortens `replica_net_timeout`."""
     async with install_world(replace(pair(Flavor.MYSQL), node_sites=("dc1",)), applications=False) as world:
