@@ -234,6 +234,7 @@ async def test_promotion_during_a_physical_backup_removes_the_channel(lab: Lab, 
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
+@pytest.mark.needs_mysql("8.0", "the sessions that have locked a table")
 async def test_promotion_ends_the_sessions_that_lock_tables_or_rows(lab: Lab, flavor: Flavor) -> None:
     server = (fleet := await lab.deploy("p", flavor=flavor)).primary
     world = await LabWorld.of(fleet)

@@ -101,6 +101,7 @@ async def test_gtids_are_enabled_without_an_application_error_and_a_failover_kee
         assert not await writer.lost_ids(a)
 
 
+@pytest.mark.needs_mysql("8.0", "a change of gtid_mode under super_read_only")
 async def test_interrupted_change_is_reported_survives_a_failover_and_is_completed(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b")
     p, a, b = fleet
