@@ -62,6 +62,7 @@ nav:
           - how-to/rebuild.md
           - how-to/verify.md
           - how-to/changes.md
+          - how-to/binary-logs.md
           - how-to/export.md
       - Route applications:
           - how-to/applications.md

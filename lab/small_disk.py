@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -14,6 +15,18 @@ def fill(ballast: Path) -> None:
     with ballast.open("ab", buffering=0) as file, contextlib.suppress(OSError):
         while True:
             file.write(bytes(65_536))
+
+
+@contextlib.contextmanager
+def other_data(directory: Path, leaving_mb: int) -> Iterator[None]:
+    """Take all but `leaving_mb` MiB of the free space of a directory's file system, until the end of the block."""
+    ballast = directory / "ballast"
+    with ballast.open("wb") as file:
+        os.posix_fallocate(file.fileno(), 0, max(shutil.disk_usage(directory).free - (leaving_mb << 20), 1))
+    try:
+        yield
+    finally:
+        ballast.unlink(missing_ok=True)
 
 
 @contextlib.contextmanager

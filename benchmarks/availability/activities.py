@@ -11,10 +11,15 @@ from typing import Final
 
 from benchmarks.availability.cluster import ActivityFailed, Cluster
 from lab.sites import CLUSTER, SQL_ERRORS, Server
+from lab.small_disk import other_data
 
 _REPORT: Final = ("START TRANSACTION WITH CONSISTENT SNAPSHOT", "SELECT COUNT(*) FROM app.orders")
 _ABSENCE_S: Final = 8
 """Right after the loss of a replica, not even a DBA could tell whether it alone had the last writes."""
+_UPDATE_MB: Final = 4
+"""What an update of all orders writes to the binary log."""
+_FREE_MB: Final = 128
+"""A quarter of a disk, and enough for a copy of a server."""
 
 
 class ReplicaState(enum.Enum):
@@ -83,15 +88,24 @@ async def schema_change(cluster: Cluster) -> AsyncIterator[None]:
 
 
 async def batch_job(cluster: Cluster) -> AsyncIterator[None]:
-    """Each transaction has 4 MB in the binary log."""
-
-    async def update() -> None:
-        statement = "UPDATE app.orders SET revision = revision + 1"
-        async with cluster.primary.session(statement, account=cluster.sites.credentials.app):
-            pass
-
-    async with _repeating(update):
+    async with _repeating(lambda: _update_orders(cluster)):
         yield
+
+
+async def filling_disk(cluster: Cluster) -> AsyncIterator[None]:
+    """A batch job has logged more than the disks had free, and continues. Without agents, the policy sets a size."""
+    limit = "--purge-logs-older-than 1s" if cluster.setup.has_agents else "--max-log-size 32MiB"
+    await cluster.command(f"policy set {CLUSTER} {limit} --reason benchmark")
+    with contextlib.ExitStack() as disks:
+        for server in cluster.sites.servers:
+            await server.sql(f"SET GLOBAL max_binlog_size = {_UPDATE_MB << 20}")
+            disks.enter_context(other_data(server.disk.path, _FREE_MB))
+        for _ in range(_FREE_MB // _UPDATE_MB + 1):
+            await _update_orders(cluster)
+            await asyncio.sleep(1)
+        async with _repeating(lambda: _update_orders(cluster)):
+            yield
+    await cluster.sites.require(cluster.setup.policy_command(cluster.setup.policy))
 
 
 async def change_capture(cluster: Cluster) -> AsyncIterator[None]:
@@ -199,6 +213,12 @@ async def after_commands(cluster: Cluster) -> AsyncIterator[None]:
     yield
 
 
+async def _update_orders(cluster: Cluster) -> None:
+    statement = "UPDATE app.orders SET revision = revision + 1"
+    async with cluster.primary.session(statement, account=cluster.sites.credentials.app):
+        pass
+
+
 def _physical_backup(cluster: Cluster, server: Server) -> contextlib.AbstractAsyncContextManager[None]:
     if server.mariadb:
         return cluster.slow_backup(
@@ -239,6 +259,7 @@ ACTIVITIES: Final = {
         Activity(report),
         Activity(schema_change),
         Activity(batch_job),
+        Activity(filling_disk),
         Activity(change_capture),
         Activity(changes_by_sql),
         Activity(stopped_replica, ReplicaState.ABSENT, is_unannounced_stop=True),

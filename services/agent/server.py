@@ -72,6 +72,7 @@ class Server:
         self._firewall = Firewall(self.port)
         self._problems: dict[str, str] = {}
         self._free_percent: dict[str, int] = {}
+        self._size_bytes: dict[str, int] = {}
         self._waits: set[tuple[int, str]] = set()
         self._stalled = False
         self._asks_for_rewinds = False
@@ -106,6 +107,7 @@ class Server:
             running=self._is_running,
             gate_closed=self._firewall.is_blocked,
             free_percent=self._free_percent,
+            size_bytes=self._size_bytes,
             stalled=self._stalled,
             virtual_ips={str(virtual_ip.address): virtual_ip.is_held for virtual_ip in self._virtual_ips},
             problems=[f"cannot {task}: {problem}" for task, problem in sorted(self._problems.copy().items())],
@@ -227,6 +229,7 @@ class Server:
                     }
                     usage = {directory: os.statvfs(directory) for directory in directories}
                     self._free_percent = {name: 100 * of.f_bavail // (of.f_blocks or 1) for name, of in usage.items()}
+                    self._size_bytes = {name: of.f_blocks * of.f_frsize for name, of in usage.items()}
             time.sleep(_DISKS_S)
 
     def _watch_option_file(self) -> NoReturn:

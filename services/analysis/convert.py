@@ -99,7 +99,9 @@ def inspection_from_proto(
     )
     cluster = cluster_from_proto(message.cluster)
     members = (*(server.instance for server in servers), *map(instance_from_proto, message.unread))
-    reading = ClusterReading(cluster.primary, servers, message.replication_user, context.may_degrade)
+    reading = ClusterReading(
+        cluster.primary, servers, message.replication_user, context.may_degrade, context.log_retention
+    )
     return reading, ClusterView(cluster, members, context)
 
 

@@ -52,6 +52,7 @@ from services.recovery.clients.nodes import Gateway, GroupWatch, Haproxies, Logi
 from services.recovery.clients.routers import RouterChecks
 from services.recovery.clients.server_keys import ServerKeys
 from services.recovery.controller.audit import StopNotes, log_stop
+from services.recovery.controller.binary_logs import BinaryLogs
 from services.recovery.controller.declarations import Declarations
 from services.recovery.controller.drills import Drills
 from services.recovery.controller.errant import ErrantTransactions
@@ -345,6 +346,7 @@ async def assemble(settings: RecoverySettings, ports: RecoveryPorts) -> AsyncIte
                     apart(partial(notifier.watch, events, lost_quorum)),
                     apart(partial(lift_blocks, node)),
                     apart(ErrantTransactions(app).run),
+                    apart(BinaryLogs(app).run),
                     apart(Drills(app, planned_work, health.clusters).run),
                     apart(verifier.run),
                     apart(hook_checks.run),

@@ -50,6 +50,7 @@ class Violation(enum.StrEnum):
     NOT_REJOINED = enum.auto()
     NOT_DURABLE = enum.auto()
     DIVERGED_REPLICA = enum.auto()
+    STRANDED_BY_PURGE = enum.auto()
     STALE_LEADER = enum.auto()
     NOT_DRAINED = enum.auto()
     FALSE_OUTAGE = enum.auto()

@@ -28,6 +28,7 @@ _SILENCE: Final = timedelta(seconds=3)
 _RECONNECT_S: Final = 0.5
 _BLOCKED_S: Final = BLOCKED_NS / 1e9
 _RESTART_S: Final = 1.0
+_LOG_DIRECTORY: Final = "/logs"
 _RESCUE_PORT: Final = 13306
 
 
@@ -41,9 +42,11 @@ class Agent:
         before_cut: Callable[[Server, Sequence[Transaction]], None],
         *,
         has_drop_in: bool,
+        disk_bytes: int = 0,
     ) -> None:
         """Create it; with `has_drop_in`, a supervisor restarts the server, and each start asks for a rewind."""
         self.has_drop_in = has_drop_in
+        self.disk_bytes = disk_bytes
         self.has_power = True
         self.drop_in: Process | None = None
         self._before_cut = before_cut
@@ -114,8 +117,16 @@ class Agent:
             rescue_port=_RESCUE_PORT,
             asks_for_rewinds=self.has_drop_in,
         )
+        if self.disk_bytes:
+            report.size_bytes[_LOG_DIRECTORY], report.free_percent[_LOG_DIRECTORY] = self.disk_bytes, self.free_percent
         with suppress(asyncio.InvalidStateError):
             await call.write(pb.ConnectRequest(clock_ns=self._now_ns, servers={PORT: report}, result=result))
+
+    @property
+    def free_percent(self) -> int:
+        """The free space on the disk for the binary logs. The model continues to write to a full one."""
+        used_bytes = sum(end.position for end in self.server.data.sizes()) if self.server.data.files else 0
+        return max(100 * (self.disk_bytes - used_bytes) // self.disk_bytes, 0)
 
     @property
     def _now_ns(self) -> int:

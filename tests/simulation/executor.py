@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from services.recovery.controller.state import NodeState
 from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.servers.commit_times import Commit
 from services.recovery.core.servers.inventory import Effect, TableChange
 from services.recovery.core.steps.command import Command, StepResult
@@ -17,6 +18,7 @@ from services.recovery.execute.accounts import Credentials
 from services.recovery.execute.executor import StepExecutor
 from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.waiting import RetryPolicy
+from services.recovery.export.errors import ExportFailed
 from services.recovery.export.files import Export
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.gtid import MysqlGtidSet
@@ -102,6 +104,14 @@ class _ModelAdapter:
         logged = server.data.history[server.data.files[0].start :]
         rows = [transaction.row for transaction in logged if transaction.mysql_gtid in gtids]
         return any(row is not None for row in rows) if len(rows) == len(gtids) else None
+
+    def log_age(self, key: InstanceKey, log: LogFile) -> timedelta:
+        """The model dates a file by the last transaction before it."""
+        server = self._world.server_at(key)
+        starts = [] if server is None else [file.start for file in server.data.files if file.name == log.name]
+        if server is None or not starts:
+            raise ExportFailed(str(key), "there is no such file")
+        return timedelta(seconds=self._world.now_s - max(server.data.logged_s[: starts[0]][-1:], default=0.0))
 
     def table_changes(
         self, key: InstanceKey, since: Instance, until: Instance, go_on: Callable[[], None]

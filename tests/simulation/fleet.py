@@ -38,6 +38,8 @@ _POOLED_S: Final = 60.0
 _ROUTED_PAUSE_S, _STALE_PAUSE_S = 0.3, 0.7
 _START_S: Final = 20.0
 
+_FILES_PER_DISK: Final = 40
+
 
 class Fleet:
     """Everything that runs in a round. The first cluster is the one that faults hit."""
@@ -172,9 +174,15 @@ class Fleet:
             has_remote_administrator=layout.privileged_clients,
         )
         server.start()
+        if scenario.log_disk_bytes:
+            self.world.spawn(_rotate_logs(server, scenario.log_disk_bytes // _FILES_PER_DISK))
         if self._chance.random() < scenario.agents.value:
             self.agents[server] = Agent(
-                self.installation, server, self.checker.before_cut, has_drop_in=scenario.has_drop_in
+                self.installation,
+                server,
+                self.checker.before_cut,
+                has_drop_in=scenario.has_drop_in,
+                disk_bytes=scenario.log_disk_bytes,
             )
             self.agents[server].start()
         return server
@@ -252,3 +260,12 @@ class Fleet:
         while True:
             self.write_directly(primary := cluster.rightful)
             await self.world.until(lambda: cluster.rightful is not primary)
+
+
+async def _rotate_logs(server: Server, max_bytes: int) -> None:
+    """Enforce `max_binlog_size`. A rotation waits for the commits in progress."""
+    while True:
+        await asyncio.sleep(0.2)
+        data = server.data
+        if server.runs and not (server.stalled or data.prepared or data.applying) and data.end.position > max_bytes:
+            data.rotate()

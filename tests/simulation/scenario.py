@@ -248,6 +248,7 @@ class Scenario:
         copy_s: How long a copy of a server takes.
         brake: The setting `brake.recoveries`; 0 = its default.
         has_drop_in: Servers with an agent ask for a rewind before they start, and are restarted if it kills them.
+        log_disk_bytes: The size of the disk for the binary logs that each agent reports; 0 = none. No seed draws it.
     """
 
     seed: int
@@ -270,6 +271,7 @@ class Scenario:
     node_count: int = 3
     is_watched: bool = False
     has_bursts: bool = False
+    log_disk_bytes: int = 0
     outlasts_repairs: bool = False
     has_known_routers: bool = False
     brake: int = 0

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 from services.discovery.core.probes.observe import observe
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model import operations as op
+from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.software import Software
@@ -23,6 +24,7 @@ from services.recovery.execute import session as port
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.session import Ahead
 from services.recovery.execute.waiting import RetryPolicy
+from services.shared.mysql.binlog import listed_earlier_gtids
 from services.shared.mysql.dialect import Dialect
 from services.shared.mysql.errors import ConnectionLost, ServerTimeout, StatementFailed
 from services.shared.mysql.gtid import MysqlGtidSet
@@ -365,6 +367,8 @@ class ModelSession(port.Session):
         return SavedFlushing(instance.process, int(flushes), 1 if flushes else 2, relay_log_purge=True)
 
     def read_details(self, request: ChangeRequest, instance: Instance) -> ServerDetails:
+        if request.kind is ChangeKind.PURGE_BINARY_LOGS:
+            return ServerDetails(binary_logs=self._look(partial(_binary_logs, with_gtids=not request.check_only)))
         if request.kind is not ChangeKind.SKIP_TRANSACTION:
             return ServerDetails()
         failed = self._look(lambda server: server.channel.failed_transaction)
@@ -631,3 +635,10 @@ def _try_lock(session: Session) -> bool:
 @lru_cache(maxsize=64)
 def _includes(executed: str, wanted: str) -> bool:
     return not MysqlGtidSet.parse(wanted) - MysqlGtidSet.parse(executed)
+
+
+def _binary_logs(server: Server, *, with_gtids: bool) -> tuple[LogFile, ...]:
+    return tuple(
+        LogFile(end.file, end.position, listed_earlier_gtids(rows.log_head(server, end.file)) if with_gtids else None)
+        for end in server.data.sizes()
+    )

@@ -10,7 +10,7 @@ import enum
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, Final
 
 from primacy.consensus.v1 import registry_pb2 as pb
@@ -51,6 +51,11 @@ class RegistryView:
         """Return the durability that the policy sets for a cluster."""
         policies = (self.registry.policies.get(scope) for scope in scopes_of(cluster_id))
         return next((values_of(policy).get("durability") for policy in policies if policy and policy.durability), None)
+
+    def log_retention(self, cluster_id: str) -> timedelta | None:
+        """Return the minimum age of the binary logs that the policy of a cluster purges; None = it purges none."""
+        policy = effective_policy(self.registry.policies, DEFAULT_POLICY, cluster_id)
+        return policy.purge_logs_older_than or timedelta() if policy.purges_logs else None
 
     def may_degrade(self, cluster_id: str) -> bool:
         """Return whether the policy of a cluster lets commits continue while no replica acknowledges."""

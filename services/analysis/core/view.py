@@ -226,6 +226,7 @@ class ClusterContext:
         durability: That of its policy; None: none is set.
         usual_wait_count: The number of acknowledgements per commit that the registry remembers.
         may_degrade: Its policy lets commits continue while no replica acknowledges.
+        log_retention: The minimum age of the binary logs that its policy purges; None = it purges none.
     """
 
     now: datetime
@@ -238,6 +239,7 @@ class ClusterContext:
     durability: Durability | None = None
     usual_wait_count: int = 0
     may_degrade: bool = False
+    log_retention: timedelta | None = None
 
 
 class ClusterView:

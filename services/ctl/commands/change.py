@@ -260,10 +260,10 @@ async def purge_logs(
     change: Change,
     session: ChangeSession,
     keep_from: Annotated[
-        str, typer.Option(metavar="LOG", help="Oldest binary log to keep; default: the oldest that a replica needs.")
+        str, typer.Option(metavar="LOG", help="Oldest binary log to keep; default: the oldest that a member needs.")
     ] = "",
 ) -> Exit:
-    """Purge binary logs that no replica needs."""
+    """Purge binary logs that no member of the cluster needs, not even after a failover."""
     request = pb.PurgeBinaryLogsRequest(oldest_log=keep_from)
     return await change.run(session, request, "The old binary logs of {instance} are purged.")
 

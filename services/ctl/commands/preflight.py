@@ -31,6 +31,8 @@ _NOTES: Final = (
     "no-replica",
     "drain-overdue",
     "disk-nearly-full",
+    "binary-logs-too-large",
+    "binary-logs-unwatched",
     "events-stopped",
     "hook-check-failed",
     "rejoin-login-refused",

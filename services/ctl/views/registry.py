@@ -26,7 +26,7 @@ from services.ctl.text import (
     time_text,
     warn,
 )
-from services.shared.registry.policy import FIELDS, option_name, value_text, values_of
+from services.shared.registry.policy import FIELDS, field_text, option_name, values_of
 
 Cells = tuple[Cell, ...]
 
@@ -130,7 +130,7 @@ def _policy(item: registry_pb2.Policy) -> Cells:
 
 def _policy_fields(item: registry_pb2.Policy) -> str:
     values = values_of(item).items()
-    return ", ".join(f"{option_name(name)} {value_text(value)}" for name, value in values if value is not None)
+    return ", ".join(f"{option_name(name)} {field_text(name, value)}" for name, value in values if value is not None)
 
 
 _KINDS: Final[Mapping[str, tuple[Callable[[Any], Cells], str]]] = {
@@ -166,7 +166,7 @@ LET_ACT: Final = "primacy policy set SCOPE --mode act --reason WHY"
 def standing_lines(standing: policy_pb2.GetPolicyResponse) -> list[Line]:
     """Return each part of the policy, then the global switch and the circuit breaker on automatic recoveries."""
     values = values_of(standing.effective)
-    rows = [(strong(option_name(name)), value_text(values.get(name)), _source(standing, name)) for name in FIELDS]
+    rows = [(strong(option_name(name)), field_text(name, values.get(name)), _source(standing, name)) for name in FIELDS]
     return [*columns(rows), _switch(standing), _circuit_breaker(standing.brake)]
 
 

@@ -24,7 +24,6 @@ from services.recovery.core.servers.copies import (
     gtid_list,
     history_before,
     progress_text,
-    size_text,
     why_agents_cannot_copy,
 )
 from services.recovery.core.servers.replicate_from import endpoint_for
@@ -32,6 +31,7 @@ from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.rebuild import MAX_RESTART_S, CopyCommand, not_begun
 from services.shared.mapping import duration_to_proto
 from services.shared.runtime.clock import monotonic_s
+from services.shared.runtime.config.values import size_text
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
 from services.shared.topology.process import has_restarted

@@ -596,6 +596,9 @@ class Requests:
             answers = await asyncio.gather(*(self._node.executor.details(request, member) for member in members))
             readiness = {member.key: answer.gtid_readiness for member, answer in zip(members, answers, strict=True)}
             return plan_change(replace(context, gtid_readiness=readiness))
+        if request.kind is ChangeKind.PURGE_BINARY_LOGS:
+            policy = self._policies.policy(instance.cluster_id, instance.key)
+            request = replace(request, min_log_age=policy.purge_logs_older_than)
         details = await self._node.executor.details(request, context.snapshot.instances[instance.key])
         return plan_change(replace(context, details=details))
 

@@ -24,6 +24,7 @@ from services.recovery.controller.stored_times import (
 )
 from services.recovery.core.cluster.errant import ErrantContent
 from services.recovery.core.decision.attempts import EVERY, RecoveryFilter
+from services.recovery.core.model.binary_logs import LogUsage
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery
@@ -92,6 +93,8 @@ class NodeState:
     option_files: dict[InstanceKey, OptionFile] = field(default_factory=dict)
     """By server, the option file that its connected agent keeps for primacy; each change raises the version."""
     option_files_version: int = 0
+    log_usage: dict[InstanceKey, LogUsage] = field(default_factory=dict)
+    """The binary logs of the servers that have a low disk or a policy for them."""
     writable_starts: dict[InstanceKey, int] = field(default_factory=dict)
     """By server, the start time of its last mysqld process that is known to have started with `read_only = OFF`.
 

@@ -7,6 +7,7 @@ from concurrent.futures import Future
 from datetime import timedelta
 from typing import Any, Protocol
 
+from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.servers.commit_times import Commit
 from services.recovery.core.servers.inventory import TableChange
 from services.recovery.execute.session import Session
@@ -61,6 +62,9 @@ class Adapter(Protocol):
 
     def changes_data(self, key: InstanceKey, gtid_set: str) -> bool | None:
         """Return whether some transactions in a server's binary log change data, or raise `ExportFailed`."""
+
+    def log_age(self, key: InstanceKey, log: LogFile) -> timedelta:
+        """Return how long ago a server began a binary log file, or raise `ExportFailed`."""
 
     def table_changes(
         self, key: InstanceKey, since: Instance, until: Instance, go_on: Callable[[], None]

@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from services.recovery.core.model.operations import (
     ExpectSource,
+    PurgeBinaryLogs,
     SetChannelTimers,
     SetSemiSync,
     Wait,
@@ -17,6 +18,7 @@ from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.client_drain import drain_readers
 from services.recovery.execute.configure import configure
 from services.recovery.execute.interpreter import interpret
+from services.recovery.execute.purge import purge
 from services.recovery.execute.work import AnyWork, StepFailed, describe
 from services.shared.mysql.errors import ConnectionLost, ServerTimeout
 
@@ -27,6 +29,8 @@ def change(work: AnyWork) -> StepResult:
     restarts_wait = all(SetSemiSync(source=is_on) in step.operations for is_on in (False, True))
     if restarts_wait or step.operations_of(SetChannelTimers):
         return configure(work)  # It guards released commits and the relay log.
+    if step.operations_of(PurgeBinaryLogs):
+        return purge(work)
     for wait in step.operations_of(WaitForClients):
         return work.done(drain_readers(work, wait.timeout))
     for expected in step.operations_of(ExpectSource):

@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+from bisect import bisect_left
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import timedelta
@@ -21,6 +22,7 @@ from typing import Any, Final, TypeVar
 
 from services.recovery.core.cluster.situation import unreadable
 from services.recovery.core.engine.lease import LeaseGuard
+from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import GivenUp, HoldOver, LeaseLost
 from services.recovery.core.model.operations import Wait
@@ -440,7 +442,19 @@ class StepExecutor:
                 return ServerDetails(changes_data=await _in_thread(self._clones, scan))
             except ExportFailed:
                 return ServerDetails()
-        return await self._ask(instance, lambda session: session.read_details(request, instance), ServerDetails())
+        details = await self._ask(instance, lambda session: session.read_details(request, instance), ServerDetails())
+        if not (request.min_log_age and details.binary_logs) or request.check_only:
+            return details
+        dated = partial(self._with_ages, instance.key, details.binary_logs, request.min_log_age)
+        return replace(details, binary_logs=await _in_thread(self._servers, dated))
+
+    def _with_ages(self, key: InstanceKey, logs: Sequence[LogFile], min_age: timedelta) -> tuple[LogFile, ...]:
+        """Return binary logs of which the recent ones are marked. A file is as old as the start of the next one."""
+        try:
+            old_count = bisect_left(logs[1:], True, key=lambda log: self._adapter.log_age(key, log) < min_age)
+        except ExportFailed:
+            old_count = 0
+        return (*logs[:old_count], *(replace(log, is_recent=True) for log in logs[old_count:]))
 
     async def _ask(self, instance: Instance, read: Callable[[Session], T], otherwise: T) -> T:
         """Return what a function reads on a server; if that fails, return `otherwise`."""

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.export.errors import Incomplete, as_export_failure
@@ -19,6 +19,7 @@ from services.shared.mysql.errors import AccessDenied, PrivilegeMissing
 from services.shared.mysql.extra_transactions import newest_by_server
 from services.shared.mysql.gtid import MysqlGtidSet, abbreviated
 from services.shared.mysql.privileges import Task, grant_statement, required_privileges
+from services.shared.runtime.clock import utc_now
 from services.shared.topology.key import InstanceKey
 
 _STATEMENT_LIMIT: Final = timedelta(seconds=10)
@@ -188,6 +189,16 @@ def changes_data(server: InstanceKey, gtid_set: str, connection: ConnectionSetti
             elif len(read) == count:  # Days of later transactions may follow.
                 break
         return False
+
+
+def log_start_time(server: InstanceKey, file: str, connection: ConnectionSettings) -> datetime:
+    """Return when a server began a binary log file, or raise `ExportFailed`. No SQL statement shows that. Blocks."""
+    with as_export_failure(server), connected(server, connection) as session:
+        now_s = int(session.query("SELECT UNIX_TIMESTAMP() AS now")[0]["now"])  # Its clock may differ from ours.
+        for event in parse(session.binary_log(file)):
+            if event.kind == Kind.FORMAT_DESCRIPTION and event.timestamp:
+                return utc_now() - timedelta(seconds=now_s - event.timestamp - 1)  # Both are rounded down.
+        raise Incomplete(f"{file} has no format description")
 
 
 def _changes_nothing(event: Event) -> bool:

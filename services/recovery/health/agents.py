@@ -6,7 +6,6 @@ A missing agent is no problem: it is optional. A virtual IP is a router, so appl
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Final
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import AgentReport
@@ -25,7 +24,6 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 Reports = Mapping[InstanceKey, AgentReport]
-_LEAST_FREE_PERCENT: Final = 5
 
 
 def agent_problems(reports: Reports, primary: InstanceKey, candidate: InstanceKey | None) -> Iterator[Condition]:
@@ -35,12 +33,6 @@ def agent_problems(reports: Reports, primary: InstanceKey, candidate: InstanceKe
         yield _unreachable("gate-closed", f"the agent of {primary} refuses the connections of applications", primary)
     yield from _misplaced_addresses(reports, primary)
     yield from unmoved_addresses(reports, primary, candidate)
-    for server, report in reports.items():
-        for directory, percent in () if report.silent else sorted(report.free_percent.items()):
-            if percent < _LEAST_FREE_PERCENT:
-                evidence = f"{server} has {percent} % of its disk free in {directory}"
-                yield not_ready("disk-nearly-full", evidence, f"free space in {directory} on {server.host}", server)
-                break
 
 
 def unwatched_servers(reports: Reports, members: Sequence[Instance]) -> Iterator[Condition]:

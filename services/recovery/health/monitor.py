@@ -38,6 +38,7 @@ from services.recovery.health import readiness
 from services.recovery.health.agents import Reports, agent_problems, agents_summary, unwatched_servers, why_no_copy
 from services.recovery.health.apply_time import NOTABLE, ApplierSpeed, applier_lag
 from services.recovery.health.budget import BURST_S, Budget
+from services.recovery.health.disks import disk_problems, given_up_members, with_full_disks
 from services.recovery.health.group import (
     NO_QUORUM,
     GroupView,
@@ -440,6 +441,9 @@ class HealthMonitor:
             self._blocked.get(cluster_id),
             [wait.on_leader for wait in self._waits.get(cluster_id, ())],
             self._agents.get(cluster_id),
+            [state.log_usage.get(server.key) for server in state.snapshot.members(cluster_id)]
+            if state.log_usage
+            else [],
             self._routes.get(cluster_id),
             list(filter(None, map(state.errant_content, state.snapshot.members(cluster_id))))
             if state.errant_contents
@@ -476,6 +480,13 @@ class HealthMonitor:
         if primary and reports:
             candidate = dry_run.plan.successor if dry_run and dry_run.plan else None
             refusals += (*agent_problems(reports, primary.key, candidate), *unwatched_servers(reports, members))
+        for server in members if reports or state.log_usage else ():
+            report, of_server = (
+                reports.get(server.key, pb.AgentReport()),
+                self._app.node.policies.policy(cluster_id, server.key),
+            )
+            refusals += tuple(disk_problems(server, report, state.log_usage.get(server.key), of_server))
+        refusals += tuple(given_up_members(cluster))
         ready = readiness.failover_ready(cluster, primary, policy, refusals, dry_run)
 
         earlier = self.clusters[cluster_id].conditions if cluster_id in self.clusters else ()
@@ -486,6 +497,7 @@ class HealthMonitor:
         self._unadvised.pop(cluster_id, None)
         budget = advice_budget if advice_budget.exceeds() else None  # Asked once, or rejoins might never have a turn.
         analysed = self._with_advice(cluster_id, analysed, earlier, budget)
+        analysed = with_full_disks(analysed, reports, members)
         name = state.stable_alias(cluster_id, discovered.alias) or cluster_id
         ready = readiness.with_restart_advice(ready, cluster, state.snapshot.scope_argument(cluster_id))
         health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])

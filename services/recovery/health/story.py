@@ -30,7 +30,7 @@ from services.recovery.health.apply_time import NOTABLE
 from services.recovery.health.readiness import RECOVERY_BLOCKED
 from services.recovery.health.sentences import LossPhrase, Sentence, age_text, names_text, span_text
 from services.recovery.health.verdict import PENDING_FOR, cause_of, causes_of, is_accepted_without_failover
-from services.shared.advice.advice import NO_ADVICE, Advice, Cost, WaitUntil, by_hand
+from services.shared.advice.advice import NO_ADVICE, Advice, Cost, FreeDisk, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.advice.login import ROUTER_UNCHECKED
 from services.shared.registry.items import moment
@@ -266,7 +266,11 @@ def _without_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts
     down = [endpoint for endpoint in endpoints if endpoint not in already_named and facts.down(endpoint)]
     why = [leading, *([_Problem([_down_sentence(down, facts)])] if down else ())]
     if facts.running and (facts.running.kind.concerns_replicas or str(facts.running.failed) == health.primary):
-        return _Present(writes, now, [*why, *running], running)
+        # A reconfiguration cannot end a wait for a full disk.
+        is_full = any(isinstance(step, FreeDisk) for step in advice_from_proto(cause.advice).steps)
+        return _Present(
+            writes, now, [*why, *running], [leading] if is_full and facts.running.kind.reconciles else running
+        )
     # Only the leader plans a recovery, so another node has only its dry run to explain why none starts.
     needs_failover = facts.down(health.primary) is not None
     refusals = [_evidence(other) for other in causes if needs_failover and other.reason in _PREVENT_FAILOVER]

@@ -33,10 +33,12 @@ LOG_FILTER_OPTIONS: Final = ("binlog_do_db", "binlog_ignore_db")
 """Most versions show these only in the status of the binary log; a preflight lists them among the variables."""
 
 _VARIABLES: Final = (
+    "binlog_expire_logs_auto_purge",
     "binlog_expire_logs_seconds",
     "binlog_format",
     "binlog_row_image",
     "binlog_row_value_options",
+    "binlog_space_limit",
     "binlog_storage_engine",
     "enforce_gtid_consistency",
     "event_scheduler",
@@ -45,9 +47,11 @@ _VARIABLES: Final = (
     "innodb_flush_log_at_trx_commit",
     "log_replica_updates",
     "max_allowed_packet",
+    "max_binlog_total_size",
     "max_connections",
     "offline_mode",
     "relay_log_recovery",
+    "relay_log_space_limit",
     "replica_net_timeout",
     "replica_parallel_workers",
     "replica_preserve_commit_order",

@@ -21,6 +21,7 @@ from primacy.consensus.v1 import registry_pb2 as pb
 from services.shared.group_version import GroupVersion
 from services.shared.mapping import mapping
 from services.shared.registry.items import Scope, author, scopes_of
+from services.shared.runtime.config.values import size_text
 from services.shared.topology.key import InstanceKey
 
 
@@ -135,6 +136,12 @@ class Policy:
     verify_drift: bool = _field(True, "Compare the rows of a replica that has data drift with the primary.")
     verify_interval: timedelta | None = _field(None, "Compare the rows of each replica this often; 0 = never.")
     verify_ignore_tables: tuple[str, ...] = _field((), "Do not compare these tables: DB.TABLE, in which `*` matches.")
+    purge_logs_older_than: timedelta | None = _field(
+        None, "When a disk runs low, purge unneeded binary logs of this age; 0 = not set.", since=GroupVersion.V0_3
+    )
+    max_log_size: int | None = _field(
+        None, "Also purge them when those of a server exceed this size; 0 = no limit.", since=GroupVersion.V0_3
+    )
 
     sources: Mapping[str, pb.Policy] = field(default_factory=dict, compare=False, repr=False)
     is_shared_backend: bool = False
@@ -147,6 +154,10 @@ class Policy:
     def may_degrade(self) -> bool:
         """Whether commits may continue without a replica; `degrade_after` has no effect under a lower durability."""
         return self.is_strict and bool(self.degrade_after)
+
+    @property
+    def purges_logs(self) -> bool:
+        return bool(self.purge_logs_older_than or self.max_log_size)
 
     @property
     def longest_failure_timeout(self) -> timedelta:
@@ -174,13 +185,23 @@ DEFAULT_POLICY: Final = Policy()
 
 FIELDS: Final = {declared.name: declared for declared in fields(Policy) if declared.metadata}
 """The fields that operators set, by name."""
+SIZES: Final = ("max_log_size",)
+"""The fields whose number is a size in bytes."""
 _COMPANIONS: Final = {"loss_rule": "max_lost_transactions", "min_observers": "without_observers"}
 """A policy that sets the first field also decides the second: `lossless` must not inherit the limit of `bounded`."""
 _SHORTEST_TIMEOUTS: Final = {"failure_timeout": timedelta(seconds=1), "stall_timeout": MIN_LENIENT_TIMEOUT}
-_MAY_BE_ZERO: Final = ("replica_wait", "rescue_timeout", "client_drain_timeout", "verify_interval", "degrade_after")
+_MAY_BE_ZERO: Final = (
+    "replica_wait",
+    "rescue_timeout",
+    "client_drain_timeout",
+    "verify_interval",
+    "degrade_after",
+    "purge_logs_older_than",
+)
 _MAX_CLIENT_DRAIN: Final = timedelta(seconds=5)
 """Applications wait for this long, and the hold of the step that blocks writes must cover it."""
 _MAX_OBSERVERS: Final = 7
+_MIB: Final = 1 << 20
 _MAX_TIMEOUT: Final = timedelta(days=366)
 
 policy_to_proto, _from_proto = mapping(
@@ -272,6 +293,10 @@ def invalid_fields(stored: pb.Policy) -> Iterator[tuple[str, str]]:
         yield "client_drain_timeout", f"is longer than {value_text(_MAX_CLIENT_DRAIN)}"
     if stored.degrade_after.seconds > _MAX_TIMEOUT.total_seconds():
         yield "degrade_after", f"is longer than {value_text(_MAX_TIMEOUT)}"
+    if stored.purge_logs_older_than.seconds > _MAX_TIMEOUT.total_seconds():
+        yield "purge_logs_older_than", f"is longer than {value_text(_MAX_TIMEOUT)}"
+    if stored.max_log_size and stored.max_log_size < _MIB:
+        yield "max_log_size", "is less than 1MiB; a size needs a unit, as in 50GiB"
     if stored.HasField("min_observers") and not 1 <= stored.min_observers <= _MAX_OBSERVERS:
         yield "min_observers", f"is not between 1 and {_MAX_OBSERVERS}"
     for pattern in stored.promotion_ignore_hosts:
@@ -286,6 +311,11 @@ def invalid_fields(stored: pb.Policy) -> Iterator[tuple[str, str]]:
 def option_name(name: str) -> str:
     """Return the name of a field on the command line."""
     return FIELDS[name].metadata["option"] or name.replace("_", "-")
+
+
+def field_text(name: str, value: object) -> str:
+    """Return the value of a field as text; unlike `value_text`, also a size with its unit."""
+    return size_text(value) if name in SIZES and isinstance(value, int) and value else value_text(value)
 
 
 def value_text(value: object) -> str:

@@ -113,9 +113,10 @@ async def _purged(node_state: ChangeWorld, replica: LabInstance, source: LabInst
         return {(await status(reader))["Relay_Source_Log_File"] for reader in (source, r2)} == {"binlog.000002"}
 
     await eventually(have_left_the_first_log, within=10)
-    assert done(await node_state.change(ChangeKind.PURGE_BINARY_LOGS, p))
-    logs = await p.query("SHOW BINARY LOGS")
-    assert len(logs) == 1
+    # The stopped replica does not read from the primary, but would after the loss of its own source.
+    assert refused(await node_state.plan(ChangeKind.PURGE_BINARY_LOGS, p)) is ChangeRefusal.LOG_NEEDED
+    await p.execute("PURGE BINARY LOGS TO 'binlog.000002'")
+    assert len(await p.query("SHOW BINARY LOGS")) == 1
     assert refused(await node_state.plan(ChangeKind.RELOCATE, replica, p)) is ChangeRefusal.PURGED
     assert done(await node_state.change(ChangeKind.START_REPLICATION, replica))
     assert done(await node_state.change(ChangeKind.RELOCATE, replica, r2))

@@ -10,7 +10,7 @@ verdict, proof or message of primacy excuses anything. `docs/concepts/simulator.
     promotions  the guards, the fence and the rescue      gates       whether primacy may act
     lease       only one node changes servers             replicas    rows of copies and rejoined servers
     liveness    when a repair is owed                     statements  whether what primacy states is true
-    waits       a failover waits for a silent replica
+    waits       a failover waits for a silent replica    purges      no purge strands a member
 
 This module passes the events on to them, and keeps the ledger of each cluster.
 """
@@ -41,6 +41,7 @@ from tests.simulation.checker.lease import Lease
 from tests.simulation.checker.liveness import Liveness
 from tests.simulation.checker.losses import Losses
 from tests.simulation.checker.promotions import Promotions
+from tests.simulation.checker.purges import Purges
 from tests.simulation.checker.statements import Promotion, Statements, health_on
 from tests.simulation.checker.tally import Check
 from tests.simulation.checker.truth import REACTION_S, Truth
@@ -82,6 +83,7 @@ class Checker:
         self.liveness, self.statements = Liveness(truth), Statements(truth)
         self._losses, self._writers, self._promotions = Losses(truth), Writers(truth), Promotions(truth)
         self._gates, self._lease, self._waits = Gates(truth), Lease(truth), Waits(truth)
+        self.purges = Purges(truth)
         self.coverage = Coverage()
         self.most_records = 1500
         self._world, self._clusters = world, clusters
@@ -290,6 +292,8 @@ class Checker:
         if recovery.kind is RecoveryKind.REBUILD and operation == op.SetReadOnly(True, administrators=False):
             self._copied.add(server)
         self._gates.before_operation(cluster, server, recovery)
+        if isinstance(operation, op.PurgeBinaryLogs):
+            self.purges.before_purge(cluster, server, operation.oldest_kept, recovery)
         is_fence = (recovery.kind, recovery.started_by, recovery.failed) == (RecoveryKind.FENCE, AUTOMATIC, server.key)
         if is_fence and self._awaits_adoption(cluster, server) and not self.orders.may_be_closed:
             self.violate(Violation.POLICY_IGNORED, f"{server} is fenced, although a person has promoted it")

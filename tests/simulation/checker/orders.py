@@ -59,6 +59,7 @@ class Policy:
     rebuild_automatically: bool = False
     rebuild_unacknowledged: bool | None = None
     start_stopped_replication: bool = True
+    purge_logs_older_than: timedelta | None = None
 
     def ignores(self, host: str) -> bool:
         return any(re.search(pattern, host) for pattern in self.promotion_ignore_hosts)
@@ -74,7 +75,7 @@ class Policy:
     @property
     def allows_rebuilds(self) -> bool:
         unacknowledged = self.is_strict if self.rebuild_unacknowledged is None else self.rebuild_unacknowledged
-        return self.rebuild_automatically or unacknowledged
+        return self.rebuild_automatically or unacknowledged or bool(self.purge_logs_older_than)
 
     @property
     def protection(self) -> str:

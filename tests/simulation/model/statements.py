@@ -18,6 +18,7 @@ from tests.simulation.model.session import UNPRIVILEGED, Session
 APPLIER_ID: Final = 0
 """The connection ID of every applier."""
 _MUST_STOP, _NOT_CONFIGURED, _NO_SUCH_SESSION, _NO_SUCH_CHANNEL = 3081, 1200, 1094, 3074
+_UNKNOWN_LOG: Final = 1373
 
 
 async def apply(session: Session, operation: op.Operation) -> None:
@@ -76,6 +77,8 @@ async def apply(session: Session, operation: op.Operation) -> None:
             variables.is_relaxed = isinstance(operation, op.RelaxFlushing)
         case op.PersistOptions(options=options):
             server.data.persisted |= options
+        case op.PurgeBinaryLogs(oldest_kept=name):
+            del server.data.files[: purged_count(server, name)]
         case op.ReleaseCommits():
             await server.write(session, None)
         case op.InjectEmpty(gtid=gtid) if (failed := server.channel.failed_transaction) and failed.mysql_gtid == gtid:
@@ -95,6 +98,15 @@ async def apply(session: Session, operation: op.Operation) -> None:
         case _:
             await _change_channel(server, operation)
     server.world.changed()
+
+
+def purged_count(server: Server, oldest_kept: str) -> int:
+    """Return how many files a purge deletes. It ends without an error at a file that a connection reads."""
+    names = [file.name for file in server.data.files]
+    if oldest_kept not in names:
+        raise StatementFailed(str(server.key), _UNKNOWN_LOG, "Target log not found in binlog index")
+    read = min((dump.sent for dump in server.replicas), default=len(server.data.history))
+    return sum(file.start <= read for file in server.data.files[1 : names.index(oldest_kept) + 1])
 
 
 def _kill(server: Server, connection_ids: tuple[int, ...]) -> None:

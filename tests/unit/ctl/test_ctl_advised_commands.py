@@ -38,7 +38,7 @@ REQUESTS: dict[Callable[..., Request], list[Request]] = {
         for request in (
             advised.recover, advised.switchover, advised.rejoin, advised.acknowledge_setback, advised.export_errant,
             advised.stop_waiting_for_replicas, advised.adopt, advised.split, advised.forget, advised.undrain,
-            advised.set_partner, advised.inject_errant,
+            advised.set_partner, advised.inject_errant, advised.purge_logs,
             advised.delete_server_key, advised.confirm_data, discovery_of,
             advised.verify,
         )

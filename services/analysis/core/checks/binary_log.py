@@ -17,9 +17,13 @@ from services.analysis.core.checks.variables import (
     wrong_variable,
 )
 from services.shared.mysql.inspection import LOG_FILTER_OPTIONS, LOG_FILTERS, VARIABLES
+from services.shared.registry.policy import value_text
 from services.shared.topology.server import FLUSHING_AT_COMMIT
 
 _DAY_S: Final = 86_400
+_LOG_SIZE_LIMITS: Final = ("max_binlog_total_size", "binlog_space_limit")
+_LOG_LIMITS: Final = {**dict.fromkeys(_LOG_SIZE_LIMITS, 0), "binlog_expire_logs_seconds": 1, "expire_logs_days": _DAY_S}
+"""The variables with which a server purges its own binary logs, each with its unit in seconds; 0 = it is a size."""
 
 
 def _gtid_consistency(subject: Subject) -> Verdict:
@@ -36,6 +40,8 @@ def _kept_for(fine: Callable[[int], bool], words: str) -> Callable[[Subject], Ve
     """Return a rule about the expiry of binary logs; 0 seconds = they never expire."""
 
     def judge(subject: Subject) -> Verdict:
+        if subject.cluster.log_retention is not None:
+            return None  # See `_purges_by_itself`.
         if subject.server.variables is None:
             return subject.unread(VARIABLES)
         variable = subject.variable("binlog_expire_logs_seconds", "expire_logs_days")
@@ -48,6 +54,39 @@ def _kept_for(fine: Callable[[int], bool], words: str) -> Callable[[Subject], Ve
         return wrong_variable(subject, f"{name} = {value}: {words}", name, "7" if in_days else str(7 * _DAY_S))
 
     return judge
+
+
+def _purges_by_itself(subject: Subject) -> Verdict:
+    """A server's own limits ignore what the other members need, and the minimum age of the policy."""
+    retention, variables = subject.cluster.log_retention, subject.server.variables
+    if retention is None:
+        return None
+    if variables is None:
+        return subject.unread(VARIABLES)
+    if variables.get("binlog_expire_logs_auto_purge", "ON").upper() == "OFF":
+        variables = {name: value for name, value in variables.items() if name in _LOG_SIZE_LIMITS}
+    for name, unit_s in _LOG_LIMITS.items():
+        if (value := variables.get(name, "")).replace(".", "", 1).isdigit() and float(value):
+            expiry_s, problem = float(value) * unit_s, f"{name} = {value}"
+            if 0 < expiry_s < retention.total_seconds():
+                problem += f": less than the {value_text(retention)} of the policy"
+            is_long = expiry_s >= max(_DAY_S, retention.total_seconds())
+            return Fault(problem, *set_variable(subject.dialect, name, "0"), Impact.NOTE if is_long else None)
+    return None
+
+
+def _relay_log_limit(subject: Subject) -> Verdict:
+    if subject.cluster.log_retention is None:
+        return None
+    if subject.server.variables is None:
+        return subject.unread(VARIABLES)
+    if subject.server.variables.get("relay_log_space_limit") != "0":
+        return None
+    remedy = (
+        "set it to about a tenth of the disk in the option file, then restart the server; a replica at that limit"
+        " acknowledges no commit until it has applied some"
+    )
+    return Fault("relay_log_space_limit = 0", remedy=remedy)
 
 
 def _log_filters(subject: Subject) -> Verdict:
@@ -136,6 +175,18 @@ BINARY_LOG_RULES: Final = (
         Impact.NOTE,
         "a full disk stops all writes and makes a failover difficult",
         _kept_for(bool, "they are kept until the disk is full"),
+    ),
+    Problem(
+        "binlog-expiry-beside-policy",
+        Impact.SLOWS,
+        "the server purges binary logs that the policy would keep for an absent member, which must then be rebuilt",
+        _purges_by_itself,
+    ),
+    Problem(
+        "relay-log-space-limit",
+        Impact.NOTE,
+        "a replica that returns fetches its whole backlog at once, and no purge keeps that from filling its disk",
+        _relay_log_limit,
     ),
 )
 

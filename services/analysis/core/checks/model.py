@@ -89,12 +89,14 @@ class ClusterReading:
         servers: The servers that could be read, by endpoint.
         replication_user: Replication account that recoveries use for a former primary; empty = none.
         may_degrade: Its policy lets commits continue while no replica acknowledges.
+        log_retention: The minimum age of the binary logs that its policy purges; None = it purges none.
     """
 
     primary: InstanceKey | None
     servers: tuple[PreflightReading, ...]
     replication_user: str = ""
     may_degrade: bool = False
+    log_retention: timedelta | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -239,6 +239,7 @@ class ClusterMember(Struct, frozen=True, array_like=True):
     saved_flushing: Annotated[SavedFlushing | None, GroupVersion.V0_2] = None
     skip_trace: Annotated[str, GroupVersion.V0_2] = ""
     server_id: Annotated[int, GroupVersion.V0_3] = 0
+    is_given_up: Annotated[bool, GroupVersion.V0_3] = False
 
 
 class Pause(Struct, frozen=True, array_like=True):

@@ -41,6 +41,7 @@ from services.ctl.views.registry import planned_policy_line, standing_lines, wri
 from services.shared.group_version import FIRST_GROUP_VERSION
 from services.shared.registry.policy import (
     FIELDS,
+    SIZES,
     Durability,
     Policy,
     option_name,
@@ -48,7 +49,7 @@ from services.shared.registry.policy import (
     stored_policy,
     value_text,
 )
-from services.shared.runtime.config.values import parse_duration
+from services.shared.runtime.config.values import parse_duration, parse_size
 from services.shared.runtime.errors import UpgradeUnfinished
 
 ScopeArgument = Annotated[
@@ -80,12 +81,24 @@ def _duration(text: str) -> timedelta:
         raise CtlError(str(error), Exit.USAGE) from None
 
 
+def _size(text: str) -> int:
+    try:
+        size = parse_size(text)
+    except ValueError as error:
+        raise CtlError(str(error), Exit.USAGE) from None
+    if size >= 2**63:
+        raise CtlError(f"{text[:20]} is too large", Exit.USAGE)
+    return size
+
+
 def _option(name: str) -> inspect.Parameter:
     """Return the option that sets a field of the policy."""
     kind, flag = _TYPES[name], f"--{option_name(name)}"
     details: dict[str, Any] = {}
     if kind is bool:
         flag += f"/--no-{option_name(name)}"
+    elif name in SIZES:
+        details = {"metavar": "SIZE", "parser": _size}
     elif kind is int:
         details = {"min": 0, "max": 2**32 - 1}
     elif kind is timedelta:

@@ -58,6 +58,7 @@ class Row(enum.Enum):
 
     FORMER_PRIMARY_RETURNS = enum.auto()
     FORMER_PRIMARY_CANNOT_REJOIN = enum.auto()
+    GIVEN_UP_MEMBER_RETURNS = enum.auto()
     STOPPED_REPLICA = enum.auto()
     SOURCE_IS_BACK = enum.auto()
     REWIND = enum.auto()

@@ -22,6 +22,7 @@ from services.recovery.core.servers.positions import (
     shared,
     without,
 )
+from services.shared.mysql.extra_transactions import why_cannot_catch_up
 from services.shared.mysql.gtid import GtidSet
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
@@ -227,3 +228,9 @@ def is_compared_with_all(known: DecisionInput) -> bool:
 def _is_read_before(first: Instance, second: Instance) -> bool:
     first_time, second_time = first.reading.last_seen_time, second.reading.last_seen_time
     return first_time is not None and second_time is not None and first_time < second_time
+
+
+def lacks_purged(member: Member, known: DecisionInput) -> bool:
+    """Return whether a member may be unable to catch up, because the primary has purged what it lacks."""
+    primary = known.primary.instance
+    return member.instance is None or primary is None or bool(why_cannot_catch_up(member.instance, primary))

@@ -19,6 +19,7 @@ from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.operations import (
     ChangeSourceByCommitTimes,
     InjectEmpty,
+    PurgeBinaryLogs,
     RelaxFlushing,
     ResetReplica,
     RestoreFlushing,
@@ -143,14 +144,17 @@ def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
 
     The changes are based on the cluster's record as it was when this Raft leader began the recovery.
     """
-    before, notes = run.cluster.record, []
+    before, notes = run.cluster.record, list[MemberRecord]()
     for step in steps if before is not None else ():
         key = run.recovery.failed if step.operations_of(InjectEmpty) else step.instance
         if key is None:
             continue
         member = _member(before, run.server(key))
         changes_flushing = any(isinstance(operation, RelaxFlushing | RestoreFlushing) for operation in step.operations)
-        if step.kind is StepKind.CONFIGURE and changes_flushing:
+        if run.recovery.change is not None and step.operations_of(PurgeBinaryLogs):
+            given_up = filter(None, map(run.cluster.record_at, run.recovery.change.given_up))
+            notes += (replace(other, is_given_up=True) for other in given_up if not other.is_given_up)
+        elif step.kind is StepKind.CONFIGURE and changes_flushing:
             notes.append(member)
         elif member.server_uuid and member.role is not Role.PRIMARY:
             changed = _with_changed_data(member, run.recovery) if key == run.recovery.failed else member
@@ -355,7 +359,7 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
         # A donor can return what the copy was to remove. As `left`, the server would then be taken for a rival.
         if not server.channels_in_use and own_transactions(server, run.successor) != Same():
             yield replace(subject, role=Role.DIVERGED)
-    elif recovery.change is not None:
+    elif recovery.change is not None and recovery.change.kind is not ChangeKind.PURGE_BINARY_LOGS:
         is_moved = recovery.change.kind is not ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE, server.key)
         if is_moved and subject.role in (Role.LEFT, Role.FENCED):  # An operator has taken over its replication.
             subject = replace(subject, role=Role.REPLICA)

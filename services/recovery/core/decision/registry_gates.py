@@ -29,7 +29,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.registry.items import Registry, Scope, author, end_of, moment
-from services.shared.registry.policy import FIELDS, Mode, Policy, WithoutObservers, option_name, value_text
+from services.shared.registry.policy import FIELDS, Mode, Policy, WithoutObservers, field_text, option_name, value_text
 from services.shared.topology.instance import Instance
 from services.shared.topology.snapshot import scope_argument
 
@@ -282,7 +282,7 @@ def policy_lines(policy: Policy) -> tuple[str, ...]:
     Options with their default value are omitted, except those in `_ALWAYS_RECORDED`.
     """
     return tuple(
-        f"{option_name(name)} {value_text(value)}: {policy.source_of(name)}"
+        f"{option_name(name)} {field_text(name, value)}: {policy.source_of(name)}"
         for name in FIELDS
         if (name in _ALWAYS_RECORDED or name in policy.sources) and (value := getattr(policy, name)) is not None
     )

@@ -94,6 +94,10 @@ def inject_errant(server: InstanceKey) -> Request:
     return Request.of(_TOPOLOGY + "InjectEmpty", {"instance": server}, "server", "errant", "inject", server)
 
 
+def purge_logs(server: InstanceKey) -> Request:
+    return Request.of(_TOPOLOGY + "PurgeBinaryLogs", {"instance": server}, "server", "purge-logs", server)
+
+
 def start_replication(server: InstanceKey, channel: str = "") -> Request:
     return _of_channel("StartReplication", "start", server, channel)
 

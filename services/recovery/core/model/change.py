@@ -7,7 +7,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import timedelta
 
+from services.recovery.core.model.binary_logs import LogDisk
 from services.recovery.core.model.step import Step
+from services.shared.registry.policy import Policy
 from services.shared.runtime.errors import DomainError
 from services.shared.topology.key import InstanceKey
 
@@ -111,6 +113,10 @@ class ChangeRequest:
         instance: The instance to change. RELOCATE_REPLICAS, REGROUP_REPLICAS: the source whose replicas move.
             ENABLE_CLUSTER_GTID: the primary.
         read_only: RELEASE_SERVER: it must still start read-only.
+        check_only: PURGE_BINARY_LOGS: its details are only the names and sizes of the logs.
+        min_log_age: PURGE_BINARY_LOGS: younger logs are marked in its details.
+        retention: PURGE_BINARY_LOGS: the policy that chooses the logs; None = an operator's request.
+        log_disk: The disk for that choice; None = no agent reports it.
     """
 
     kind: ChangeKind
@@ -128,6 +134,9 @@ class ChangeRequest:
     source_side: bool | None = None
     replica_side: bool | None = None
     oldest_log: str = ""
+    min_log_age: timedelta | None = None
+    retention: Policy | None = None
+    log_disk: LogDisk | None = None
     connection_id: int = 0
     whole_session: bool = False
     observation_period: timedelta = timedelta(minutes=1)
@@ -156,6 +165,7 @@ class ChangePlan:
     owner: str = ""
     reason: str = ""
     closes_writes: bool | None = None
+    given_up: tuple[InstanceKey, ...] = ()
 
     @property
     def lanes(self) -> tuple[tuple[Step, ...], ...]:

@@ -13,13 +13,14 @@ from services.recovery.core.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
+from services.recovery.core.procedures.rebuild import needs_backup
 from services.recovery.core.rules.dispatch import refusal_of
 from services.recovery.core.safety.degradation import why_degrade
 from services.recovery.core.safety.durability import before_writes
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
 from services.recovery.core.servers.positions import own_transactions
-from services.recovery.core.servers.record import TRANSIENT_CAUSES
+from services.recovery.core.servers.record import TRANSIENT_CAUSES, StopCause
 from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, without_writer
 from services.shared.registry.durability import NO_FALLBACK, may_acknowledge, never_falls_back
@@ -375,6 +376,27 @@ def may_be_rebuilt(member: Member, known: DecisionInput) -> bool:
     """
     policy = known.policy_of(member.key)
     return policy.rejoin_automatically and policy.rebuild_automatically and not known.primary.has_restarted
+
+
+def is_given_up(member: Member, known: DecisionInput) -> bool:
+    """A purge has given the member up, and it needs binary logs that the primary no longer has."""
+    return member.record.is_given_up and not member.replicates and evidence.lacks_purged(member, known)
+
+
+def has_nothing_to_lose(member: Member, known: DecisionInput) -> bool:
+    """A copy would destroy nothing: the member has no errant transactions or drift, and no operator holds it back."""
+    reading, cluster = member.reading, known.cluster
+    assert reading is not None
+    is_held_back = member.record.stop_cause is StopCause.OPERATOR or any(one.sql_delay for one in reading.channels)
+    if is_held_back or member.takes_writes or needs_backup(reading, cluster):
+        return False
+    return isinstance(_surplus(member, known), Same)
+
+
+def may_replace_given_up(member: Member, known: DecisionInput) -> bool:
+    """The policy purges binary logs and rejoins servers, and the primary has been checked since its last restart."""
+    policy = known.policy_of(member.key)
+    return policy.purges_logs and policy.rejoin_automatically and not known.primary.has_restarted
 
 
 def has_only_unacknowledged(member: Member, known: DecisionInput) -> bool:

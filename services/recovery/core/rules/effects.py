@@ -12,6 +12,7 @@ from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.stops import stop_cause
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import Action, DecisionInput, Row, Wait
+from services.recovery.core.decision.evidence import lacks_purged
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.rules.conditions import rejoin_of
 from services.recovery.core.safety.degradation import why_degrade
@@ -52,6 +53,8 @@ def confirm(member: Member, known: DecisionInput) -> MemberRecord:
         position = reading.executed_gtid_set if reading.process else ""
         return replace(member.record, process=reading.process, position=position, owes_writes=False)
     record, process = member.record, reading.process if reading.read_only else 0
+    if record.is_given_up and member.replicates and not lacks_purged(member, known):
+        record = replace(record, is_given_up=False)
     cause = stop_cause(record, reading)
     if (process, cause) == (record.process, record.stop_cause):
         return record
@@ -195,6 +198,8 @@ def reconnect(row: Row, member: Member, known: DecisionInput) -> Iterator[Action
 def rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
     """Export the member's errant transactions, and replace its data with a copy."""
     reason = f"it has the role `{member.role.value}`"
+    if row is Row.GIVEN_UP_MEMBER_RETURNS:
+        reason = "binary logs that it needs were purged"
     yield known.action(row, RecoveryKind.REBUILD, member.key, reason, known.primary.key)
 
 

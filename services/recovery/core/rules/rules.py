@@ -193,6 +193,11 @@ REPAIRS: Final = Table[Call](
          "The former primary responds again, but its rejoin is disabled or refused. primacy fences it and compares it"
          " with the new primary. If it has errant transactions, it needs a rebuild.",
          DEPOSED, RESPONDS, [it.is_read_only], do.fence),
+    Rule(Row.GIVEN_UP_MEMBER_RETURNS,
+         "A member was given up before binary logs filled a disk, and the primary lacks the logs that it needs. primacy"
+         " rebuilds it, unless it has data of its own, is delayed, or you have stopped it.",
+         REPLICAS + FENCED + UNUSABLE, RESPONDS, [it.is_given_up, it.has_nothing_to_lose, it.may_replace_given_up],
+         do.rebuild),
     Rule(Row.STOPPED_REPLICA,
          "primacy starts replication again after a transient stop: a restart, a lock wait timeout, a deadlock, or"
          " running out of connection attempts. Replication stays stopped after any other error, such as a duplicate"

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
+from services.shared.runtime.config.values import size_text
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -105,10 +106,6 @@ def progress_text(copied_bytes: int, total_bytes: int, elapsed_s: float) -> str:
     left_s = max(total_bytes - copied_bytes, 0) / rate
     left = f"{left_s:.0f} s" if left_s < 120 else f"{left_s / 60:.0f} min"
     return f"{text} at {size_text(rate)}/s, about {left} left"
-
-
-def size_text(byte_count: float) -> str:
-    return f"{byte_count / 2**30:.1f} GiB" if byte_count >= 2**30 else f"{byte_count / 2**20:.1f} MiB"
 
 
 def _series(version: str) -> str:

@@ -88,6 +88,7 @@ class MemberRecord:
         skip_trace: The last `Instance.skip_trace` that `drift` accounts for; see `skips.py`.
         server_id: That of a MariaDB member whose UUID may be derived from another endpoint than its present one, so
             that every node recognizes it there; else 0.
+        is_given_up: A purge has deleted binary logs that it needs, and it has not replicated since.
     """
 
     server_uuid: str
@@ -112,6 +113,7 @@ class MemberRecord:
     saved_flushing: SavedFlushing | None = None
     skip_trace: str = ""
     server_id: int = 0
+    is_given_up: bool = False
 
     def __post_init__(self) -> None:
         causes = [drift.cause for drift in self.drift if drift.cause is not Cause.UNKNOWN]

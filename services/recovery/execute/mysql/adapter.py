@@ -6,9 +6,10 @@ import threading
 from collections.abc import Callable, Generator
 from concurrent.futures import Future, wait
 from dataclasses import replace
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, Final
 
+from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.servers.commit_times import Commit
 from services.recovery.core.servers.inventory import TableChange
 from services.recovery.execute.executor import StepExecutor
@@ -20,9 +21,10 @@ from services.recovery.execute.settings import ExecutorSettings
 from services.recovery.execute.waiting import RetryPolicy
 from services.recovery.export.files import Export, export_to_directory
 from services.recovery.export.table_changes import table_changes
-from services.recovery.export.transactions import changes_data
+from services.recovery.export.transactions import changes_data, log_start_time
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.tcp import ADDRESSES
+from services.shared.runtime.clock import utc_now
 from services.shared.runtime.exclusive_resource import Lock
 from services.shared.runtime.logs import TaskThreads
 from services.shared.topology.instance import Instance
@@ -30,6 +32,8 @@ from services.shared.topology.key import InstanceKey
 
 _LOOKUP_S: Final = 1.0
 _SIDE_BUDGET: Final = timedelta(milliseconds=200)
+
+_MAX_LOG_START_TIMES: Final = 10_000
 
 
 class MysqlSession(SqlSession):
@@ -104,6 +108,7 @@ class MysqlAdapter:
 
     def __init__(self, settings: ExecutorSettings) -> None:
         self._settings = settings
+        self._log_start_times: dict[tuple[InstanceKey, str, int], datetime] = {}
 
     def session(
         self,
@@ -139,6 +144,14 @@ class MysqlAdapter:
 
     def changes_data(self, key: InstanceKey, gtid_set: str) -> bool | None:
         return changes_data(key, gtid_set, self._settings.connection)
+
+    def log_age(self, key: InstanceKey, log: LogFile) -> timedelta:
+        identity = key, log.name, hash(log.earlier_gtids)  # A rebuild uses the names again.
+        if (start_time := self._log_start_times.get(identity)) is None:
+            if len(self._log_start_times) > _MAX_LOG_START_TIMES:
+                self._log_start_times.clear()
+            start_time = self._log_start_times[identity] = log_start_time(key, log.name, self._settings.connection)
+        return utc_now() - start_time
 
     def table_changes(
         self, key: InstanceKey, since: Instance, until: Instance, go_on: Callable[[], None]

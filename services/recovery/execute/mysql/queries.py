@@ -20,6 +20,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
+from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.operations import StartReplica, Threads
 from services.recovery.core.model.software import Software
@@ -800,8 +801,7 @@ def read_details(session: SqlSession, request: ChangeRequest, instance: Instance
     channel = next(name for name in names if name is not None)
     match request.kind:
         case ChangeKind.PURGE_BINARY_LOGS:
-            rows = session.query("SHOW BINARY LOGS")[0]
-            return ServerDetails(binary_logs=tuple(str(row["Log_name"]) for row in rows))
+            return _binary_logs(session, with_gtids=not request.check_only)
         case ChangeKind.KILL_QUERY:
             return ServerDetails(session=_session(session.query(f"{_SESSION}{request.connection_id:d}")[0]))
         case ChangeKind.SKIP_TRANSACTION:
@@ -813,6 +813,24 @@ def read_details(session: SqlSession, request: ChangeRequest, instance: Instance
             return ServerDetails(gtid_readiness=gtid_readiness(session))
         case _:
             return ServerDetails()
+
+
+_MAX_LOG_HEADS: Final = 2000
+_HEADS_AT_ONCE: Final = 50
+
+
+def _binary_logs(session: SqlSession, *, with_gtids: bool) -> ServerDetails:
+    """Return the binary logs. Only the oldest `_MAX_LOG_HEADS` get their GTIDs, so a purge ends there."""
+    rows, (base,) = session.query("SHOW BINARY LOGS", "SELECT @@log_bin_basename AS name")
+    names = [str(row["Log_name"]) for row in rows[: _MAX_LOG_HEADS if with_gtids else 0]]
+    earlier: dict[str, str | None] = {}
+    with suppress(PrivilegeMissing, StatementFailed):  # A file may have just expired.
+        for start in range(0, len(names), _HEADS_AT_ONCE):
+            batch = names[start : start + _HEADS_AT_ONCE]
+            heads = session.query(*(f"SHOW BINLOG EVENTS IN {literal(name)} LIMIT 3" for name in batch))
+            earlier.update(zip(batch, map(listed_earlier_gtids, heads), strict=True))
+    logs = (LogFile(str(row["Log_name"]), int(row["File_size"]), earlier.get(str(row["Log_name"]))) for row in rows)
+    return ServerDetails(binary_logs=tuple(logs), log_directory=str(base["name"] or "").rpartition("/")[0])
 
 
 _GTID_VARIABLES: Final = (

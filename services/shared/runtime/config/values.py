@@ -63,6 +63,11 @@ def parse_size(value: object) -> int:
     return int(match[1]) * _SIZE_UNITS[match[2]]
 
 
+def size_text(byte_count: float) -> str:
+    """Return a size for people, rounded: `1.5 GiB`."""
+    return f"{byte_count / 2**30:.1f} GiB" if byte_count >= 2**30 else f"{byte_count / 2**20:.1f} MiB"
+
+
 def parse_host_port(value: object) -> str:
     """Return `host:port` (`[::1]:14051` for IPv6) unchanged, or raise `ValueError`; port 0 = any free one."""
     text = str(value).strip()

@@ -790,3 +790,21 @@ def test_another_persisted_variable_does_not_make_a_server_start_read_only() -> 
 def test_pair_needs_no_further_replica_if_it_may_degrade(flavor: Flavor, may_degrade: bool) -> None:
     pair = ClusterReading(P, (server(P, flavor), server(R1, flavor)), "repl", may_degrade)
     assert bool(said(report_of(pair), "semi-sync-replica-count")) is not may_degrade
+
+
+@pytest.mark.parametrize(
+    ("variables", "code"),
+    [
+        ({}, ""),
+        ({"binlog_expire_logs_seconds": "3600"}, "binlog-expiry-beside-policy"),
+        ({"binlog_expire_logs_seconds": "3600", "binlog_expire_logs_auto_purge": "OFF"}, ""),
+        ({"max_binlog_total_size": "1073741824"}, "binlog-expiry-beside-policy"),
+        ({"relay_log_space_limit": "0"}, "relay-log-space-limit"),
+    ],
+)
+def test_server_must_not_undo_the_policy_for_binary_logs(variables: dict[str, str], code: str) -> None:
+    healthy = server(P, Flavor.MYSQL)
+    own = replace(healthy, variables={**(healthy.variables or {}), "binlog_expire_logs_seconds": "0", **variables})
+    report = report_of(ClusterReading(P, (own,), "repl", log_retention=timedelta(days=1)))
+    codes = ("binlog-expiry", "binlog-without-expiry", "binlog-expiry-beside-policy", "relay-log-space-limit")
+    assert [known for known in codes if said(report, known)] == ([code] if code else [])

@@ -11,6 +11,7 @@ from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import silence, sources_above
+from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.model.change import (
     ChangeKind,
     ChangePlan,
@@ -86,13 +87,15 @@ class ServerDetails:
     """Data that only some planners need from a server.
 
     Attributes:
-        binary_logs: Names of its binary logs, oldest first.
+        binary_logs: Its binary logs, oldest first.
+        log_directory: Where it keeps them; empty = not known.
         replication_user: Replication account for a server without a channel; empty = none is known.
         failed_transaction: GTID at which the applier of the channel stopped; empty = not reported.
         changes_data: Whether the transactions to inject change data; None = not known.
     """
 
-    binary_logs: tuple[str, ...] = ()
+    binary_logs: tuple[LogFile, ...] = ()
+    log_directory: str = ""
     session: QuerySession | None = None
     failed_transaction: str = ""
     replication_user: str = ""

@@ -1,4 +1,4 @@
-"""Plans changes of a server besides replication: read-only, sessions, binary logs, errant transactions. Pure.
+"""Plans changes of a server besides replication: read-only, sessions, errant transactions. Pure.
 
 An instance becomes writable only if no other server of its cluster is. Errant transactions of a replica are injected as
 empty ones on the primary: all servers then have the same GTIDs, so the replica can be promoted and can have replicas.
@@ -17,7 +17,6 @@ from services.recovery.core.model.operations import (
     MAX_INJECTED,
     InjectEmpty,
     Kill,
-    PurgeBinaryLogs,
     SetOfflineMode,
     SetReadOnly,
     WaitForClients,
@@ -30,80 +29,8 @@ from services.recovery.core.safety.single_writer import possible_writers, why_ne
 from services.recovery.core.servers.positions import executed, missing
 from services.recovery.core.steps.change import change_step
 from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet
-from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.instance import Instance
-from services.shared.topology.key import DETACHED, InstanceKey
 from services.shared.topology.role import Role
-
-
-def plan_purge(context: ChangeContext) -> ChangePlan:
-    """Plan to purge the binary logs before the one to keep."""
-    instance = context.instance
-    logs = context.details.binary_logs
-    if not logs:
-        raise Refused(ChangeRefusal.UNSUPPORTED, f"{instance.key} has no binary logs, or does not list them")
-    needed = [_needed(context, instance, replica) for replica in _readers(context, instance)]
-    asked = context.request.oldest_log
-    if asked and asked not in logs:
-        raise Refused(ChangeRefusal.UNKNOWN_LOG, f"{instance.key} has no binary log {asked}: {logs[0]} to {logs[-1]}")
-    oldest = min((BinlogPosition(name, 0) for _, name in needed), key=_order, default=BinlogPosition(logs[-1], 0))
-    stays = asked or oldest.file
-    for replica, name in needed:
-        if BinlogPosition(stays, 0).follows(BinlogPosition(name, 0)):
-            raise Refused(ChangeRefusal.LOG_NEEDED, f"{replica.key} still needs {name}, which is older than {stays}")
-    if stays == logs[0] or stays not in logs:
-        raise Refused(
-            ChangeRefusal.NOTHING_TO_DO,
-            f"{logs[0]} is the oldest binary log of {instance.key}: there is nothing to purge",
-        )
-    gone = logs.index(stays)
-    step = change_step(instance, f"purge the binary logs before {stays} ({gone} files)", PurgeBinaryLogs(stays))
-    return context.plan((step,), notes=("only replicas that primacy knows are checked: discover all others first",))
-
-
-def _order(position: BinlogPosition) -> tuple[int, str]:
-    base, _, number = position.file.rpartition(".")
-    return (int(number) if number.isdigit() else 0, base)
-
-
-def _readers(context: ChangeContext, instance: Instance) -> list[Instance]:
-    """Return all replicas that read an instance's binary log, including detached ones, by their channels."""
-    servers = context.snapshot.instances.values()
-    readers = [server for server in servers if any(_names(channel.source, instance.key) for channel in server.channels)]
-    # A replica without `report_host` is reported under the name or address of its connection, so its ID decides.
-    reader_ids, reports = {replica.server_id for replica in readers if replica.server_id}, instance.replica_reports
-    of_others = {report.key for report in reports if report.server_id not in reader_ids}
-    known = {replica.key for replica in readers} | ({report.key for report in reports} - of_others)
-    unknown = [key for key in instance.reported_replicas if key not in known]
-    if unknown:
-        raise Refused(
-            ChangeRefusal.LOG_NEEDED,
-            f"{unknown[0]} replicates from {instance.key} and is not known: discover it first",
-        )
-    return sorted(readers, key=lambda replica: replica.key)
-
-
-def _names(source: InstanceKey, key: InstanceKey) -> bool:
-    return (source.host.removeprefix(DETACHED), source.port) == (key.host, key.port)
-
-
-def _needed(context: ChangeContext, instance: Instance, replica: Instance) -> tuple[Instance, str]:
-    """Return the oldest binary log that a replica needs: that of its applied position; relay logs may be lost."""
-    replica = _answering(context, instance, replica)
-    channel = next(channel for channel in replica.channels if _names(channel.source, instance.key))
-    if channel.executed_position is None:
-        raise Refused(ChangeRefusal.LOG_NEEDED, f"the applied position of {replica.key} is not known")
-    return replica, channel.executed_position.file
-
-
-def _answering(context: ChangeContext, instance: Instance, replica: Instance) -> Instance:
-    try:
-        return context.answering(replica.key)
-    except Refused as refused:
-        raise Refused(
-            ChangeRefusal.LOG_NEEDED,
-            f"it is not known which binary log of {instance.key} {replica.key} still needs: {refused.reason}",
-        ) from None
 
 
 def transactions_to_inject(context: ChangeContext) -> MysqlGtidSet:

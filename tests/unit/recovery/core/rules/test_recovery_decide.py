@@ -595,6 +595,9 @@ UNCONFIRMED = recorded(a={"process": 0, "last_process": PROCESS})
 WAS_PRIMARY = replace(UNCONFIRMED, former=SWITCHED.former)
 WRITABLE = replace(A, read_only=False, super_read_only=False)
 COPIES = {"rebuild_automatically": True}
+PURGED = replace(UP, executed_gtid_set=gtids(200), purged_gtid_set=gtids(150))
+REFUSED = replica("a", io_state=ThreadState.OFF, io_errno=13114)
+GIVEN_UP: dict[str, Any] = {"record": recorded(a={"is_given_up": True}), "purge_logs_older_than": timedelta(hours=1)}
 UNSEEN = recorded(Role.DIVERGED, a={"errant": ExtraTransactions(never_acknowledged=f"{A.server_uuid}:1-5")})
 SPREAD = with_facts(
     record_of(UP, diverged=A, left=B),
@@ -744,6 +747,7 @@ BY_RECORD_OR_POLICY: dict[str, tuple[tuple[Instance, ...], dict[str, Any], Row, 
     "a co-primary is made writable": (WRITABLE_PAIR, {}, Row.WRITABLE_CO_PRIMARY, {"a": Role.REPLICA}),
     "a replica is dead": ((UP, replace(A, reading=UNREADABLE)), {"findings": (DEAD_REPLICA,)}, Row.OTHER_FINDING, {}),
     "left with more": ((UP, BRANCHED), {"role": Role.LEFT, **COPIES}, Row.REJOIN_IS_REFUSED, RecoveryKind.REBUILD),
+    "given up": ((PURGED, REFUSED), GIVEN_UP, Row.GIVEN_UP_MEMBER_RETURNS, RecoveryKind.REBUILD),
     "diverged": ((UP, BRANCHED), {"role": Role.DIVERGED, **COPIES}, Row.AUTOMATIC_REBUILD, RecoveryKind.REBUILD),
     "diverged by what no client saw": (
         (UP, BRANCHED), {"record": UNSEEN, "rebuild_unacknowledged": True},
@@ -927,6 +931,12 @@ NEAR_MISSES: dict[Row, dict[str, tuple[tuple[Instance, ...], dict[str, Any]]]] =
     Row.SOURCE_IS_BACK: {
         "the policy forbids it": ((JUST_STARTED, PAUSING), {"start_stopped_replication": False}),
         "it has errant transactions": ((JUST_STARTED, replace(PAUSING, errant_gtid_set=f"{A.server_uuid}:1")), {}),
+    },
+    Row.GIVEN_UP_MEMBER_RETURNS: {
+        "no purge of primacy has stranded it": ((PURGED, REFUSED), {**GIVEN_UP, "record": recorded()}),
+        "the primary still has its logs": ((UP, REFUSED), GIVEN_UP),
+        "it has errant transactions": ((PURGED, replace(REFUSED, executed_gtid_set=AHEAD)), GIVEN_UP),
+        "the policy forbids it": ((PURGED, REFUSED), {**GIVEN_UP, **NO_REJOIN}),
     },
     Row.REWIND: {
         "it is not starting": ((UP, CRASHED), {**STARTING, "tail": ""}),

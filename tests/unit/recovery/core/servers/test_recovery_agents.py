@@ -205,12 +205,6 @@ def test_the_verdict_has_what_keeps_applications_away(
     assert [cause.reason for cause in agent_problems({P: own, key("a"): of_candidate}, P, key("a"))] == reasons
 
 
-def test_a_disk_is_reported_before_it_is_full() -> None:
-    reports = {P: AgentReport(free_percent={"/data": 5}), key("a"): AgentReport(free_percent={"/data": 50, "/log": 4})}
-    (cause,) = agent_problems(reports, P, None)
-    assert (cause.reason, cause.instance) == ("disk-nearly-full", str(key("a")))
-
-
 def test_agent_that_cannot_watch_a_running_server_is_a_warning_and_promises_nothing() -> None:
     reports = {P: AgentReport(process="an earlier one", problems=["cannot watch its process: systemd has its port"])}
     members = [primary(reading=replica("a").reading), replica("a")]

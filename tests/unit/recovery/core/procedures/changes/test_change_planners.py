@@ -13,7 +13,7 @@ from services.recovery.core.model.operations import ExpectSource, WaitForReplica
 from services.recovery.core.procedures.changes.context import ChangeContext, QuerySession, ServerDetails
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.servers.record import MemberRecord, StopCause
-from services.shared.topology.channel import BinlogPosition, ChannelSettings, ThreadState
+from services.shared.topology.channel import ChannelSettings, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
 from services.shared.topology.role import Role
 from services.shared.topology.server import SemiSync, ServerSettings
@@ -180,17 +180,6 @@ STATEMENTS = [
         id="writable after half a fence",
     ),
     pytest.param(
-        planned(
-            K.PURGE_BINARY_LOGS,
-            running(executed_position=BinlogPosition("log.3", 4)),
-            running("b", executed_position=BinlogPosition("log.2", 4)),
-            of="p",
-            details=ServerDetails(binary_logs=("log.1", "log.2", "log.3")),
-        ),
-        ["PURGE BINARY LOGS TO 'log.2'"],
-        id="purge",
-    ),
-    pytest.param(
         planned(K.KILL_QUERY, connection_id=7, of="p", details=ServerDetails(session=QuerySession(7, "app", "Query"))),
         ["KILL QUERY 7"],
         id="kill",
@@ -263,58 +252,6 @@ REFUSED = [
         ),
         R.SECOND_WRITER,
         id="a writable server does not respond",
-    ),
-    pytest.param(
-        planned(
-            K.PURGE_BINARY_LOGS,
-            running(executed_position=BinlogPosition("log.2", 4)),
-            of="p",
-            oldest_log="log.3",
-            details=ServerDetails(binary_logs=("log.1", "log.2", "log.3")),
-        ),
-        R.LOG_NEEDED,
-        id="log is needed",
-    ),
-    pytest.param(
-        planned(K.PURGE_BINARY_LOGS, running(), of="p", details=ServerDetails(binary_logs=("log.1", "log.2"))),
-        R.LOG_NEEDED,
-        id="position not known",
-    ),
-    pytest.param(
-        planned(
-            K.PURGE_BINARY_LOGS,
-            running(reading=UNREADABLE),
-            of="p",
-            details=ServerDetails(binary_logs=("log.1", "log.2")),
-        ),
-        R.LOG_NEEDED,
-        id="reader does not respond",
-    ),
-    pytest.param(
-        planned(
-            K.PURGE_BINARY_LOGS,
-            running(source=key("//p"), executed_position=BinlogPosition("log.1", 4)),
-            of="p",
-            oldest_log="log.2",
-            details=ServerDetails(binary_logs=("log.1", "log.2")),
-        ),
-        R.LOG_NEEDED,
-        id="a detached replica needs it",
-    ),
-    pytest.param(
-        planned(
-            K.PURGE_BINARY_LOGS,
-            replace(ALIVE, reported_replicas=(key("stranger"),)),
-            of="p",
-            details=ServerDetails(binary_logs=("log.1", "log.2")),
-        ),
-        R.LOG_NEEDED,
-        id="a stranger reads it",
-    ),
-    pytest.param(
-        planned(K.PURGE_BINARY_LOGS, of="p", oldest_log="x", details=ServerDetails(binary_logs=("log.1",))),
-        R.UNKNOWN_LOG,
-        id="no such log",
     ),
     pytest.param(planned(K.KILL_QUERY, connection_id=7, of="p"), R.NO_SUCH_SESSION, id="no session"),
     *(

@@ -1,0 +1,252 @@
+"""Decides which binary logs a server may lose, and which the policy purges. Pure. See `docs/how-to/binary-logs.md`.
+
+A server may lose a file once every member of its cluster has executed the transactions in it. An unreachable member
+counts with its last reading. The comparison is by GTID, so a replica also keeps the files that a sibling would need:
+
+1. db3 goes down at GTID 100. The primary db1 and the replica db2 continue to 500.
+2. No server reads from db2, so a comparison of file positions would let db2 purge everything.
+3. db1 dies, and db2 is promoted. db3 returns and cannot get 101, so db2 has no replica, and commits wait.
+
+A purge is described by a *count*: the number of files that it deletes, oldest first.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import accumulate, takewhile
+from typing import Final
+
+from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.member import Member
+from services.recovery.core.model.binary_logs import LogDisk, LogFile
+from services.recovery.core.servers.positions import common, executed, missing, parsed, shared, union
+from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
+from services.shared.registry.policy import Policy
+from services.shared.topology.channel import ReplicationChannel
+from services.shared.topology.instance import Instance
+from services.shared.topology.key import DETACHED, InstanceKey
+from services.shared.topology.role import Role
+
+LOW_PERCENT: Final = 20
+"""With less free space, the policy purges. It acts early, because a purge hangs on a full disk."""
+_TARGET_PERCENT: Final = 30
+NEARLY_FULL_PERCENT: Final = 5
+"""With less free space, the policy gives up the members that do not replicate."""
+
+
+@dataclass(frozen=True, slots=True)
+class Need:
+    """A server needs the binary logs of another one, except for the oldest `count` files.
+
+    Attributes:
+        cause: Why, as a clause about the server in need.
+        may_give_up: It is no primary and is not known to replicate, so a rebuild of it is better than a full disk.
+    """
+
+    server: InstanceKey
+    count: int
+    cause: str
+    may_give_up: bool = False
+
+    def __str__(self) -> str:
+        return f"{self.server}, which {self.cause}"
+
+
+@dataclass(frozen=True, slots=True)
+class Purge:
+    """A purge of the oldest `count` files, for which the servers in `given_up` lose transactions that they need."""
+
+    count: int = 0
+    given_up: tuple[InstanceKey, ...] = ()
+
+
+def size_of(logs: Sequence[LogFile]) -> int:
+    return sum(log.size_bytes for log in logs)
+
+
+def old_count(logs: Sequence[LogFile]) -> int:
+    """Return how many files are closed and have the minimum age of the policy."""
+    return len(list(takewhile(lambda log: not log.is_recent, logs[:-1])))
+
+
+def needs_of(cluster: Cluster, server: Instance, logs: Sequence[LogFile]) -> list[Need]:
+    """Return the servers that need a closed binary log of `server`, first the one that needs the oldest file.
+
+    These are the other members of its cluster, and any server that replicates from it. If the position of such a server
+    is unknown, it needs all files.
+    """
+    heads = list(takewhile(lambda head: head is not None, (_earlier(server, log) for log in logs)))
+    needs = (*_needs_of_known(cluster, server, logs, heads), *_needs_of_unknown(cluster, server))
+    closed = (need for need in needs if need.count < len(logs) - 1)
+    # All members lack an errant transaction, and the primary's need explains that.
+    return sorted(closed, key=lambda need: (need.count, cluster.role_of(need.server) is not Role.PRIMARY, need.server))
+
+
+def _earlier(server: Instance, log: LogFile) -> GtidSet | None:
+    return None if log.earlier_gtids is None else parsed(server.flavor, log.earlier_gtids)
+
+
+def _needs_of_known(
+    cluster: Cluster, server: Instance, logs: Sequence[LogFile], heads: Sequence[GtidSet | None]
+) -> Iterator[Need]:
+    members = {member.key: member for member in cluster.members if member.record.server_uuid != server.server_uuid}
+    for unread in (member for member in members.values() if member.instance is None):
+        yield Need(unread.key, 0, "has an unknown position", _may_give_up(unread))
+    for other in cluster.snapshot.instances.values():
+        member, channel = members.get(other.key), _channel_from(other, server.key)
+        if member is not None and member.instance is None:
+            continue
+        if other.key == server.key or not (member or channel or other.cluster_id == server.cluster_id):
+            continue
+        if channel is not None and (not channel.gtid_positioning or server.allows_anonymous):
+            count = _count_by_position(channel, logs)
+        elif other.flavor not in (None, server.flavor):
+            continue  # It could never follow this server by GTID.
+        elif channel is None and other.group is not None and other.group.is_wsrep:
+            continue  # Galera does not replicate through binary logs.
+        elif server.allows_anonymous:  # Without GTIDs, its position in the logs of this server is unknown.
+            count = len(logs) if _is_working(other) else 0
+        elif _is_stranded(cluster, other, member, heads[0] if heads else None):
+            continue
+        else:
+            count = _count_by_gtid(_applied(other, member), heads)
+        may_give_up = not _is_working(other) if member is None else _may_give_up(member)
+        yield Need(other.key, count, _cause(cluster, other), may_give_up)
+
+
+def _is_working(server: Instance) -> bool:
+    return server.reading.last_check_valid and (server.replicating or server.writable)
+
+
+def _needs_of_unknown(cluster: Cluster, server: Instance) -> Iterator[Need]:
+    """Yield the replicas that the server reports and primacy has not read.
+
+    They may be given up, because they are connected, and a server keeps the file that a connection reads.
+    """
+    readers = [other for other in cluster.snapshot.instances.values() if _channel_from(other, server.key)]
+    # A replica without `report_host` is reported under the name or address of its connection, so its ID decides.
+    reader_ids = {reader.server_id for reader in readers if reader.server_id}
+    explained = {report.key for report in server.replica_reports if report.server_id in reader_ids or report.log_reader}
+    unexplained = {report.key for report in server.replica_reports} - explained
+    for key in server.reported_replicas:
+        if key not in {reader.key for reader in readers} and (key in unexplained or key not in explained):
+            yield Need(key, 0, "replicates from it and is not discovered", may_give_up=True)
+
+
+def _channel_from(replica: Instance, source: InstanceKey) -> ReplicationChannel | None:
+    """Return the channel from a source, even if it is detached."""
+    for channel in (*replica.channels, *replica.upstreams):
+        if (channel.source.host.removeprefix(DETACHED), channel.source.port) == (source.host, source.port):
+            return channel
+    return None
+
+
+def _count_by_position(channel: ReplicationChannel, logs: Sequence[LogFile]) -> int:
+    """The applied position counts, because a relay log may be lost."""
+    position = channel.executed_position
+    return next((index for index, log in enumerate(logs) if position and log.name == position.file), 0)
+
+
+def _count_by_gtid(applied: GtidSet | None, heads: Sequence[GtidSet | None]) -> int:
+    """Return how many files have only applied transactions; `heads` has the GTIDs before each file."""
+    if applied is None or not heads or (purged := heads[0]) is None:
+        return 0
+    known = union(applied, purged)
+    return bisect_left(heads, True, key=lambda head: head is None or bool(missing(head, known))) - 1
+
+
+def _applied(server: Instance, member: Member | None) -> GtidSet | None:
+    """Return the transactions that a server will not request from a source again; None = unknown.
+
+    MariaDB's position is one number for each domain, which a server's own writes also raise. A former primary at 105,
+    whose successor continued from 100, needs the successor's 101.
+    """
+    applied, state = executed(server), server.mariadb_gtid_state
+    if not isinstance(applied, MariadbGtidSet) or (member is not None and member.role is Role.PRIMARY):
+        return applied
+    if member is not None and member.role in (Role.DEPOSED, Role.FENCED) and member.record.position:
+        inherited = parsed(server.flavor, member.record.position)
+        return None if inherited is None else common(applied, inherited)
+    if state is None or not server.sources or server.writable:
+        return applied
+    replicated = parsed(server.flavor, state.replica_position)
+    return None if replicated is None else union(applied.without_servers([server.server_id]), replicated)
+
+
+def _is_stranded(cluster: Cluster, server: Instance, member: Member | None, purged: GtidSet | None) -> bool:
+    """Return whether a server already lacks purged transactions, so that the remaining files cannot help it.
+
+    The last reading of an unreachable server may be much older than its data, for example after a restart of all nodes.
+    So such a server counts as stranded only if a purge has given it up.
+    """
+    primary = cluster.primary.instance if cluster.primary is not None else None
+    is_given_up = member is not None and member.record.is_given_up
+    if primary is None or not (not server.replicating if server.reading.last_check_valid else is_given_up):
+        return False
+    # Purged errant transactions do not count: every other member lacks them.
+    gone, applied = shared(purged, executed(primary)), _applied(server, member)
+    return gone is not None and applied is not None and bool(missing(gone, applied))
+
+
+def _may_give_up(member: Member) -> bool:
+    is_stopped = member.reading is not None and not (member.replicates or member.reading.writable)
+    return member.role not in (Role.PRIMARY, Role.CLAIMED) and (member.is_absent or is_stopped)
+
+
+def _cause(cluster: Cluster, server: Instance) -> str:
+    role = cluster.role_of(server.key)
+    if role is Role.COPYING:
+        return "is being rebuilt"
+    if not server.reading.last_check_valid:
+        return "does not respond"
+    if role is Role.PRIMARY or server.writable:
+        return "lacks transactions in them, such as errant ones"
+    if not server.replicating:
+        return "does not replicate"
+    if any(channel.sql_delay for channel in server.channels):
+        return "is a delayed replica"
+    standby = cluster.standby_of(server.key)
+    return f"lags in the standby {standby}" if standby else "has not applied them yet"
+
+
+def excess_bytes(policy: Policy, logs: Sequence[LogFile], disk: LogDisk | None) -> int:
+    """Return how much the policy would like to purge; 0 = nothing.
+
+    It is more than the limits require, so that purges are rare.
+    """
+    return max(_excess_by_size(policy, logs), _excess_by_disk(disk)) if policy.purges_logs else 0
+
+
+def _excess_by_size(policy: Policy, logs: Sequence[LogFile]) -> int:
+    limit = policy.max_log_size
+    return size_of(logs) - limit * 3 // 4 if limit and size_of(logs) > limit else 0
+
+
+def _excess_by_disk(disk: LogDisk | None) -> int:
+    if disk is None:
+        return 0
+    expected_free = disk.free_bytes - max(disk.growth_bytes, disk.backlog_bytes)
+    is_low = expected_free < disk.share(LOW_PERCENT)
+    return max(disk.share(_TARGET_PERCENT) - expected_free, disk.free_bytes // 4) if is_low else 0
+
+
+def choose_purge(policy: Policy, logs: Sequence[LogFile], needs: Sequence[Need], disk: LogDisk | None) -> Purge:
+    """Return what the policy purges now.
+
+    A purge must be worth it: on a disk that is full of data, it would only cost the logs. So it must add a quarter to
+    the free space, and giving up a member must double it.
+    """
+    sizes = [0, *accumulate(log.size_bytes for log in logs)]
+    wanted = min(bisect_left(sizes, excess_bytes(policy, logs, disk)), old_count(logs))
+    safe = min([wanted, *(need.count for need in needs)])
+    if disk is not None:
+        free_bytes = disk.free_bytes + sizes[safe]
+        forced = min([wanted, *(need.count for need in needs if not need.may_give_up)])
+        is_nearly_full = free_bytes - disk.growth_bytes < disk.share(NEARLY_FULL_PERCENT)
+        if is_nearly_full and sizes[forced] - sizes[safe] > free_bytes:
+            return Purge(forced, tuple(need.server for need in needs if need.count < forced))
+        if _excess_by_disk(disk) and sizes[safe] >= disk.free_bytes // 4:
+            return Purge(safe)
+    return Purge(safe if _excess_by_size(policy, logs) and sizes[safe] >= (policy.max_log_size or 0) // 8 else 0)

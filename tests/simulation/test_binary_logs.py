@@ -1,0 +1,74 @@
+"""The policy purges binary logs from small disks during faults, and strands no member that it has not given up."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from services.shared.topology.server import Flavor
+from tests.faults.plan import Agents
+from tests.simulation.fleet import Fleet
+from tests.simulation.model.server import Server
+from tests.simulation.rounds import play
+from tests.simulation.scenario import Day, draw
+from tests.simulation.test_promises import STRICT, THREE, run
+from tests.simulation.test_roles import wait
+from tests.simulation.test_routine_work import takes_writes
+
+POLICY = "--purge-logs-older-than 1s"
+DISK_BYTES = 150_000
+
+
+async def pass_time(fleet: Fleet, length_s: int, *servers: Server) -> None:
+    """Let time pass in which the disks of some servers must not fill."""
+    for _ in range(length_s):
+        await wait(fleet, 1)
+        assert all(fleet.agents[server].free_percent for server in servers)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_replica_keeps_the_logs_that_its_sibling_needs_after_a_failover(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        p, r1, r2 = fleet.clusters[0].members
+        assert await fleet.world.until(lambda: bool(r1.data.purged), 600)
+        assert await fleet.world.until(lambda: fleet.agents[r1].free_percent < 27, 600)
+        r2.kill()
+        count = len(r1.data.purged)
+        await pass_time(fleet, 5)
+        assert await fleet.workstation.run(f"server purge-logs {r1.key}"), fleet.workstation.refusal
+        assert len(r1.data.purged) > count
+        p.kill()
+        r2.start()
+        await wait(fleet, 10)
+        assert await takes_writes(fleet, r1)
+        assert not fleet.checker.purges.given_up
+
+    run(script, THREE, f"{STRICT} {POLICY}", flavor, node_count=1, agents=Agents.ALL, log_disk_bytes=DISK_BYTES)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_absent_replica_is_given_up_before_the_disks_are_full_and_then_rebuilt(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        p, r1, r2 = fleet.clusters[0].members
+        r2.kill()
+        async with asyncio.timeout(600):
+            while not p.data.purged or len(p.data.purged) <= len(r2.data.history):
+                await pass_time(fleet, 1, p, r1)
+        await pass_time(fleet, 30, p, r1)
+        assert fleet.checker.purges.given_up == {r2}
+        written = set(p.data.rows)
+        r2.start()
+        await wait(fleet, 1)
+        assert await fleet.world.until(lambda: r2.channel.replicates and written <= r2.data.rows, 120)
+
+    run(script, THREE, f"{STRICT} {POLICY}", flavor, node_count=1, agents=Agents.ALL, log_disk_bytes=DISK_BYTES)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_no_purge_strands_a_member_in_an_ordinary_month(seed: int) -> None:
+    month = draw(seed, day=Day.ORDINARY)
+    layout = replace(month.layout, fleet_policy=f"{month.layout.fleet_policy} {POLICY}".strip())
+    outcome = play(replace(month, layout=layout, agents=Agents.ALL, log_disk_bytes=DISK_BYTES))
+    assert not outcome.violations, outcome.report()
