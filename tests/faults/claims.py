@@ -56,6 +56,7 @@ class Violation(enum.StrEnum):
     FALSE_OUTAGE = enum.auto()
     BROKEN_PROMISE = enum.auto()
     REFUSED_ADVICE = enum.auto()
+    UNSTEADY_ADVICE = enum.auto()
     FALSE_LOSS = enum.auto()
     POLICY_LOWERED = enum.auto()
     NEEDS_PERSON = enum.auto()

@@ -11,6 +11,7 @@ import grpc
 
 from lab.sites import SemiSync
 from services.ctl.failure import Exit
+from services.recovery.core.advice.rejoin import WORKING_PRIMARY
 from services.shared.advice.advice import (
     Advice,
     AdviceStep,
@@ -67,12 +68,20 @@ def recommended(fleet: Fleet) -> Option:
 
 
 def _modelled(advice: Advice) -> Advice:
-    """Return advice without the option to reset a binary log, which the model cannot do."""
+    """Return the options that this operator can follow now.
+
+    The model cannot reset a binary log, and the steps after the wait for a working primary are not due yet.
+    """
+
+    def until_wait(option: Option) -> Option:
+        steps = option.steps
+        is_early = WORKING_PRIMARY in steps and not changes_of(Option(steps[: steps.index(WORKING_PRIMARY)]))
+        return replace(option, steps=steps[: steps.index(WORKING_PRIMARY) + 1]) if is_early else option
 
     def resets_log(option: Option) -> bool:
         return any(isinstance(step, RunSql) and "RESET MASTER" in step.statements for step in option.steps)
 
-    return Advice(tuple(option for option in advice.options if not resets_log(option)))
+    return Advice(tuple(until_wait(option) for option in advice.options if not resets_log(option)))
 
 
 async def settle(fleet: Fleet, within_s: float) -> None:

@@ -15,7 +15,7 @@ from services.recovery.controller.state import ClusterCache
 from services.recovery.core.advice.advise import advise
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.advice.rejoin import rejoining
-from services.recovery.core.cluster.situation import as_read_bottom_up, instance_of
+from services.recovery.core.cluster.situation import as_read_before_primary, as_read_bottom_up, instance_of
 from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Row, Wait
 from services.recovery.core.decision.directory import with_role
 from services.recovery.core.decision.gates import gate_states, gates_of
@@ -207,6 +207,8 @@ class Decisions:
             situation, kind=action.kind, target=action.target, any_target=action.kind is RecoveryKind.SWITCHOVER
         )
         try:
+            if action.is_requested and action.kind in (RecoveryKind.REJOIN, RecoveryKind.REBUILD):
+                situation = replace(situation, cluster=as_read_before_primary(situation.cluster, action.server))
             if action.kind is RecoveryKind.REBUILD:  # It may need its hook.
                 return plan(situation, self._side_effects(action.finding.cluster_id, action.server))
             if action.kind is RecoveryKind.STANDBY and action.target is not None:

@@ -189,9 +189,10 @@ def story_of(health: pb.ClusterHealth, facts: ClusterFacts) -> pb.Story:
     """Return the summary of a cluster, given its six conditions and its dry run."""
     causes = causes_of(health.conditions)
     present = _with_closure(_without_writes(health, causes, facts) or _with_writes(health, causes, facts), facts)
-    why = dict.fromkeys(sentence for problem in present.why for sentence in problem.sentences)
-    story = pb.Story(writes=present.writes, now=present.now, why=why)
-    _add_to_do(story, health, present.by_urgency, facts)
+    story = pb.Story(writes=present.writes, now=present.now)
+    subject = _add_to_do(story, health, present.by_urgency, facts)
+    why = _with_subject_first(present.why, subject) if story.writes == pb.Story.WRITES_WORK else present.why
+    story.why.extend(dict.fromkeys(sentence for problem in why for sentence in problem.sentences))
     _add_earlier(story, facts)
     if story.writes == pb.Story.WRITES_WORK:
         down = (cause.instance for cause in causes if not cause.accepted and _is_about_down(cause, facts))
@@ -557,24 +558,48 @@ def _outlook(health: pb.ClusterHealth, facts: ClusterFacts) -> Iterator[_Problem
 # To do.
 
 
-def _add_to_do(story: pb.Story, health: pb.ClusterHealth, by_urgency: Sequence[_Problem], facts: ClusterFacts) -> None:
-    """Add the advice of the most urgent problem that needs an operator. A critical cluster always gets some."""
+def _add_to_do(
+    story: pb.Story, health: pb.ClusterHealth, by_urgency: Sequence[_Problem], facts: ClusterFacts
+) -> _Source | None:
+    """Add the advice of the most urgent problem that needs an operator. A critical cluster always gets some.
+
+    Return the problem that the recommended action is about; None if there is no action.
+    """
     causes = causes_of(health.conditions)
-    required = [_advice(problem, causes, facts) for problem in by_urgency if not problem.is_optional]
+    required = [problem for problem in by_urgency if not problem.is_optional]
     if health.verdict == pb.VERDICT_CRITICAL:
-        required.append(_advice(_Problem((), facts.running or cause_of(health.conditions)), causes, facts))
-    if advice := min(filter(None, required), key=lambda advice: advice == _WAIT, default=NO_ADVICE):
-        if story.writes == pb.Story.WRITES_WORK and advice.options[0].cost > Cost.NOTHING:
+        required.append(_Problem((), facts.running or cause_of(health.conditions)))
+    advised = [(advice, problem.source) for problem in required if (advice := _advice(problem, causes, facts))]
+    advice, subject = min(advised, key=lambda entry: entry[0] == _WAIT, default=(NO_ADVICE, None))
+    if advice:
+        if story.writes == pb.Story.WRITES_WORK and advice.options[0].cost > Cost.TIME:
             # A server that is down may have the data, or provide the protection, that this advice would give up.
             for cause in causes:
                 if _is_about_down(cause, facts) and not cause.accepted:
-                    advice |= advice_from_proto(cause.advice)
+                    merged = advice | advice_from_proto(cause.advice)
+                    advice, subject = merged, subject if merged.steps == advice.steps else cause
         story.action = advice.recommended.text
     else:
         for problem in by_urgency:
             advice |= _advice(problem, causes, facts)
     if advice:
         story.advice.CopyFrom(advice_to_proto(advice))
+    return subject
+
+
+def _with_subject_first(why: Sequence[_Problem], subject: _Source | None) -> Sequence[_Problem]:
+    """Return the reasons, beginning with one about the server of the action: a headline has only the first reason."""
+    if subject is None or not why:
+        return why
+    if _server_of(subject) and _server_of(subject) == _server_of(why[0].source):
+        return why
+    return sorted(why, key=lambda problem: problem.source != subject)
+
+
+def _server_of(source: _Source | None) -> str:
+    if source is None:
+        return ""
+    return str(source.failed if isinstance(source, Recovery) else source.instance)
 
 
 def _advice(problem: _Problem, causes: Sequence[Condition], facts: ClusterFacts) -> Advice:

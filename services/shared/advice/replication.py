@@ -10,6 +10,14 @@ from services.shared.topology.key import InstanceKey
 MISSING_DATA: Final = frozenset({1049, 1054, 1146})
 """Errors about a missing database, column or table. An empty one would end the error, and hide the missing rows."""
 
+DATA_CONFLICTS: Final = MISSING_DATA | {
+    1062, 1586, 1032, 1452, 1007, 1050, 1060, 1061, 1008, 1051, 1091, 1677, 13146, 1133, 1396, 1410,
+}  # fmt: skip
+"""Errors of an applier whose replica has other rows, tables or accounts than its source."""
+
+GTID_OUT_OF_ORDER: Final = 1950
+"""The error of MariaDB's `gtid_strict_mode` after a replica has logged a statement of its own."""
+
 NEW_UUID: Final = "give {server} its own server UUID: remove auto.cnf from its data directory, and restart it"
 
 _UNLOGGED: Final = "on {replica}, with sql_log_bin = 0"
@@ -24,7 +32,9 @@ _REMEDIES: Final = {
     (1021, 1114): "free disk space on {replica}",
     (1205, 1213): "end the session on {replica} that locks the rows",
     (1418, 1419): "set log_bin_trust_function_creators = ON on {replica}",
-    (1950,): "undo the direct write on {replica}, and switch its gtid_strict_mode off until it has caught up",
+    (
+        GTID_OUT_OF_ORDER,
+    ): "undo the direct write on {replica}, and switch its gtid_strict_mode off until it has caught up",
     tuple(BINLOG_UNAVAILABLE): (
         "correct the cause that the error names: restore the binary logs that {replica} needs on {source},"
         " or stop a copy of {replica} that replicates with its server ID or UUID"

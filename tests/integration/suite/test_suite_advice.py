@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import re
 from collections.abc import Awaitable
 from functools import partial
@@ -65,6 +66,39 @@ async def test_errant_transactions_are_injected_only_if_they_change_no_data(lab:
         status = await status_with(operator, "data is at risk", "server rebuild")
         assert commands(status) == [f"server errant export {b.endpoint}", f"server rebuild {b.endpoint}"]
         assert not await primary_has(f"{b.server_uuid}:2")
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+async def test_row_inserted_on_a_replica_has_one_advice_under_load(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
+    p, _, b = fleet = await lab.deploy(
+        "p -> a b", flavor=flavor, options=["--gtid-strict-mode=OFF"] * (flavor is Flavor.MARIADB)
+    )
+
+    async def write() -> None:
+        for row in itertools.count(10):
+            await insert(p, row)
+            await asyncio.sleep(0.05)
+
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        unlock, lock = ([f"SET GLOBAL super_read_only = {value}"] * (flavor is Flavor.MYSQL) for value in ("OFF", "ON"))
+        await b.execute(*unlock, "INSERT INTO app.writes (id) VALUES (5)", *lock)
+        await insert(p, 5)
+        load = asyncio.create_task(write())
+        try:
+            first = await status_with(operator, "saves its errant transactions")
+            to_do = set()
+            for _ in range(6):
+                status = await operator.run("status shop", code=None)
+                explanation = await operator.run(f"explain {b.endpoint}", code=None)
+                to_do.add(status.partition("To do")[2].partition("Alternatives")[0])
+                recommended = " ".join(explanation.split()).partition("To do:")[2].partition(" Or: ")[0]
+                assert re.findall(r"`primacy (.*?)`", recommended) == commands(status), explanation + status
+        finally:
+            load.cancel()
+        assert len(to_do) == 1, (first, to_do)
+        # These MariaDB servers have neither agents nor a hook for a copy.
+        assert ("server rebuild" if flavor is Flavor.MYSQL else "restore a backup") in to_do.pop()
 
 
 @pytest.mark.needs_mysql("5.7.23", "semi-sync")
@@ -211,7 +245,8 @@ async def test_start_of_the_old_primary_precedes_work_on_the_last_replica(
         unlock, lock = ([f"SET GLOBAL super_read_only = {value}"] * (flavor is Flavor.MYSQL) for value in ("OFF", "ON"))
         await b.execute(*unlock, "INSERT INTO app.writes (id) VALUES (5)", *lock)
         status = await status_with(operator, "data is at risk", f"start mysqld at {p.endpoint}")
-        assert commands(status) in ([], [f"server errant export {b.endpoint}"])
+        assert status.index(f"start mysqld at {p.endpoint}") < f"{status} server rebuild".index("server rebuild")
+        assert "--durability" not in status
         b.kill()
         await status_with(operator, "writes FAIL", "To do: start mysqld at")
 

@@ -59,6 +59,15 @@ class Promotion:
     recovery: Recovery | None = None
 
 
+@dataclass(slots=True)
+class _Advised:
+    """What a node has recommended for a cluster since the cause last changed; no steps: nothing yet, or only waits."""
+
+    cause: object
+    since_s: float
+    steps: tuple[str, ...] = ()
+
+
 def health_on(node: Node, cluster: Cluster) -> health_pb2.ClusterHealth:
     """Return the verdict of a node; an empty one if it has none, or does not respond."""
     verdicts = node.recovery.health.clusters if node.recovery and node.runs(Service.RECOVERY) else {}
@@ -80,6 +89,8 @@ class Statements:
         """The servers that primacy has made writable since the last publication, whose loss is not about them."""
         self._promised: dict[Server, int] = {}
         """The servers that "will rejoin by itself", each with the epoch of that promise."""
+        self._advice: dict[tuple[Cluster, Node], _Advised] = {}
+        self._closed_count = 0
 
     # The loss.
 
@@ -124,6 +135,7 @@ class Statements:
 
     def on_closed(self, cluster: Cluster, recovery: Recovery) -> None:
         truth, promotion = self._truth, self._promotions.get(cluster)
+        self._closed_count += 1
         if promotion is not None and promotion.recovery_id == recovery.recovery_id:
             promotion.recovery = recovery
             if recovery.loss is not None and recovery.loss.state is not LossState.UNKNOWN:
@@ -289,6 +301,22 @@ class Statements:
             if truth.watch.update(("writes work", cluster, node), is_stated and is_failing) > _COMMIT_S:
                 truth.tally.violate(Violation.FALSE_HEALTHY, f"{node} states that writes work, but none completes")
             self._judge_story(cluster, node, health)
+            self._judge_steadiness(cluster, node, health)
+
+    def _judge_steadiness(self, cluster: Cluster, node: Node, health: health_pb2.ClusterHealth) -> None:
+        """Without a new fault, order, recovery or problem, the recommended steps stay the same. Waits may differ."""
+        truth, now_s = self._truth, self._truth.world.now_s
+        problems = {(cause.reason, cause.instance, cause.pending, cause.accepted) for cause in _causes_in(health)}
+        events = truth.last_fault_s, truth.orders.policies[-1], self._closed_count, tuple(truth.open_recoveries)
+        advised = self._advice.get((cluster, node))
+        if advised is None or advised.cause != (problems, events):
+            advised = self._advice[cluster, node] = _Advised((problems, events), now_s)
+        if now_s - advised.since_s < _DOWN_S or not (steps := _recommended_steps(health)):
+            return
+        if advised.steps not in ((), steps):
+            evidence = f"{node} has recommended {advised.steps}, and now {steps}, although nothing has changed"
+            truth.tally.violate(Violation.UNSTEADY_ADVICE, evidence)
+        advised.steps = steps
 
     def _judge_story(self, cluster: Cluster, node: Node, health: health_pb2.ClusterHealth) -> None:
         truth, promotion = self._truth, self._promotions.get(cluster)
@@ -349,8 +377,20 @@ def _alarms(nodes: Sequence[Node], cluster: Cluster, kinds: Sequence[int]) -> It
                 yield f"the cluster is whole, but {node} reports {condition.reason}: {condition.evidence}"
 
 
+def _causes_in(health: health_pb2.ClusterHealth) -> list[Condition]:
+    return [cause for condition in health.conditions for cause in (condition, *condition.further_causes)]
+
+
+def _recommended_steps(health: health_pb2.ClusterHealth) -> tuple[str, ...]:
+    """Return the steps of the first option without waits: a request as its command, any other step as its kind."""
+    steps = health.story.advice.options[0].steps if health.story.action else ()
+    return tuple(
+        step.request.command or str(step.WhichOneof("kind")) for step in steps if not step.HasField("wait_until")
+    )
+
+
 def _commands_in(health: health_pb2.ClusterHealth) -> list[str]:
-    causes = (cause for condition in health.conditions for cause in (condition, *condition.further_causes))
+    causes = _causes_in(health)
     options = (
         option for advice in (health.story.advice, *(cause.advice for cause in causes)) for option in advice.options
     )

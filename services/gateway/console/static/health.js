@@ -28,14 +28,17 @@ export const problem = ({ key, state, title, code, since, evidence, advice }) =>
 
 /** Return the headline of a cluster with its main reason, and the one recommended action. Further reasons unfold. */
 export function story({ now, why = [], action, advice }, state) {
-  const options = (advice?.options ?? []).slice(action ? 1 : 0);
+  const all = advice?.options ?? [];
+  // As in `primacy status`, the options up to the first one without a condition: only a person knows which one applies.
+  const recommendedCount = action ? all.findIndex(({ condition }) => !condition) + 1 || all.length : 0;
+  const options = all.slice(recommendedCount);
   const [reason, ...furtherReasons] = why;
   return h(
     'article',
     { class: `story-of-cluster ${state}` },
     h('h2', null, prose(capitalised(now))),
     reason && h('p', null, prose(reason)),
-    action && h('div', { class: 'action' }, h('b', null, 'To do'), optionsView(advice.options.slice(0, 1))),
+    action && h('div', { class: 'action' }, h('b', null, 'To do'), optionsView(all.slice(0, recommendedCount))),
     h(
       'div',
       { class: 'more' },

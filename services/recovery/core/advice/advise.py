@@ -10,6 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from services.recovery.core.advice import (
+    conflict,
     divergence,
     dry_runs,
     durability,
@@ -98,8 +99,12 @@ def _options(problem: Problem, known: DecisionInput, waits: Sequence[Wait]) -> A
     if branch := split_brain.of_branch(server, known):
         return branch
     decisive = (wait for wait in waits if wait.is_held and _decides(wait, problem))
-    advice = next((wait.on_leader.advice for wait in decisive), NO_ADVICE) or author(problem, server, known)
-    without_copy = own_gtids.discard(server, known) if problem.kind in _OF_OWN_GTIDS else NO_ADVICE
+    advice = next((wait.on_leader.advice for wait in decisive), NO_ADVICE)
+    is_conflict = conflict.is_symptom(problem, server, known)
+    if is_conflict and not advice:
+        advice = conflict.of_conflict(problem, server, known)
+    advice = advice or author(problem, server, known)
+    without_copy = own_gtids.discard(server, known) if is_conflict or problem.kind in _OF_OWN_GTIDS else NO_ADVICE
     return without_copy | advice if without_copy else advice
 
 

@@ -13,6 +13,7 @@ from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model import advised
 from services.recovery.core.model.operations import StartReplica, StopReplica, Threads, dialect_of, sql_of
 from services.shared.advice.advice import NO_ADVICE, Advice, RunSql
+from services.shared.advice.replication import DATA_CONFLICTS
 from services.shared.mysql.dialect import literal
 from services.shared.mysql.extra_transactions import has_unreplicated_write, newest_by_server
 from services.shared.topology.channel import ThreadState
@@ -34,6 +35,8 @@ def discard(replica: Instance, known: DecisionInput) -> Advice:
         return NO_ADVICE
     (channel,) = replica.channels
     if channel.io_state is ThreadState.OFF or not has_unreplicated_write(replica, primary):
+        return NO_ADVICE
+    if channel.sql_errno in DATA_CONFLICTS:  # Its data differs, so the applier would stop again.
         return NO_ADVICE
     if (earlier := _earlier_writers(replica, primary)) is None:
         return NO_ADVICE

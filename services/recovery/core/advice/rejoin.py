@@ -8,7 +8,7 @@ from typing import Final
 
 from services.recovery.core.advice import dry_runs
 from services.recovery.core.advice.upstream import acceptance_of_imports
-from services.recovery.core.cluster.situation import instance_of
+from services.recovery.core.cluster.situation import as_read_before_primary, instance_of
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model import advised
 from services.recovery.core.model.operations import dialect_of
@@ -26,7 +26,7 @@ from services.recovery.core.procedures.rejoin import why_data_differs, why_not_a
 from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.servers.commit_times import why_cannot_match
-from services.recovery.core.servers.positions import salvage
+from services.recovery.core.servers.positions import channel_from, salvage
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
@@ -40,7 +40,7 @@ from services.shared.advice.advice import (
     WaitUntil,
     by_hand,
 )
-from services.shared.advice.replication import NEW_UUID
+from services.shared.advice.replication import NEW_UUID, stopped_thread_remedy
 from services.shared.registry.policy import Durability
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -48,7 +48,7 @@ from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import REPLACED, Role
 from services.shared.topology.server import Flavor
 
-_WORKING_PRIMARY: Final = WaitUntil("the cluster has a working primary")
+WORKING_PRIMARY: Final = WaitUntil("the cluster has a working primary")
 _MAX_STARTS: Final = 3
 _SILENT: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
 
@@ -101,7 +101,7 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
     if may_lose_rows:
         advice = Advice.of(advised.rebuild(key).that("replaces its data", gives_up="the rows that differ"))
 
-    plan = known.dry_run(RecoveryKind.REBUILD, key, primary.key)
+    plan, copy = known.dry_run(RecoveryKind.REBUILD, key, primary.key), advice
     is_delayed_by_commits = plan.successor is None and commits_prevent_copy(server, primary, known.situation(key))
     if is_delayed_by_commits:
         durability = dry_runs.present_durability(known)
@@ -118,8 +118,14 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
         return _instead(known, server, primary, plan)
     clients = [StopClients(key)] if _is_written_after_copy(server, known) else []
     backup = [ByHand(f"back up {key}")] if may_lose_rows else []
-    advice = dry_runs.allowed(known, key, advice.after(*clients, *_start(server), *backup, *steps))
-    return advice | (start_of_members(known) if is_delayed_by_commits else NO_ADVICE)
+    preparations: list[AdviceStep] = [*clients, *_start(server), *backup, *steps]
+    if is_delayed_by_commits:
+        # Another replica can acknowledge commits during the copy, so that no protection is given up.
+        later = dry_runs.allowed(known, key, copy.after(*preparations))
+        with_other_replica = start_of_members(known).then(WaitUntil("it replicates"), *later.steps)
+    else:
+        with_other_replica = NO_ADVICE
+    return with_other_replica | dry_runs.allowed(known, key, advice.after(*preparations))
 
 
 def _only_hook_copies(known: DecisionInput, server: Instance, primary: Instance) -> bool:
@@ -151,6 +157,8 @@ def _preparations(
 ) -> list[AdviceStep] | None:
     """Return the steps before a rejoin or a rebuild with this dry run; None: no step is known to end its refusal.
 
+    A transient refusal adds a wait, so that the advice stays the same when the refusal ends.
+
     Args:
         is_explained: The caller has a step against its refusal.
     """
@@ -161,11 +169,19 @@ def _preparations(
             if (obstacle := agent_obstacle(server, primary, known.situation(server.key))) is None:
                 return None
             steps += [ByHand(f"enable the copy: {obstacle}")] if obstacle and not _is_down(server) else []
-        if not (steps or is_explained):
+        is_serving = known.cluster.is_serving(primary)
+        is_transient = not (is_serving or _is_in_use(server, plan))
+        if not (steps or is_explained or is_transient):
             return None
-        if not primary.writable and not known.cluster.is_serving(primary):
-            steps.append(_WORKING_PRIMARY)
+        if not is_serving:
+            steps.append(WORKING_PRIMARY)
     return [*steps, *_account(known, server, plan.kind)]
+
+
+def _is_in_use(server: Instance, plan: Plan) -> bool:
+    """Return whether a server has a place in the topology, so that it needs neither a rejoin nor a rebuild."""
+    is_primary = server.leads and plan.refusal is PlanRefusal.VETO
+    return is_primary or server.group is not None or plan.refusal is PlanRefusal.NOTHING_TO_DO
 
 
 def _lacks_hook(known: DecisionInput, server: Instance) -> bool:
@@ -175,11 +191,8 @@ def _lacks_hook(known: DecisionInput, server: Instance) -> bool:
 def _instead(known: DecisionInput, server: Instance, primary: Instance, plan: Plan) -> Advice:
     """Return the work by hand that takes the place of a refused rejoin or rebuild; nothing if there is none."""
     key = server.key
-    is_in_use = server.group is not None or (server.leads and plan.refusal is PlanRefusal.VETO)
-    if is_in_use or plan.refusal is PlanRefusal.NOTHING_TO_DO:
+    if _is_in_use(server, plan):
         return NO_ADVICE
-    if not known.cluster.is_serving(primary):
-        return Advice.of(_WORKING_PRIMARY)
     if server.shares_uuid and server.server_uuid == primary.server_uuid:
         return by_hand(NEW_UUID.format(server=key))
     if plan.refusal is PlanRefusal.NOWHERE_TO_RELOCATE:
@@ -187,7 +200,8 @@ def _instead(known: DecisionInput, server: Instance, primary: Instance, plan: Pl
     if plan.kind is RecoveryKind.REJOIN:
         return NO_ADVICE
     restore = ByHand(f"restore a backup of {primary.key} on {key}, and start its replication by SQL", cost=Cost.TIME)
-    advice = Advice.of(*_start(server), ByHand(f"back up {key}"), restore)
+    wait = [] if known.cluster.is_serving(primary) else [WORKING_PRIMARY]
+    advice = Advice.of(*_start(server), *wait, ByHand(f"back up {key}"), restore)
     if not _lacks_hook(known, server) or agent_obstacle(server, primary, known.situation(key)) is not None:
         return advice
     agents = " or agents that allow copies" if may_use_agents(server, known.cluster.policy) else ""
@@ -204,8 +218,12 @@ def _against_refusal(known: DecisionInput, server: Instance, primary: Instance) 
         yield advised.reset_replication(primary.key).that("ends the pair", gives_up=dry_runs.CHANNEL, cost=Cost.TIME)
     if not known.cluster.is_comparable(primary) and primary.setback is not None:
         yield advised.acknowledge_setback(primary.key)
+    replica = instance_of(as_read_before_primary(known.cluster, server.key).snapshot, server.key)
     for source in server.sources:
-        if why_only_copy(server, source, [primary]):
+        if why_only_copy(replica, source, [primary]):
+            channel = channel_from(server, source)
+            if channel is not None and channel.sql_errno:  # Else the wait for its applier would never end.
+                yield ByHand(stopped_thread_remedy(server.key, channel))
             yield RunSql(server.key, salvage(server, source), "apply its relay log")
 
 

@@ -15,6 +15,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.core.cluster.member import is_receiving
 from services.recovery.core.cluster.stops import is_backup_stop
 from services.recovery.core.model.operations import NO_THREADS, Threads, apply_all, started_threads
 from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan
@@ -104,6 +105,31 @@ def as_read_bottom_up(cluster: Cluster, *replicas: InstanceKey) -> Cluster:
         written, applied = executed(source), executed(replica)
         if written is not None and applied is not None and replica.flavor is source.flavor:
             cluster = cluster.with_readings([replace(source, executed_gtid_set=str(union(written, applied)))])
+    return cluster
+
+
+def as_read_before_primary(cluster: Cluster, key: InstanceKey) -> Cluster:
+    """Return a cluster without a replica's relay log, if its source has all of that; only for the dry runs of advice.
+
+    For example, the applier of db2 has stopped, and its IO thread keeps receiving:
+    1. Discovery reads the primary at GTID 100.
+    2. A second later it reads db2, which has received GTID 120.
+    3. The relay log of db2 seems to be the only copy of 101 to 120, until the primary is read again.
+
+    A real rejoin or rebuild reads the primary last, and is not refused for this reason.
+    """
+    replica, primary = instance_of(cluster.snapshot, key), cluster.primary
+    if primary is None or primary.has_restarted or len(replica.channels) != 1:
+        return cluster
+    receiver = replica
+    for source in (instance_of(cluster.snapshot, above) for above in sources_above(cluster.snapshot, key)):
+        is_intact = source.reading.last_check_valid and source.setback is None and not source.errant_gtid_set
+        if not (is_intact and is_receiving(receiver, source.key)):
+            break
+        if source.key == primary.key:
+            channel = replace(replica.channels[0], received_gtid_set="")
+            return cluster.with_readings([replace(replica, channels=(channel,))])
+        receiver = source
     return cluster
 
 

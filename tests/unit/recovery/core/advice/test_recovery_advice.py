@@ -144,7 +144,7 @@ RETURNS = {
         UP, replace(DETACHED, version="8.0.40", executed_gtid_set=AHEAD), [Upgrade, "server rebuild a"],
     ),
     "no GTIDs": (UP, replace(DETACHED, gtid_mode="OFF"), [ByHand]),
-    "primary is read-only": (replace(UP, read_only=True), DETACHED, [WaitUntil]),
+    "primary is read-only": (replace(UP, read_only=True), DETACHED, [WaitUntil, "server rejoin a"]),
     "clients write": (
         UP, replace(DETACHED, executed_gtid_set=AHEAD, read_only_write_time=NOW), [StopClients, "server rebuild a"],
     ),
@@ -240,6 +240,25 @@ def test_primary_is_not_advised_to_rejoin_because_of_its_co_primary() -> None:
 def test_failed_transaction_may_be_skipped() -> None:
     failed = replica("a", io_state=ThreadState.ON, sql_state=ThreadState.OFF, sql_errno=1062)
     assert "; or `primacy server replication skip a:3306` gives up" in advice(K.REPLICA_BROKEN, UP, failed).text
+
+
+@pytest.mark.parametrize("received", [90, 100, 120])
+@pytest.mark.parametrize("kind", [K.REPLICA_BROKEN, K.ERRANT_TRANSACTIONS, K.REPLICA_LAGS, K.REPLICA_UNFIT])
+def test_write_on_a_replica_has_one_advice_whichever_server_was_read_last(kind: K, received: int) -> None:
+    errant = f"{A.server_uuid}:1-100000"  # Too many to be read.
+    channel = replace(A.channels[0], sql_state=ThreadState.OFF, sql_errno=1062, received_gtid_set=gtids(received))
+    broken = replace(A, executed_gtid_set=f"{gtids(80)},{errant}", errant_gtid_set=errant, channels=(channel,))
+
+    assert steps(advice(kind, UP, broken, B)) == ["server errant export a", "server rebuild a"]
+
+
+def test_relay_log_that_only_a_replica_has_is_applied_after_the_repair_of_its_applier() -> None:
+    channel = replace(
+        A.channels[0], io_state=ThreadState.OFF, sql_state=ThreadState.OFF, sql_errno=1062, received_gtid_set=gtids(120)
+    )
+    broken = replace(A, executed_gtid_set=AHEAD, channels=(channel,))
+
+    assert steps(advice(K.ERRANT_TRANSACTIONS, UP, broken, B))[1:] == [ByHand, RunSql, "server rebuild a"]
 
 
 def test_missing_table_is_restored_with_its_rows_and_verified() -> None:

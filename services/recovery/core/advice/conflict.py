@@ -1,0 +1,76 @@
+"""Advice for a replica whose applier has stopped because of a write on that replica. Pure.
+
+For example, a client inserts a row on db2, and another client later inserts the same key on the primary. db2 then has
+an errant transaction, stops with error 1062, lags, and is unfit for a promotion. Analysis reports each of these, but
+they have one cause, so all get the same advice: a rebuild. Deleting the row would leave the errant transaction.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from services.recovery.core.advice import dry_runs, rejoin
+from services.recovery.core.advice.problem import Problem
+from services.recovery.core.advice.replica import why_not_start
+from services.recovery.core.cluster.errant import ErrantContent, is_unread
+from services.recovery.core.decision.decision import DecisionInput
+from services.recovery.core.model import advised
+from services.recovery.core.servers.positions import own_transactions
+from services.shared.advice.advice import NO_ADVICE, Advice, StopClients, WaitUntil, by_hand
+from services.shared.advice.replication import DATA_CONFLICTS, GTID_OUT_OF_ORDER, stopped_thread_remedy
+from services.shared.mysql.extra_transactions import Has, has_unreplicated_write
+from services.shared.topology.findings import FindingKind
+from services.shared.topology.instance import Instance
+from services.shared.topology.role import Role
+from services.shared.topology.server import Flavor
+
+_SYMPTOMS: Final = (
+    FindingKind.ERRANT_TRANSACTIONS,
+    FindingKind.DATA_DRIFT,
+    FindingKind.REPLICA_BROKEN,
+    FindingKind.REPLICA_NOT_APPLYING,
+    FindingKind.REPLICA_LAGS,
+    FindingKind.REPLICA_UNFIT,
+)
+_ERRORS: Final = DATA_CONFLICTS | {GTID_OUT_OF_ORDER}
+
+
+def is_symptom(problem: Problem, replica: Instance, known: DecisionInput) -> bool:
+    """Return whether a problem follows from a write on a replica that has stopped its applier."""
+    is_bypassed = problem.kind is FindingKind.UNPUBLISHED_WRITER and replica.read_only
+    if not (problem.kind in _SYMPTOMS or is_bypassed) or known.cluster.role_of(replica.key) is not Role.REPLICA:
+        return False
+    primary = known.cluster.primary.instance if known.cluster.primary is not None else None
+    if primary is None or not replica.reading.last_check_valid or problem.errant is ErrantContent.NO_DATA:
+        return False
+    is_stopped = len(replica.channels) == 1 and replica.channels[0].sql_errno in _ERRORS
+    if not is_stopped:
+        return False
+    return bool(replica.errant_gtid_set) or has_unreplicated_write(replica, primary) or _is_unconfirmed(replica, known)
+
+
+def _is_unconfirmed(replica: Instance, known: DecisionInput) -> bool:
+    """Return whether a MySQL replica has errant GTIDs, which discovery reports only after it has read the source."""
+    source = known.cluster.snapshot.at(replica.channels[0].source)
+    if replica.flavor is not Flavor.MYSQL or replica.errant_gtid_set or replica.co_primary:
+        return False
+    return source is not None and source.reading.last_check_valid and isinstance(own_transactions(replica, source), Has)
+
+
+def of_conflict(problem: Problem, replica: Instance, known: DecisionInput) -> Advice:
+    """Return the advice for any problem for which `is_symptom` is true; none if the replica cannot be rebuilt."""
+    if is_unread(replica, problem.errant) or _is_unconfirmed(replica, known):
+        return Advice.of(WaitUntil("primacy has read its errant transactions"))
+    rebuild = rejoin.rebuild(known, replica.key).after(
+        advised.export_errant(replica.key).that("shows and saves its errant transactions")
+    )
+    if replica.flavor is Flavor.MARIADB:  # `read_only` does not stop these clients, and a probe sees them only briefly.
+        rebuild = rebuild.after(StopClients(replica.key))
+    (channel,) = replica.channels
+    start = (
+        NO_ADVICE if why_not_start(channel, replica, known) else dry_runs.start_channel(channel.name, replica, known)
+    )
+    if not (rebuild and start):
+        return rebuild
+    stopgap = by_hand(stopped_thread_remedy(replica.key, channel)).then(*start.steps)
+    return rebuild | stopgap.when("it must replicate before it can be rebuilt")
