@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Mapping
 
 import pytest
@@ -14,6 +15,7 @@ from services.shared.topology.server import Flavor
 from tests.simulation.fleet import Fleet
 from tests.simulation.promises import health_of
 from tests.simulation.test_promises import STRICT, run
+from tests.simulation.test_stories import status
 
 REGIONS = "p@dc1 -> r1@dc2 s1@dc3(s2@dc3)"
 IN_DR = {"p": "s1", "r1": "p", "s2": "s1"}
@@ -128,7 +130,7 @@ def test_a_lost_region_waits_for_an_operator_and_returns_as_a_standby() -> None:
         await asyncio.sleep(20)
         assert cluster.published is p
         story = health_of(fleet).story
-        assert f"`primacy failover {p.key} --to dr`" in story.advice.text
+        assert f"`primacy failover {p.key} --to dr`" in story.action
 
         assert not await primacy.run("failover shop")
         assert await primacy.run("failover shop --to dr")
@@ -143,6 +145,59 @@ def test_a_lost_region_waits_for_an_operator_and_returns_as_a_standby() -> None:
         assert await _has_sources(fleet, IN_DR)
 
     run(script, REGIONS, standby_site="dc3", node_count=1)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_one_command_accepts_the_loss_of_a_region_and_leaves_the_policy_strict(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        cluster, world, primacy = fleet.clusters[0], fleet.world, fleet.workstation
+        p, r1, r2, s1, s2 = cluster.members
+        with world.cut((p.host, s1.host)):
+            fleet.checker.on_fault()
+            await asyncio.sleep(4)
+            for server in (p, r1, r2):
+                server.kill()
+        fleet.checker.on_fault()
+        lost = cluster.writes.keys() - s1.data.rows
+        assert lost
+        await asyncio.sleep(20)
+        command = f"failover {p.key} --to dr --accept-loss"
+        shown = status(fleet)
+        assert re.search(rf"To do, if .*: start mysqld at {p.key} .* Or: 1\. primacy {command} This promotes", shown), (
+            shown
+        )
+        assert "policy set" not in health_of(fleet).story.advice.text
+
+        assert not await primacy.run("failover shop --to dr")
+        assert "--accept-loss accepts this one loss" in primacy.refusal
+        assert await primacy.run(command), primacy.refusal
+        await asyncio.sleep(15)
+        assert cluster.published is s1
+        assert (cluster.routed[-1].server, s1.variables.source_enabled, s2.channel.acknowledges) == (s1, True, True)
+        assert not health_of(fleet).story.nothing_lost
+
+        # Clients have seen the lost writes committed, so no server that has them is rebuilt automatically.
+        for server in (p, r1, r2):
+            server.start()
+        fleet.checker.on_fault()
+        await asyncio.sleep(30)
+        assert lost <= p.data.rows
+        assert lost <= r1.data.rows | r2.data.rows
+
+    run(script, "p@dc1 -> r1@dc2 r2@dc1 s1@dc3(s2@dc3)", STRICT, flavor, standby_site="dc3", node_count=1)
+
+
+def test_a_standby_of_one_server_needs_a_lower_durability_to_take_writes() -> None:
+    async def script(fleet: Fleet) -> None:
+        *region, _ = fleet.clusters[0].members
+        for server in region:
+            server.kill()
+        fleet.checker.on_fault()
+        await asyncio.sleep(15)
+        action = health_of(fleet).story.action
+        assert re.search(r"start mysqld .*; or `primacy policy set shop --durability async.*--to dr`", action), action
+
+    run(script, "p@dc1 -> r1@dc2 r2@dc1 s1@dc3", STRICT, standby_site="dc3", node_count=1)
 
 
 @pytest.mark.quick

@@ -125,6 +125,9 @@ async def failover(
             "--to", metavar="HOST:PORT|NAME", help="The new primary, or a standby; default: the best replica."
         ),
     ] = "",
+    accept_loss: Annotated[
+        bool, typer.Option("--accept-loss", help="Accept a loss that the policy forbids, for this failover only.")
+    ] = False,
     if_failed: Annotated[
         bool, typer.Option("--if-failed", help="Only if the server has failed; with --plan, as if it had.")
     ] = False,
@@ -166,6 +169,8 @@ async def failover(
         raise CtlError("--snapshot and --kind need --plan", Exit.USAGE)
     if kind and kind not in KINDS:
         raise CtlError(f"unknown kind {kind!r}; use one of {', '.join(KINDS)}", Exit.USAGE)
+    if accept_loss and (if_failed or snapshot or kind):
+        raise CtlError("--accept-loss cannot be combined with --if-failed, --snapshot or --kind", Exit.USAGE)
     if snapshot:
         show_offline_plan(session, snapshot, cluster, kind, successor, full=full)
         return Exit.OK
@@ -190,6 +195,7 @@ async def failover(
         cluster=cluster,
         successor=parse_endpoint(successor) if ":" in successor else "",
         standby="" if ":" in successor else successor,
+        accept_loss=accept_loss,
         catch_up_timeout=parse_optional_span(catch_up),
         owner=requester(),
         reason=reason,

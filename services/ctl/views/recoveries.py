@@ -246,6 +246,7 @@ def _facts(recovery: pb.Recovery) -> list[Line]:
         code_for(recovery.orchestrator_code),
         f"cluster {_cluster(recovery)}",
         _started_by(recovery),
+        "with --accept-loss" if recovery.options.accept_loss else "",
         f"because {recovery.options.reason}" if recovery.options.reason else "",
         f"on {recovery.node}" if recovery.node else "",
     ]

@@ -196,7 +196,7 @@ class Decisions:
 
     def _plan(self, action: Action) -> Plan:
         cache = self._plans if action.is_reported or action.is_requested else self._repair_plans
-        key = action.server, action.kind, action.target, action.is_requested
+        key = action.server, action.kind, action.target, action.is_requested, action.accept_loss
         return cache.get(key, action.finding.cluster_id, utc_now(), partial(self._dry_run, action))
 
     def _dry_run(self, action: Action) -> Plan:
@@ -204,7 +204,11 @@ class Decisions:
         assert action.kind is not None
         situation = self._node.situation(action.server, automatic=not action.is_requested)
         situation = replace(
-            situation, kind=action.kind, target=action.target, any_target=action.kind is RecoveryKind.SWITCHOVER
+            situation,
+            kind=action.kind,
+            target=action.target,
+            any_target=action.kind is RecoveryKind.SWITCHOVER,
+            accept_loss=action.accept_loss,
         )
         try:
             if action.is_requested and action.kind in (RecoveryKind.REJOIN, RecoveryKind.REBUILD):

@@ -191,6 +191,7 @@ class Requests:
             any_target=options.choose_successor,
             start_replication=options.start_replication,
             force=options.force,
+            accept_loss=options.accept_loss,
             catch_up_timeout=options.catch_up_timeout or self._node.apply_timeout,
         )
         if options.standby:

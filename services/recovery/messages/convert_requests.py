@@ -62,7 +62,7 @@ def options_from_request(request: pb.StartFailoverRequest | pb.StartSwitchoverRe
     if options.standby and options.successor is not None:
         raise InvalidField("standby", "cannot be given together with a successor")
     if isinstance(request, pb.StartFailoverRequest):
-        return options
+        return replace(options, accept_loss=request.accept_loss)
     starts = request.start_replication or not request.HasField("start_replication")
     wait = _catch_up(request.wait_for_writes, "wait_for_writes") if request.HasField("wait_for_writes") else None
     return replace(

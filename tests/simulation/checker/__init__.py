@@ -372,7 +372,7 @@ class Checker:
 
     def _on_promoted(self, cluster: Cluster, server: Server, recovery_id: str) -> None:
         replaced, accepted = cluster.published, self.orders.accepted_successor
-        if accepted and self.truth.server_named(accepted) in (server, replaced, None):
+        if is_accepted := bool(accepted) and self.truth.server_named(accepted) in (server, replaced, None):
             cluster.accept(cluster.writes.keys() - server.data.rows)
         self.orders.accepted_successor = ""
         if server is not replaced:
@@ -386,9 +386,9 @@ class Checker:
         if lost:
             self.tally.count(Check.PROMOTION_WITH_A_TRUE_LOSS)
         self._gates.on_promoted(cluster, lost)
-        self.statements.on_promoted(
-            cluster, Promotion(recovery_id, replaced, replaced.process_id if replaced else 0, lost, is_by_primacy)
-        )
+        process_id = replaced.process_id if replaced else 0
+        promotion = Promotion(recovery_id, replaced, process_id, lost, is_by_primacy, is_accepted)
+        self.statements.on_promoted(cluster, promotion)
         if replaced is not None and replaced is not server:
             self._writers.on_replaced(replaced)
             if (

@@ -48,6 +48,7 @@ class Promotion:
 
     Attributes:
         is_by_primacy: primacy, and not a person, has made the successor writable.
+        is_accepted: The operator's command had `--accept-loss`.
         recovery: Its record, once that is closed.
     """
 
@@ -56,6 +57,7 @@ class Promotion:
     process_id: int
     lost: list[Write]
     is_by_primacy: bool
+    is_accepted: bool
     recovery: Recovery | None = None
 
 
@@ -160,7 +162,7 @@ class Statements:
         """A policy that limits the loss refuses an unknown one, also if by luck no write is missing."""
         truth, old = self._truth, promotion.replaced
         is_unknown = recovery.loss is None or recovery.loss.state is LossState.UNKNOWN
-        is_chosen = recovery.kind.begins_with_freeze and promotion.is_by_primacy
+        is_chosen = recovery.kind.begins_with_freeze and promotion.is_by_primacy and not promotion.is_accepted
         # If the primary itself may have lost data, a refusal would save nothing.
         has_kept_data = old is not None and old.flushes and not old.has_lost_data and cluster is truth.clusters[0]
         if is_unknown and is_chosen and has_kept_data and not truth.is_unlimited():

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
 from services.recovery.core.advice import dry_runs, outage, rejoin, split_brain
 from services.recovery.core.advice.divergence import end_of_drift
 from services.recovery.core.advice.replica import why_not_start
+from services.recovery.core.candidates.outcome import ReplicaSet, outcome
 from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
@@ -224,18 +226,42 @@ def _of_stopped_replica(known: DecisionInput, action: Action, plan: Plan) -> Adv
 
 
 def _of_standby(known: DecisionInput, action: Action, plan: Plan) -> Advice:
-    """Return the advice for a failover for which only a standby is left; none for any other refusal."""
+    """Return the advice for a failover for which only a standby is left; none for any other refusal.
+
+    Only an operator knows whether the primary will return, so its return has a condition, and both choices are shown.
+    """
     banned = {candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.STANDBY}
     successor = next((server for server in known.cluster.responding if server.key in banned), None)
     if successor is None or plan.refusal is not PlanRefusal.NO_PROMOTION_CANDIDATE:
         return NO_ADVICE
-    request = advised.failover(action.server, successor.record.subcluster)
-    promotion = Advice.of(request.that("promotes the standby, and states the loss"))
-    requested = known.dry_run(RecoveryKind.FORCED_FAILOVER, action.server, successor.key)
-    if requested.successor is None:
-        acceptance = _acceptance_of_loss(known, action.server, *promotion.steps)
-        promotion = Advice.of(*acceptance) if acceptance else NO_ADVICE
-    return outage.return_of_data(known, action.server) | promotion
+    returns = outage.return_of_data(known, action.server)
+    if not (promotion := _promotion_of_standby(known, action.server, successor)):
+        return returns
+    first, others = Advice(returns.options[:1]), Advice(returns.options[1:])
+    return first.when("its servers can return soon") | promotion | others.when("only some of them can return")
+
+
+def _promotion_of_standby(known: DecisionInput, failed: InstanceKey, successor: Member) -> Advice:
+    standby, kind = successor.record.subcluster, RecoveryKind.FORCED_FAILOVER
+    request = advised.failover(failed, standby).that("promotes the standby, and states the loss")
+    if known.dry_run(kind, failed, successor.key).successor is not None:
+        return Advice.of(request)
+    # `--accept-loss` neither waives a fence, nor lets commits complete without a replica. The policy decides those.
+    needs_policy = known.cluster.policy.fence_required or _would_commits_wait(known, failed, successor.key)
+    if not needs_policy and known.dry_run(kind, failed, successor.key, accept_loss=True).successor is not None:
+        with_loss = advised.failover_with_loss(failed, standby)
+        return Advice.of(with_loss.that("promotes the standby", gives_up="the writes that it has not received"))
+    acceptance = _acceptance_of_loss(known, failed, request)
+    return Advice.of(*acceptance) if acceptance else NO_ADVICE
+
+
+def _would_commits_wait(known: DecisionInput, failed: InstanceKey, successor: InstanceKey) -> bool:
+    """Return whether a member of a standby would have no semi-sync replica after its promotion, and would need one."""
+    situation = known.situation(failed)
+    cluster = situation.cluster.for_successor(successor, automatic=False)
+    replica_set = ReplicaSet.of(replace(situation, cluster=cluster, kind=RecoveryKind.FORCED_FAILOVER, automatic=False))
+    named = (replica for replica in replica_set.replicas if replica.key == successor)
+    return any(outcome(replica_set, replica).why_commits_wait for replica in named)
 
 
 def _of_replaced_primaries(known: DecisionInput, action: Action) -> Advice:

@@ -187,6 +187,7 @@ class Situation:
         any_target: A switchover without a named target may choose the best replica.
         start_replication: After a switchover the old primary replicates from the new one.
         force: An operator has forced a switchover; see `RecoveryOptions`.
+        accept_loss: An operator has accepted the loss of this failover, whatever the policy allows.
         automatic: No operator has requested the recovery.
         has_agent: An agent responds on the host of the failed instance, and knows its process.
         fence: The result of the attempt to make the failed primary read-only; None: there was none.
@@ -234,6 +235,7 @@ class Situation:
     copy_hosts: CopyHosts = no_copy_host
     catch_up_timeout: timedelta = timedelta(seconds=10)
     between: frozenset[InstanceKey] | None = None
+    accept_loss: bool = False
 
     @property
     def snapshot(self) -> TopologySnapshot:

@@ -131,6 +131,7 @@ class Action:
         target: The server to make the primary, or the primary that the server is compared with or attached to.
         is_reported: The analysis service has reported the finding; otherwise it follows from the record.
         is_requested: The action is only a dry run, planned as if an operator had requested it.
+        accept_loss: That request accepts a loss that the policy forbids.
     """
 
     row: Row
@@ -138,6 +139,7 @@ class Action:
     target: InstanceKey | None = None
     is_reported: bool = False
     is_requested: bool = False
+    accept_loss: bool = False
 
     @property
     def kind(self) -> RecoveryKind | None:
@@ -257,10 +259,12 @@ class DecisionInput:
         finding = Finding(record.cluster_id, record.alias, server, _FINDINGS[kind], True, uuid, reason)
         return Action(row, replace(finding, procedure=kind), target)
 
-    def dry_run(self, kind: RecoveryKind, server: InstanceKey, target: InstanceKey | None = None) -> Plan:
+    def dry_run(
+        self, kind: RecoveryKind, server: InstanceKey, target: InstanceKey | None = None, *, accept_loss: bool = False
+    ) -> Plan:
         """Return the plan of a recovery of `server` as if an operator had requested it, without changing any server."""
         finding = Finding(self.cluster.cluster_id, "", server, FindingKind.UNKNOWN, actionable=True, procedure=kind)
-        return self.plan(Action(Row.OTHER_FINDING, finding, target, is_requested=True))
+        return self.plan(Action(Row.OTHER_FINDING, finding, target, is_requested=True, accept_loss=accept_loss))
 
     def wait(self, row: Row, kind: RecoveryKind | None, server: InstanceKey, reason: str, advice: Advice) -> Wait:
         """Return the report that `server` needs an operator, according to the rule `row`.

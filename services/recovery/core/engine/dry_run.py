@@ -98,6 +98,7 @@ def _recovery(situation: Situation) -> Recovery:
             situation.start_replication,
             primary_donor=situation.primary_donor,
             force=situation.force,
+            accept_loss=situation.accept_loss,
         ),
     )
 

@@ -33,6 +33,11 @@ def failover(primary: InstanceKey, standby: str = "") -> Request:
     return Request.of(_RECOVERY + "StartFailover", fields, "failover", primary, *target)
 
 
+def failover_with_loss(primary: InstanceKey, standby: str) -> Request:
+    fields = {"cluster": primary, "standby": standby, "accept_loss": True}
+    return Request.of(_RECOVERY + "StartFailover", fields, "failover", primary, "--to", standby, "--accept-loss")
+
+
 def failover_to(primary: InstanceKey, successor: InstanceKey) -> Request:
     fields = {"cluster": primary, "successor": successor}
     return Request.of(_RECOVERY + "StartFailover", fields, "failover", primary, "--to", successor)

@@ -111,6 +111,7 @@ class RecoveryOptions:
     force: bool = False
     kill_long_writes: bool = False
     only_unacknowledged: bool = False
+    accept_loss: bool = False
 
 
 @dataclass(frozen=True, slots=True)

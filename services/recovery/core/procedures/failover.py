@@ -519,6 +519,8 @@ def _promotion(situation: Situation, choice: Choice, chosen: Outcome, why_chosen
     if forbidden := refusal if refusal and refusal[0].is_by_policy else _loss_refusal(situation, successor, loss):
         vetoed = replace(listed[0], verdict=CandidateVerdict.REFUSED, refusal=forbidden[0], reason=forbidden[1])
         reason = f"{successor.key} would be promoted, but {forbidden[1]}"
+        if situation.is_forced and forbidden[0] is Refusal.LOSS:
+            reason += "; --accept-loss accepts this one loss, and leaves the policy as it is"
         return refused(situation, (vetoed, *listed[1:]), PlanRefusal.VETO, reason)
     return situation.plan(
         successor.key,
@@ -532,6 +534,8 @@ def _promotion(situation: Situation, choice: Choice, chosen: Outcome, why_chosen
 
 
 def _loss_refusal(situation: Situation, successor: Instance, loss: Loss) -> RefusedCandidate | None:
+    if situation.accept_loss:
+        return None
     if wait := why_wait_for_replicas(situation, successor, loss):
         return Refusal.LOSS, wait
     if situation.policy.is_strict and (is_unacknowledged(loss) or has_every_copy(situation, successor, loss)):

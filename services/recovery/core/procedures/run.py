@@ -176,6 +176,7 @@ class Run:
             "any_target": options.choose_successor,
             "start_replication": options.start_replication,
             "force": options.force,
+            "accept_loss": options.accept_loss,
             "primary_donor": options.primary_donor,
             "catch_up_timeout": self.apply_timeout,
             "automatic": recovery.started_by == AUTOMATIC,
