@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from contextlib import ExitStack
 
 import pytest
@@ -37,7 +38,7 @@ def test_unacknowledged_surplus_is_no_risk_and_does_not_prevent_the_next_failove
         assert "but protection is reduced. p.dc1:3306 needs a rebuild, because it has" in status(fleet)
         assert health_of(fleet).story.action.startswith("`primacy server rebuild p.dc1:3306`")
         await asyncio.sleep(60)
-        assert "on hold" not in status(fleet)
+        assert not re.search("on hold|cooldown", status(fleet))
         second = fleet.clusters[0].rightful
         await fail(fleet, second, 5)
         assert fleet.clusters[0].published is not second

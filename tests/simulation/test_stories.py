@@ -105,9 +105,9 @@ def test_lost_site_is_told_as_a_failover_after_which_only_its_server_is_missing(
                 assert "no recovery exists" not in status(fleet)
             story = re.fullmatch(
                 r"WARNING: \S+: writes work on r\d\.dc\d, but protection is reduced\."
-                r" p\.dc1 \(site dc1\) does not respond\. p\.dc1 will rejoin by itself.*"
-                r" Automatic failover is on hold until every server has been back and"
-                r" healthy for a minute, for 60 min at most\. .* would end with commits that wait, .*"
+                r" p\.dc1 \(site dc1\) does not respond\. When p\.dc1 is back, primacy rejoins it.*"
+                r" Failover cooldown: no automatic failover for 60 min\. It ends early once all servers are healthy\."
+                r" .* writes would hang, .*"
                 r" To do: check the host of p\.dc1:3306 and the network to it, or restart its mysqld with its data .*"
                 r"Earlier: failed over just now, p\.dc1 -> r\d\.dc\d, ([\d.]+) s without writes, nothing lost\. .*",
                 status(fleet),
@@ -324,7 +324,7 @@ def test_drain_states_what_a_failover_lacks_meanwhile() -> None:
         assert await fleet.workstation.run(f"drain {replica.key}")
         await fail(fleet, replica, 15)
         assert await fleet.world.until(lambda: health_of(fleet).HasField("rehearsal"), 10)
-        assert re.search(r"would acknowledge \(\S+ is drained by", status(fleet))
+        assert re.search(r"no semi-sync replica \(\S+ is drained by", status(fleet))
         replica.start()
         fleet.checker.on_fault()
         assert await fleet.workstation.run(f"undrain {replica.key}")

@@ -477,6 +477,8 @@ class PlannedWorkRequests:
         if (copy := recovery.last_step(StepKind.COPY)) is not None and not copy.state.ended:
             progress = copy.outcome
         text = f"the {recovery.kind.value.replace('_', ' ')} of {recovery.failed} is running"
+        if recovery.kind is RecoveryKind.STOPPED_REPLICA:
+            text = f"primacy is starting replication on {recovery.failed}"
         return f"{text}: {progress}" if progress else text
 
     async def _make(self, place: JobContext, move: Store | Switchover | Copy | CloseSessions | Change) -> Sequence[str]:

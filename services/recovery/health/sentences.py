@@ -43,8 +43,8 @@ class Sentence(enum.Enum):
     PRIMARY_SILENT = "The primary {server} does not respond."
     SERVER_SILENT = "{servers} does not respond."
     SERVERS_SILENT = "{servers} do not respond."
-    WILL_REJOIN = "{server} will rejoin by itself."
-    MAY_REJOIN = "{server} will rejoin by itself, unless it needs a rebuild."
+    WILL_REJOIN = "When {server} is back, primacy rejoins it as a replica."
+    MAY_REJOIN = "When {server} is back, primacy rejoins it as a replica, unless it needs a rebuild."
     KEEP_DATA = "Keep the data of {server}, which may have the last writes."
     FAILED = "The {procedure} of {server} has failed ({error})."
     NEXT_ATTEMPT = "primacy tries again at {time}."
@@ -52,9 +52,9 @@ class Sentence(enum.Enum):
     APPLYING = "It waits for {server} to apply its relay log ({progress})."
     FINISHING = "The {procedure} has promoted {server}, and is finishing."
     WAITING = "primacy waits, because {reason}."
-    HOLD_UNTIL_HEALTHY = "Automatic failover is on hold until the cluster has been healthy for a minute."
+    HOLD_UNTIL_HEALTHY = "Failover cooldown: no automatic failover until the cluster has been healthy for a minute."
     HOLD_UNTIL_WHOLE = (
-        "Automatic failover is on hold until every server has been back and healthy for a minute, for {span} at most."
+        "Failover cooldown: no automatic failover for {span}. It ends early once all servers are healthy."
     )
     HOW_TO_OPEN = "`primacy server read-only {primary} off` opens the writes."
     DURABILITY_LOWERED = "The durability was lowered from strict for a failover, and has not been raised again."

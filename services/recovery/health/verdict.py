@@ -14,6 +14,7 @@ from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, SEVERITY_WARNING
 from primacy.recovery.v1 import health_pb2 as pb
 
 from services.recovery.core.cluster.cluster import Cluster
+from services.recovery.health.sentences import names_text
 from services.shared.advice.advice import NO_ADVICE, Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.items import moment
@@ -214,6 +215,16 @@ def headline_of(cluster: pb.ClusterHealth) -> str:
     return " ".join((f"{heading_of(cluster.name, cluster.primary)}:", cluster.story.now, *cluster.story.why[:1]))
 
 
+def _healthy_summary(clusters: Collection[pb.ClusterHealth]) -> str:
+    without_failover = sorted(
+        cluster.name for cluster in clusters if any(map(is_accepted_without_failover, cluster.conditions))
+    )
+    if len(clusters) == 1 and without_failover:
+        return f"{without_failover[0]} is healthy, but automatic failover is off"
+    summary = f"the group and {len(clusters)} {'cluster' if len(clusters) == 1 else 'clusters'} are healthy"
+    return summary + (f", but automatic failover is off for {names_text(without_failover)}" if without_failover else "")
+
+
 def fleet_health(conditions: Sequence[Condition], clusters: Collection[pb.ClusterHealth]) -> pb.FleetHealth:
     """Return the worst verdict with its cause.
 
@@ -227,7 +238,5 @@ def fleet_health(conditions: Sequence[Condition], clusters: Collection[pb.Cluste
     if worst is not None and (worst.verdict > verdict or cause.reason == NODE_DOWN):
         verdict, summary = max(verdict, worst.verdict), headline_of(worst)
     elif verdict == pb.VERDICT_HEALTHY:
-        summary = f"the group and {len(clusters)} {'cluster' if len(clusters) == 1 else 'clusters'} are healthy"
-        if count := sum(any(map(is_accepted_without_failover, cluster.conditions)) for cluster in clusters):
-            summary += f", but {count} {'has' if count == 1 else 'have'} no automatic failover"
+        summary = _healthy_summary(clusters)
     return pb.FleetHealth(verdict=verdict, summary=summary, conditions=conditions)

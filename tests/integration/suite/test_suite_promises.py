@@ -63,7 +63,7 @@ async def test_strict_cluster_with_one_acknowledging_replica(lab: Lab, tmp_path:
     async with cluster.suite as suite:
         await cluster.settle()
         done = await cluster.set("strict")
-        assert (done.code, "would end with commits that wait" in done.out) == (0, True), done.out + done.err
+        assert (done.code, "writes would hang" in done.out) == (0, True), done.out + done.err
         await cluster.protected(p, standby)
         await expect_readiness(suite, "commits-would-wait")
 

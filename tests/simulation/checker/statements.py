@@ -90,7 +90,7 @@ class Statements:
         self._reopened: set[Server] = set()
         """The servers that primacy has made writable since the last publication, whose loss is not about them."""
         self._promised: dict[Server, int] = {}
-        """The servers that "will rejoin by itself", each with the epoch of that promise."""
+        """The servers that primacy has promised to rejoin, each with the epoch of that promise."""
         self._advice: dict[tuple[Cluster, Node], _Advised] = {}
         self._closed_count = 0
 

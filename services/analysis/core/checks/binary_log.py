@@ -253,7 +253,12 @@ def _enough_replicas(subject: Subject) -> Verdict:
         problem = f"commits wait for {wanted} replicas, and {len(able)} acknowledge"
         return Fault(problem, *fix, severity=Impact.BREAKS)
     if len(able) == wanted and not (wanted == 1 and subject.cluster.may_degrade):
-        return Fault(f"commits wait for {wanted} replicas, {len(able)} acknowledge, and one of them is promoted", *fix)
+        reason = (
+            f"{able[0].key} is the only semi-sync replica"
+            if wanted == 1
+            else f"each commit needs all {wanted} semi-sync replicas"
+        )
+        return Fault(f"after a failover, commits would wait: {reason}", *fix)
     return None
 
 

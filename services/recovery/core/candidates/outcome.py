@@ -505,7 +505,7 @@ def _why_commits_wait(replica_set: ReplicaSet, candidate: Instance, sources: Map
     if not all(reasons.values()):
         return ""
     details = "; ".join(f"{key}: {why}" for key, why in reasons.items())
-    return f"no replica of {candidate.key} would acknowledge" + (f" ({details})" if details else "")
+    return f"{candidate.key} would have no semi-sync replica" + (f" ({details})" if details else "")
 
 
 def why_no_acknowledger(replica: Instance, primary: Instance, siblings: Iterable[Instance], cluster: Cluster) -> str:

@@ -112,7 +112,8 @@ def _of_outcome(replica_set: ReplicaSet, result: Outcome, ahead: Instance | None
     case = f"if only {ahead.key} has the last write, " if ahead is not None else ""
     failover = f"{case}a failover to {result.candidate.key}"
     if result.why_commits_wait:
-        text = f"{failover} would end with commits that wait, because {result.why_commits_wait}"
+        text = f"after a failover to {result.candidate.key}, writes would hang, because {result.why_commits_wait}"
+        text += f"; this happens if only {ahead.key} has the last write" if ahead is not None else ""
         yield Weakness(WeaknessKind.COMMITS_WAIT, replica_set.failed.key, text)
     for replica in replica_set.reachable:
         is_excused = replica is ahead or replica.downtime or not replica.replicating

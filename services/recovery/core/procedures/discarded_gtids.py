@@ -29,7 +29,11 @@ def use_up_discarded_gtids(run: Run) -> Procedure[None]:
     cluster, primary = replace(run.situation().cluster, changed_times={}), run.successor
     if not (gtids := _reusable(run.recovery, cluster, primary)):
         return
-    step = step_on(primary, StepKind.CONFIGURE, purpose=f"use up the discarded GTIDs {abbreviated(str(gtids))}")
+    step = step_on(
+        primary,
+        StepKind.CONFIGURE,
+        purpose=f"inject empty transactions for the discarded GTIDs {abbreviated(str(gtids))}",
+    )
     if reason := _why_left(gtids, cluster, primary):
         outcome = f"the GTIDs {gtids} may be assigned again: {reason}"
         run.record(replace(step, state=StepState.SKIPPED, start_time=run.now, outcome=outcome))

@@ -312,10 +312,10 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
     is_last_process = has_ended and not (situation.fence and situation.fence.state is StepState.UNKNOWN)
     assumptions = [
         *([] if has_ended else [f"it is fenced before its timeout ends at {moment(until, '%Y-%m-%d %H:%M')}"]),
-        *(["no normal shutdown acknowledges its waiting commits unseen"] if primary.flavor is Flavor.MYSQL else []),
+        *(["no normal shutdown went unnoticed"] if primary.flavor is Flavor.MYSQL else []),
         *([_NO_OPEN_RESTART] if primary.flavor is Flavor.MARIADB and not is_last_process else []),
     ]
-    evidence = f"the primary was semi-synchronous (wait count {needed}, acknowledging replicas read: {len(read)})"
+    evidence = f"semi-sync was active (wait count {needed}, semi-sync replicas checked: {len(read)})"
     most = received if shows_waiting_commits(situation) else union(last, received)
     bound = AcknowledgedTransactions(
         AcknowledgedState.BOUNDED, str(most), until, seen_time, situation.process_ended, _log_position(primary, read)

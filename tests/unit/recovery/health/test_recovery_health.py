@@ -390,7 +390,7 @@ def test_summary_of_a_healthy_fleet_counts_the_clusters_without_a_failover() -> 
         type=Condition.TYPE_FAILOVER_READY, status=Condition.STATUS_FALSE, reason="downtime", accepted="ann"
     )
     fleet = fleet_health([Condition(status=Condition.STATUS_TRUE)], [cluster_health("id", "shop", [gate])])
-    assert fleet.summary.endswith("are healthy, but 1 has no automatic failover")
+    assert fleet.summary == "shop is healthy, but automatic failover is off"
 
 
 def status_text(monitor: HealthMonitor, *others: pb.ClusterHealth) -> str:

@@ -418,7 +418,7 @@ def test_replica_acknowledges_only_if_a_failover_could_use_it(facts: dict[str, A
         ([live("a"), live("b", version="9.7.0")], ""),
         ([live("a"), live("b"), live("c", sql_delay=MINUTE)], ""),
         ([live("a"), live("b", sql_delay=MINUTE)], "(b:3306: it is a delayed replica)"),
-        ([live("a"), live("b", log_bin=False)], "if only b:3306 has the last write, a failover to b:3306 would end"),
+        ([live("a"), live("b", log_bin=False)], "after a failover to b:3306, writes would hang"),
         (
             [live("a"), live("b"), live("c", promotion_rule=PromotionRule.MUST_NOT, errant_gtid_set=f"{uuid(9)}:1")],
             "if only c:3306 has the last write, a failover would be refused",
