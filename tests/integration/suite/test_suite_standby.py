@@ -12,16 +12,18 @@ import pytest
 
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
-from lab.nodes.operator import Operator, is_read_only, promote_by_hand, suite_of
+from lab.nodes.operator import Operator, is_read_only, named_shop, promote_by_hand, suite_of
 from lab.writer import Writer
 from services.shared.topology.server import Flavor
+from tests.integration.suite.test_suite_advice import commands, status_with
+from tests.support.recovery.lab_world import insert, rows
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 
 
 async def _source_port(server: LabInstance) -> int | None:
-    rows = await server.query("SHOW REPLICA STATUS")
-    return int(str(rows[0].get("Source_Port", rows[0].get("Master_Port")))) if rows else None
+    status = await server.query("SHOW REPLICA STATUS")
+    return int(str(status[0].get("Source_Port", status[0].get("Master_Port")))) if status else None
 
 
 async def _await_sources(fleet: Fleet, sources: Mapping[str, str]) -> None:
@@ -90,3 +92,30 @@ async def test_change_of_region_and_back(lab: Lab, tmp_path: Path, flavor: Flavo
         await operator.run("cluster standby unset dr")
         await eventually(are_published, within=20)
         await operator.await_roles("shop", {"p": "primary", "a": "replica"})
+
+
+@pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
+async def test_loss_of_a_region_is_accepted_once_under_strict_durability(
+    lab: Lab, tmp_path: Path, flavor: Flavor
+) -> None:
+    p, a, x, y = fleet = await lab.deploy("p -> a x(y)", flavor=flavor, semi_sync=True)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        await operator.run("cluster standby set {x} --of shop --name dr")
+        await operator.run("policy set shop --durability strict --reason test", within_s=90)
+        await insert(p, 1)
+        await fleet.caught_up()
+        a.kill()
+        p.kill()
+
+        status = await status_with(operator, "start mysqld at", "--accept-loss")
+        (command,) = commands(status)
+        assert "--accept-loss" in await operator.run("failover shop --to dr", code=1)
+        await operator.run(command, code=None)
+        await insert(x, 2)
+        assert (await x.query("SHOW STATUS LIKE 'Rpl_semi_sync_%_yes_tx'"))[0]["Value"] != "0"
+        await eventually(partial(_has_rows, y, [1, 2]), within=30)
+
+
+async def _has_rows(server: LabInstance, expected: list[int]) -> bool:
+    return await rows(server) == expected

@@ -13,6 +13,7 @@ SERVICES = Path(__file__).parents[5] / "services"
 _COMMAND = re.compile(r"`primacy\b")
 _NO_REASONS = {
     "recovery/core/servers/agents.py": "the outcome of a rewind names its export",
+    "recovery/core/servers/option_files.py": "the command of the advice to restart servers",
     "recovery/execute/upstream.py": "the advice for a password",
     "recovery/health/agents.py": "advice",
     "recovery/health/group.py": "advice",
