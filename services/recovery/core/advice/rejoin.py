@@ -115,17 +115,16 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
         advice = advice.after(dry_runs.policy_change(known, rebuild_by_hook=True).that("copies across versions"))
     steps = _preparations(known, server, primary, plan, is_explained=is_delayed_by_commits or is_by_hook)
     if steps is None:
-        return _instead(known, server, primary, plan)
-    clients = [StopClients(key)] if _is_written_after_copy(server, known) else []
-    backup = [ByHand(f"back up {key}")] if may_lose_rows else []
-    preparations: list[AdviceStep] = [*clients, *_start(server), *backup, *steps]
-    if is_delayed_by_commits:
-        # Another replica can acknowledge commits during the copy, so that no protection is given up.
-        later = dry_runs.allowed(known, key, copy.after(*preparations))
-        with_other_replica = start_of_members(known).then(WaitUntil("it replicates"), *later.steps)
+        advice = copy = _instead(known, server, primary, plan)
     else:
-        with_other_replica = NO_ADVICE
-    return with_other_replica | dry_runs.allowed(known, key, advice.after(*preparations))
+        clients = [StopClients(key)] if _is_written_after_copy(server, known) else []
+        backup = [ByHand(f"back up {key}")] if may_lose_rows else []
+        preparations: list[AdviceStep] = [*clients, *_start(server), *backup, *steps]
+        advice, copy = (dry_runs.allowed(known, key, way.after(*preparations)) for way in (advice, copy))
+    if is_delayed_by_commits and copy:
+        # Another replica can acknowledge commits during the copy, so that no protection is given up.
+        return start_of_members(known).then(WaitUntil("it replicates"), *copy.steps) | advice
+    return advice
 
 
 def _only_hook_copies(known: DecisionInput, server: Instance, primary: Instance) -> bool:

@@ -256,7 +256,8 @@ def test_relay_log_that_only_a_replica_has_is_applied_after_the_repair_of_its_ap
     channel = replace(
         A.channels[0], io_state=ThreadState.OFF, sql_state=ThreadState.OFF, sql_errno=1062, received_gtid_set=gtids(120)
     )
-    broken = replace(A, executed_gtid_set=AHEAD, channels=(channel,))
+    errant = f"{A.server_uuid}:1-100000"
+    broken = replace(A, executed_gtid_set=f"{gtids(100)},{errant}", errant_gtid_set=errant, channels=(channel,))
 
     assert steps(advice(K.ERRANT_TRANSACTIONS, UP, broken, B))[1:] == [ByHand, RunSql, "server rebuild a"]
 
