@@ -233,7 +233,7 @@ def init(
         if tokens
         else _not_started(node, is_incomplete=bool(cluster or agent_plan)),
         *([line(warn("No other host can join"), f": {_LOOPBACK_REMEDY}")] if is_local_by_default else ()),
-        *(() if has_accounts else accounts_hint),
+        *(() if has_accounts or (cluster and tokens) else accounts_hint),  # The node has read a cluster that it named.
         line(""),
         line("Add two nodes within an hour, each with one of these commands:")
         if tokens

@@ -72,6 +72,9 @@ async def test_init_creates_the_accounts_and_each_mistake_changes_nothing(
         await replica.execute("STOP REPLICA", "CHANGE MASTER TO MASTER_USE_GTID = no")
         assert f"{replica.endpoint} replicates without GTIDs" in await refused(seeds, *login)
         await replica.execute("CHANGE MASTER TO MASTER_USE_GTID = slave_pos", "START REPLICA")
+    else:
+        await replica.execute("SET GLOBAL gtid_mode = ON_PERMISSIVE")
+        assert f"{replica.endpoint} has gtid_mode = ON_PERMISSIVE" in await refused(seeds, *login)
     await replica.shutdown()
     await replica.start("--log-slave-updates=OFF")
     assert "_updates = OFF" in await refused(seeds, *login)
@@ -126,3 +129,17 @@ async def test_replication_account_is_imported_and_left_as_it_is(hosts: Hosts, l
     assert "repl'" not in host.config_file.with_name("accounts.sql").read_text()
     assert len(await fleet.primary.query("SELECT Host FROM mysql.user WHERE User = 'repl'")) == 1
     assert "not other" in (await host.run(*init, "--replication-user", "other")).err
+
+
+async def test_agent_is_set_up_before_the_accounts_exist(hosts: Hosts, lab: Lab) -> None:
+    fleet, host = await lab.deploy("p", flavor=Flavor.MARIADB), hosts.new("db-a")
+    host.configure(_OWN_USERS)
+    agent_file = with_agent_directory(host)
+    await host.init(*fleet.endpoints)
+    init = ("init", "--seed", fleet.primary.endpoint, "--agent", *host.options)
+
+    done = await host.run(*init)
+
+    assert "Create the MySQL accounts" in done.out, done
+    assert read_settings(agent_file).servers == (ServerSettings(fleet.primary.port),)
+    assert "has not found the primary" in (await host.run(*init, "--cluster", "shop")).err
