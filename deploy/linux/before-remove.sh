@@ -9,5 +9,5 @@ if [ -d /run/systemd/system ]; then
 fi
 systemctl --quiet disable primacy.target primacy-agent.service
 # Without primacy, a primary that starts read-only would stay so.
-/opt/primacy/bin/python3 -I -m services.agent.option_file --remove || true
+/opt/primacy/bin/python3 -I -m services.agent.install_options --remove || true
 echo "/etc/primacy, /var/lib/primacy and the directories of an agent are kept."

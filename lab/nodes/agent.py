@@ -103,13 +103,13 @@ class Agent:
         if self._allows_copies:
             outputs.append(await self._run("services.agent.swap"))
         if self._allows_option_file:
-            outputs.append(await self._run("services.agent.option_file", str(port)))
+            outputs.append(await self._run("services.agent.install_options", str(port)))
         return "\n".join(outputs).strip()
 
     async def remove_package(self) -> str:
         """Kill it, run what the removal of the package runs, and return the output."""
         self.kill()
-        return await self._run("services.agent.option_file", "--remove")
+        return await self._run("services.agent.install_options", "--remove")
 
     async def _run(self, module: str, *arguments: str) -> str:
         variables = {FILE_VARIABLE: str(self.directory / "agent.toml"), "PATH": f"{self.directory}/bin:{os.defpath}"}

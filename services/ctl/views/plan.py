@@ -401,7 +401,7 @@ def restart_lines(
     return [line(f"Some settings need a restart of {names}:"), roll] if names else []
 
 
-def _is_by_hand(omitted: recovery_pb2.LeftOut) -> bool:
+def _is_by_hand(omitted: change_pb2.LeftOut) -> bool:
     """Return whether a preflight has left a server out because no agent writes its option file."""
     return omitted.refusal == change_pb2.CHANGE_REFUSAL_UNSUPPORTED
 
@@ -492,7 +492,7 @@ def _left_out_lines(change: recovery_pb2.TopologyChange) -> list[Line]:
     return list(map(_left_out_line, change.left_out))
 
 
-def _left_out_line(omitted: recovery_pb2.LeftOut) -> Line:
+def _left_out_line(omitted: change_pb2.LeftOut) -> Line:
     return line(endpoint_text(omitted.instance), ": ", omitted.reason)
 
 

@@ -34,7 +34,7 @@ from services.recovery.core.procedures.planning import kind_if_dead
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.core.safety.startup_options import STARTS_WRITABLE, is_ended_by_restart
-from services.recovery.core.servers.option_files import roll_command
+from services.recovery.core.servers.option_files import roll_advice
 from services.recovery.health.group import not_ready
 from services.recovery.health.replicas import no_ready_replica, server_problems
 from services.recovery.health.verdict import condition_of
@@ -301,8 +301,7 @@ def starts_writable(server: InstanceKey) -> Condition:
     evidence = f"{server} starts writable, so after a restart it may acknowledge commits without a replica"
     advice = by_hand(
         f"give it `read_only = ON` and the other options of the policy with `primacy preflight {server} --apply`",
-        f"restart the servers: {roll_command(str(server))}",
-    )
+    ).then(*roll_advice(str(server)).steps)
     return not_ready(STARTS_WRITABLE, evidence, advice, server)
 
 
@@ -313,7 +312,7 @@ def with_restart_advice(condition: Condition, cluster: Cluster, name: str) -> Co
     condition = deepcopy(condition)
     for cause in (condition, *condition.further_causes):
         if is_ended_by_restart(cause.reason, cause.instance, cluster):
-            advice = by_hand(f"restart the servers with their new option files: {roll_command(name)}")
+            advice = roll_advice(name)
             cause.advice.CopyFrom(advice_to_proto(advice))
     return condition
 

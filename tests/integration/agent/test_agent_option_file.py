@@ -6,6 +6,7 @@ import contextlib
 import getpass
 import json
 from pathlib import Path
+from typing import Any
 
 import pytest
 from primacy.recovery.v1 import health_pb2
@@ -22,7 +23,7 @@ pytestmark = [pytest.mark.timeout(400), pytest.mark.mariadb]
 _STOCK = ("--binlog-format=MIXED", "--sync-binlog=0", "--read-only=OFF")
 
 
-def allowing(file: Path) -> dict[str, object]:
+def allowing(file: Path) -> dict[str, Any]:
     return {"allow_option_file": True, "option_file": str(file), "user": getpass.getuser()}
 
 
@@ -35,7 +36,7 @@ async def test_stock_pair_becomes_strict_and_healthy_with_one_policy_and_one_rol
     async def restart(server: LabInstance) -> None:
         """The lab starts servers without option files, so the lines become arguments."""
         await server.shutdown()
-        print(await agents[server].before_start(server.port))
+        await agents[server].before_start(server.port)
         await server.start(*(f"--{name}={value}" for name, value in parse_options(files[server].read_text()).items()))
 
     async with contextlib.AsyncExitStack() as stack:
@@ -48,22 +49,20 @@ async def test_stock_pair_becomes_strict_and_healthy_with_one_policy_and_one_rol
             )
             for server in fleet
         }
-        print(await operator.run("status", code=None))
 
         output = await operator.run("policy set shop --durability strict --degrade-after 5s --reason test", within_s=90)
-        print(output)
         assert "primacy roll shop" in output
         assert "needs these lines" not in output
         assert not any(file.exists() for file in files.values()), "only root writes it, before a start"
         await expect(suite, health_pb2.VERDICT_WARNING, "binary log is off")  # An alarm must not prevent the roll.
-        print(status := await operator.run("status", code=None))
+        status = await operator.run("status", code=None)
         assert "primacy roll shop" in status
-        print(again := await operator.run("preflight shop --apply --yes", code=None))
+        again = await operator.run("preflight shop --apply --yes", code=None)
         assert "[mysqld]" not in again, "it asks for no other settings than the policy"
 
-        print(await operator.run(f"roll shop -- {command}", within_s=250))
+        await operator.run(f"roll shop -- {command}", within_s=250)
         await expect(suite, health_pb2.VERDICT_HEALTHY)
-        print(status := await operator.run("status"))
+        status = await operator.run("status")
         assert "roll" not in status.replace("roll by", "")
         assert "log_bin" not in parse_options(files[p].read_text()), "it would rename the log"
         assert parse_options(files[r].read_text())["log_bin"] == "binlog"
@@ -72,7 +71,7 @@ async def test_stock_pair_becomes_strict_and_healthy_with_one_policy_and_one_rol
             report = (await reports(suite))[0][server.endpoint].option_file
             assert report.options == report.installed, "the change of roles has not changed the list"
 
-        print(await operator.run("cluster forget shop --undo-settings", within_s=60))
+        await operator.run("cluster forget shop --undo-settings", within_s=60)
         for server in fleet:
             await agents[server].before_start(server.port)
             options = parse_options(files[server].read_text())
@@ -89,7 +88,7 @@ async def test_start_that_has_ignored_the_file_is_reported_and_the_lines_are_pri
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         async with agent_of(suite, tmp_path / "r", r, **allowing(tmp_path / "r.cnf")):
-            print(output := await operator.run("preflight shop --apply --yes", code=None))
+            output = await operator.run("preflight shop --apply --yes", code=None)
             assert f"{fleet['p'].endpoint} needs these lines" in output
             assert f"{r.endpoint} needs these lines" not in output
             await r.restart()

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from services.agent.errors import Refused
+from services.agent.install_options import install, remove
 from services.agent.option_file import OptionFile
 from services.agent.settings import AgentSettings, ServerSettings, TlsFiles
 
@@ -60,7 +61,7 @@ def test_hostile_option_is_refused_by_the_agent_and_again_by_root(tmp_path: Path
 
     (tmp_path / "options-3306.json").write_text(json.dumps({"options": options}))
     with pytest.raises(Refused, match="may not have"):
-        file.install()
+        install(file)
     assert not file.path.exists()
 
 
@@ -77,7 +78,7 @@ def test_root_reads_only_a_regular_request_and_never_quotes_it(tmp_path: Path, k
             request.write_bytes(b"secret\xff" if kind == "garbage" else b'{"secret":' + b"[" * 8000)
 
     with pytest.raises((Refused, OSError)) as refusal:
-        file.install()
+        install(file)
     assert "secret" not in str(refusal.value)
 
 
@@ -86,28 +87,28 @@ def test_file_of_an_administrator_is_neither_replaced_nor_deleted(tmp_path: Path
     file.path.write_text("[mysqld]\nport = 3307\n")
     file.request({"read_only": "ON"}, "")
 
-    for change in (file.install, file.remove):
+    for change in (install, remove):
         with pytest.raises(Refused, match="primacy has not written"):
-            change()
+            change(file)
     assert file.path.read_text() == "[mysqld]\nport = 3307\n"
 
 
 def test_installed_options_stay_if_the_agent_has_lost_its_state(tmp_path: Path) -> None:
     file = option_file(tmp_path)
     file.request({"log_bin": "binlog"}, "")
-    file.install()
+    install(file)
     (tmp_path / "options-3306.json").unlink()
 
-    assert file.install() == ""
+    assert install(file) == ""
     assert file.installed() == file.requested().options == {"log_bin": "binlog"}
 
 
 def test_removal_keeps_the_binary_log_and_drops_what_needs_primacy(tmp_path: Path) -> None:
     file = option_file(tmp_path)
     file.request({"log_bin": "binlog", "read_only": "ON", "rpl_semi_sync_master_timeout": "315360000000"}, "")
-    file.install()
+    install(file)
 
-    file.remove()
+    remove(file)
 
     (kept,) = tmp_path.iterdir()
     assert kept.read_text().endswith("\n[mysqld]\nlog_bin = binlog\n")

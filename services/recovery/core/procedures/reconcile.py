@@ -201,9 +201,9 @@ def _steps(situation: Situation) -> Iterator[Step]:
         options = unsaved(server, durability_options(situation, server, at_start))
         if is_reached and dialect_of(server).persists_variables and options:
             yield _step(server, "keep these settings after a restart", PersistOptions(options))
-    for server, options in _option_files(situation):
+    for server, required in _option_files(situation):
         if (file := option_file_of(situation.cluster, server)) is not None:
-            yield _step(server, WRITE_OPTION_FILE, *file_update(file, options))
+            yield _step(server, WRITE_OPTION_FILE, *file_update(file, required))
 
 
 def _step(server: Instance, purpose: str, *operations: Operation, undo: Operations = ()) -> Step:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from services.shared.advice.advice import Advice, by_hand
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import FLUSHING_AT_COMMIT
 
@@ -42,6 +43,9 @@ class OptionFile:
         return any(lacks and self.awaits_start(name) for name, lacks in is_lacking.items())
 
 
-def roll_command(cluster_name: str, unit: str = "mariadb") -> str:
-    """Return the command that restarts the servers of a cluster one at a time, in backticks."""
-    return f"`primacy roll {cluster_name} -- ssh {{host}} sudo systemctl restart {unit}`"
+def roll_advice(cluster_name: str) -> Advice:
+    """Return the advice to restart the MariaDB servers of a cluster, one at a time."""
+    return by_hand(
+        "restart the servers with their new option files:"
+        f" `primacy roll {cluster_name} -- ssh {{host}} sudo systemctl restart mariadb`"
+    )
