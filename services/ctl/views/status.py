@@ -92,7 +92,7 @@ def health_lines(
     for number, cluster in enumerate(clusters):
         word = line(_verdict(cluster.verdict if lines else verdict), ": ")
         is_plain = bool(lines) and cluster.verdict == health_pb2.VERDICT_HEALTHY
-        story = _story_lines(cluster, line() if is_plain else word, with_agents=full or len(clusters) == 1, full=full)
+        story = _story_lines(cluster, line() if is_plain else word, with_details=full or len(clusters) == 1, full=full)
         if number and not full and len(lines) + len(story) + len(group) > _SCREEN:
             counts = Counter(enum_word(health_pb2.Verdict, other.verdict) for other in clusters)
             total = f"{len(clusters)} clusters: " + ", ".join(f"{count} {word}" for word, count in counts.items())
@@ -123,7 +123,7 @@ def _scope(cause: Condition) -> Cell:
     return warn("All clusters" if cause.type in (Condition.TYPE_MONITORED, Condition.TYPE_FAILOVER_READY) else "Nodes")
 
 
-def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_agents: bool, full: bool) -> list[Line]:
+def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_details: bool, full: bool) -> list[Line]:
     story, shortened = cluster.story, partial(_without_domain, [member.endpoint for member in cluster.members])
     body = [line(shortened(sentence)) for sentence in story.why[1:]]
     if story.action:
@@ -137,8 +137,9 @@ def _story_lines(cluster: health_pb2.ClusterHealth, verdict: Line, *, with_agent
         body.append(line(dim("Earlier: "), shortened(story.earlier)))
     has_outage = story.writes not in (health_pb2.Story.WRITES_WORK, health_pb2.Story.WRITES_CLOSED)
     body += _rebuild_lines(cluster) if full or not has_outage else []
-    if with_agents:
+    if with_details:
         body += _agents_lines(cluster, full=full)
+        body += to_do_lines(cluster.next_step, full=True, label="Next step")
     heading = strong(heading_of(cluster.name, cluster.primary))
     return wrapped([line(verdict, heading, f": {shortened(_first_line(story))}"), *indent(body)])
 

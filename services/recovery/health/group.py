@@ -6,7 +6,7 @@ the node that is asked.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -19,6 +19,7 @@ from primacy.recovery.v1.node_report_pb2 import NodeReport, RouterReport
 
 from services.recovery.core.decision.earlier_recoveries import CIRCUIT_BREAKER_RESET
 from services.recovery.core.model import advised
+from services.recovery.health.reach import NODE_CUT_OFF
 from services.recovery.health.routers import uninformed_routers, unreachable, update_problems
 from services.recovery.health.sentences import names_text
 from services.recovery.health.verdict import DATA_CENTER_LOST, NODE_DOWN, condition_of, problem
@@ -29,6 +30,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.reading import STALE_AFTER
 
 NO_QUORUM: Final = "no-quorum"
+_DISK_NEARLY_FULL: Final = "node-disk-nearly-full"
 RENEW_WITHIN: Final = timedelta(days=14)
 
 not_ready: Final = partial(problem, Condition.TYPE_FAILOVER_READY)
@@ -81,6 +83,12 @@ class GroupView:
     @property
     def has_shared_backend(self) -> bool:
         return self.status is not None and bool(self.status.shared_backend)
+
+    @property
+    def voter_count(self) -> int | None:
+        """The number of voting members; None = not known, or a shared database decides instead of a majority."""
+        members = self.status.members if self.status is not None and not self.has_shared_backend else ()
+        return sum(member.kind == consensus_pb2.MEMBER_KIND_VOTER for member in members) or None
 
     def may_lead(self, node: str) -> bool:
         return may_lead(node, self.status)
@@ -152,7 +160,19 @@ def overloaded(node: str) -> Condition:
 
 def disk_nearly_full(node: str, directory: str, free_bytes: int) -> Condition:
     evidence = f"{node} has only {free_bytes >> 20} MiB free in {directory}; with a full disk, it cannot vote or lead"
-    return _not_serving("node-disk-nearly-full", evidence, f"free space in {directory} on {node}")
+    return _not_serving(_DISK_NEARLY_FULL, evidence, f"free space in {directory} on {node}")
+
+
+def should_leave_lead(own_problems: Iterable[Condition], peers: Iterable[NodeReport]) -> bool:
+    """Return whether a node is short of disk space, and one of the peers that may lead is fit to do so.
+
+    On a database host, the server that fills the disk is the one that must be replaced. The leader would then fail at
+    its first write, in the middle of that failover. If all nodes are short of space, a transfer would not help.
+    """
+    return any(cause.reason == _DISK_NEARLY_FULL for cause in own_problems) and any(
+        peer.has_readings and not any(cause.reason in (_DISK_NEARLY_FULL, NODE_CUT_OFF) for cause in peer.problems)
+        for peer in peers
+    )
 
 
 def disk_read_only(node: str, directory: str) -> Condition:

@@ -28,10 +28,12 @@ from primacy.recovery.v1.node_report_pb2 import RouterReport
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.cluster.errant import is_harmless
+from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.decision.decision import Wait
 from services.recovery.core.decision.standbys import standbys_of
 from services.recovery.core.model.finding import BlockedFinding
-from services.recovery.core.model.hooks import HookPoint
+from services.recovery.core.model.hooks import HookPoint, hooks_after, parallel_hooks
+from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.servers.positions import read_from
 from services.recovery.health import readiness
@@ -48,6 +50,7 @@ from services.recovery.health.group import (
     without_quorum,
 )
 from services.recovery.health.history import ClusterHistory
+from services.recovery.health.next_step import Installation, next_step
 from services.recovery.health.readiness import DryRun
 from services.recovery.health.replicas import replica_verdicts
 from services.recovery.health.routers import doubtful_routes, listed_routers, misrouted
@@ -96,6 +99,7 @@ _LONG_PAUSE_S: Final = 0.03
 """The least pause after a slice while more urgent work is running. On a starved node, a slice takes much longer."""
 _DRY_RUN_INTERVAL_S, _DRY_RUN_INTERVAL_S_PER_SERVER = 5.0, 0.18
 """Least interval of dry runs while only positions change: in a small fleet, and in a large one."""
+_FAILOVER: Final = RecoveryKind.DEAD_PRIMARY
 _MAX_UNREAD: Final = 120
 _NO_DRY_RUN: Final = Advice.of(WaitUntil("primacy has checked its advice in a dry run"))
 
@@ -121,6 +125,7 @@ class _SharedEvidence:
     nodes_without_fencing_hook: Sequence[str] = ()
     is_ready: bool = False
     lacks_quorum: bool = False
+    voter_count: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -401,7 +406,9 @@ class HealthMonitor:
         ]
         without_hook = [report.node for report in view.reports if not report.has_fencing_hook]
         lacks_quorum = any(cause.reason == NO_QUORUM for cause in conditions)
-        shared = _SharedEvidence(blindness, refusals, observers, without_hook, state.ready, lacks_quorum)
+        shared = _SharedEvidence(
+            blindness, refusals, observers, without_hook, state.ready, lacks_quorum, view.voter_count
+        )
         if shared != self._shared:
             self._shared = shared  # An unchanged value keeps its identity, which is quick to compare for each cluster.
         # A node without readings does not lead, and the group's conditions report it.
@@ -541,7 +548,18 @@ class HealthMonitor:
                 cause.advice.CopyFrom(advice_to_proto(without_quorum(advice_from_proto(cause.advice))))
         facts = ClusterFacts(cluster, policy, history, held, now, rejoining, has_account, state.findings)
         health.story.CopyFrom(story_of(health, facts))
+        if primary and (
+            step := next_step(health, Situation(cluster, primary.key, now), self._installation(cluster_id))
+        ):
+            health.next_step.CopyFrom(advice_to_proto(step))
         return health
+
+    def _installation(self, cluster_id: str) -> Installation:
+        handlers = self._app.node.side_effects
+        hooks = (*parallel_hooks(handlers.hooks, _FAILOVER), *hooks_after(handlers.hooks, _FAILOVER, succeeded=True))
+        return Installation(
+            self._shared.voter_count, bool(hooks or handlers.stores or handlers.routers.exist(cluster_id))
+        )
 
     def _with_advice(
         self, cluster_id: str, conditions: list[Condition], earlier: Sequence[Condition], budget: Budget | None

@@ -23,6 +23,7 @@ from services.recovery.health.verdict import problem
 from services.shared.topology.instance import Instance
 from services.shared.topology.snapshot import TopologySnapshot
 
+NODE_CUT_OFF: Final = "node-cut-off"
 CONFIRM_AFTER_S: Final = 5.0
 """Nodes notice the failure of all servers of a cluster within one poll interval of each other."""
 
@@ -82,7 +83,7 @@ def cut_off_problem(node: str, cut_off: CutOff, records: Mapping[str, ClusterRec
         f"see the log of discovery on {node}, and check its firewall, DNS and password; if it should only vote, run"
         f" `primacy node update {node} --preference 0`"
     )
-    return problem(Condition.TYPE_MONITORED, "node-cut-off", evidence, advice)
+    return problem(Condition.TYPE_MONITORED, NODE_CUT_OFF, evidence, advice)
 
 
 def _members(snapshot: TopologySnapshot, record: ClusterRecord) -> Iterable[Instance]:

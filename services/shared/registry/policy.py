@@ -142,6 +142,9 @@ class Policy:
     max_log_size: int | None = _field(
         None, "Also purge them when those of a server exceed this size; 0 = no limit.", since=GroupVersion.V0_3
     )
+    next_steps: bool = _field(
+        True, "Let `status` name the next step until the cluster is protected and routed.", since=GroupVersion.V0_3
+    )
 
     sources: Mapping[str, pb.Policy] = field(default_factory=dict, compare=False, repr=False)
     is_shared_backend: bool = False

@@ -1,0 +1,93 @@
+"""The next step of the installation, for a healthy cluster that is not protected and routed yet. Pure.
+
+It is no condition, so it changes no verdict and raises no alert. What an operator has chosen needs no step: any
+durability, a mode other than `act`, a pause, or planned work.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+
+from primacy.recovery.v1 import health_pb2 as pb
+
+from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.model import advised
+from services.recovery.core.safety.durability import RECOMMENDED_DEGRADE_AFTER, why_unattainable
+from services.recovery.core.safety.startup_options import option_file_of
+from services.recovery.core.servers.option_files import roll_advice
+from services.shared.advice.advice import NO_ADVICE, Advice, by_hand
+from services.shared.group_version import GroupVersion
+from services.shared.registry.items import Scope
+from services.shared.registry.policy import Durability, Mode
+from services.shared.topology.server import Flavor
+
+
+@dataclass(frozen=True, slots=True)
+class Installation:
+    """What the set-up has besides the cluster's servers.
+
+    Attributes:
+        voter_count: The voting nodes of the group; None = not known, or it needs no majority.
+        is_routed: A router, a virtual IP, a key-value store or a hook follows each promotion.
+    """
+
+    voter_count: int | None
+    is_routed: bool
+
+
+def next_step(health: pb.ClusterHealth, situation: Situation, installation: Installation) -> Advice:
+    """Return the next step, with the policy that hides it as the alternative; no advice if none is left.
+
+    Args:
+        situation: That of the cluster's primary.
+    """
+    cluster, policy = situation.cluster, situation.policy
+    is_wanted = policy.next_steps and policy.mode is Mode.ACT and cluster.group_version >= GroupVersion.V0_3
+    is_managed = cluster.record is not None and len(situation.servers) > 1 and situation.primary.group is None
+    is_excused = any(condition.accepted for condition in health.conditions) or health.HasField("closure")
+    has_work = cluster.drained or health.planned_work.roll.remaining or health.HasField("pause")
+    if not (is_wanted and is_managed) or is_excused or has_work or health.verdict != pb.VERDICT_HEALTHY:
+        return NO_ADVICE
+    name = situation.snapshot.scope_argument(cluster.cluster_id)
+    if (step := next(_steps(health, situation, installation, name), None)) is None:
+        return NO_ADVICE
+    hide = advised.set_policy(Scope(cluster.cluster_id), name, next_steps=False)
+    return step | Advice.of(hide, when="the cluster is meant to stay as it is")
+
+
+def _steps(health: pb.ClusterHealth, situation: Situation, installation: Installation, name: str) -> Iterator[Advice]:
+    """Yield what is missing. The agents precede the durability, so that they can write its settings."""
+    cluster, servers = situation.cluster, situation.servers
+    if situation.primary.flavor is Flavor.MARIADB and situation.policy.durability is None:
+        for server in servers:
+            if str(server.key) not in health.agents:
+                yield by_hand(
+                    f"give {server.key} an agent, for its settings and its rejoin after a crash:"
+                    f" `primacy access invite --agent {server.key.host}`"
+                )
+    if situation.policy.durability is None:
+        yield from _durability_steps(situation, name)
+    if any(file.needs_restart(server) for server in servers if (file := option_file_of(cluster, server))):
+        yield roll_advice(name)
+    if installation.voter_count is not None and installation.voter_count < 3:
+        yield by_hand(
+            "add nodes until there are three, so that failovers survive the loss of one: `primacy access invite`"
+        )
+    if not installation.is_routed:
+        yield by_hand(
+            "route applications to the primary, with HAProxy on their host: `primacy access invite --router NAME`"
+        )
+
+
+def _durability_steps(situation: Situation, name: str) -> Iterator[Advice]:
+    """Yield the step to a strict durability, unless the cluster cannot have one."""
+    primary = situation.primary
+    if any(server.version_numbers < (8, 0) for server in situation.servers):
+        return
+    if primary.flavor is Flavor.MYSQL and primary.allows_anonymous:
+        yield Advice.of(advised.enable_gtid(name).that("enables GTIDs, which a failover without loss needs"))
+    elif not why_unattainable(situation.with_policy(replace(situation.policy, durability=Durability.STRICT))):
+        of_pair = {"degrade_after": RECOMMENDED_DEGRADE_AFTER} if len(situation.direct_replicas) == 1 else {}
+        request = advised.set_policy(Scope(situation.cluster_id), name, durability=Durability.STRICT, **of_pair)
+        yield Advice.of(request.that("makes commits wait for a replica, so that no failover loses a write"))

@@ -1,0 +1,90 @@
+"""The next step of an installation: its order, and the clusters that must not get one."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from primacy.analysis.v1.analysis_pb2 import Condition
+from primacy.recovery.v1 import health_pb2 as pb
+
+from services.recovery.core.cluster.situation import Situation
+from services.recovery.core.servers.option_files import OptionFile
+from services.recovery.health.next_step import Installation, next_step
+from services.shared.group_version import GroupVersion
+from services.shared.registry.policy import Durability, Mode, Policy
+from services.shared.topology.channel import ThreadState
+from services.shared.topology.instance import Instance
+from tests.support.recovery.topologies import (
+    NOW,
+    P,
+    cluster_of,
+    mariadb_primary,
+    mariadb_replica,
+    primary,
+    record_of,
+    replica,
+)
+
+COMPLETE, UNROUTED = Installation(3, is_routed=True), Installation(3, is_routed=False)
+HEALTHY = pb.ClusterHealth(verdict=pb.VERDICT_HEALTHY)
+STRICT = Policy(durability=Durability.STRICT)
+
+
+def running(name: str) -> Instance:
+    return replica(name, io_state=ThreadState.ON)
+
+
+def step_of(
+    *servers: Instance, installation: Installation = COMPLETE, health: pb.ClusterHealth = HEALTHY, **facts: Any
+) -> str:
+    servers = servers or (primary(), running("a"), running("b"))
+    cluster = replace(cluster_of(*servers, record=record_of(servers[0])), **facts)
+    return next_step(health, Situation(cluster, P, NOW), installation).recommended.text
+
+
+def test_steps_lead_from_the_durability_to_three_nodes_and_a_router() -> None:
+    first = Installation(1, is_routed=False)
+    assert "--durability strict --reason" in step_of(installation=first)
+    assert "--durability strict --degrade-after 5s" in step_of(primary(), running("a"))
+    assert "add nodes" in step_of(installation=first, policy=STRICT)
+    assert "--router" in step_of(installation=UNROUTED, policy=STRICT)
+    assert step_of(policy=STRICT) == ""
+
+
+def test_mysql_without_gtids_enables_them_first() -> None:
+    assert "enable-gtid" in step_of(primary(gtid_mode="OFF"), replica("a"))
+
+
+def test_mariadb_gets_agents_first_and_a_roll_only_for_a_value_that_it_lacks() -> None:
+    source, other = mariadb_primary(), mariadb_replica("a")
+    assert "--agent" in step_of(source, other)
+
+    files = {P: OptionFile({"binlog_format": "ROW", "read_only": "ON"})}
+    assert "primacy roll" in step_of(replace(source, binlog_format="MIXED"), other, policy=STRICT, option_files=files)
+    assert step_of(replace(source, binlog_format="ROW"), other, policy=STRICT, option_files=files) == ""
+
+    overridden = {P: OptionFile(files[P].options, installed=files[P].options)}
+    assert step_of(replace(source, binlog_format="MIXED"), other, policy=STRICT, option_files=overridden) == ""
+
+
+@pytest.mark.parametrize("durability", [Durability.ASYNC, Durability.SEMI_SYNC])
+def test_chosen_durability_is_not_questioned(durability: Durability) -> None:
+    assert step_of(policy=Policy(durability=durability)) == ""
+
+
+@pytest.mark.parametrize(
+    "facts",
+    [
+        {"policy": Policy(mode=Mode.ADVISE)},
+        {"policy": Policy(mode=Mode.OBSERVE)},
+        {"policy": Policy(next_steps=False)},
+        {"group_version": GroupVersion.V0_2},
+        {"health": pb.ClusterHealth(verdict=pb.VERDICT_WARNING)},
+        {"health": pb.ClusterHealth(verdict=pb.VERDICT_HEALTHY, conditions=[Condition(accepted="downtime by ann")])},
+    ],
+    ids=["advise", "observe", "hidden", "during an upgrade", "with a problem", "in a downtime"],
+)
+def test_cluster_gets_no_step(facts: dict[str, Any]) -> None:
+    assert step_of(installation=UNROUTED, **facts) == ""
