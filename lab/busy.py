@@ -48,24 +48,73 @@ def cpu_quota(pids: Iterable[int], cores: float) -> Iterator[None]:
     Raises:
         MissingPrerequisite: This process cannot create a control group with the cpu controller.
     """
-    is_v1 = (_CGROUPS / "cpu/cpu.cfs_quota_us").exists()
-    root = _CGROUPS / "cpu" if is_v1 else _CGROUPS
+    with _control_group(_cpu_root()) as group:
+        (group / ("cpu.cfs_quota_us" if _is_v1() else "cpu.max")).write_text(str(round(cores * _PERIOD_US)))
+        _move(pids, group)
+        yield
+
+
+@contextlib.contextmanager
+def one_core_host(*slices: tuple[int, Iterable[int]]) -> Iterator[None]:
+    """Let groups of processes compete for one core until the block ends, as the slices of systemd do.
+
+    Together they count as one process for the rest of the machine.
+
+    Args:
+        slices: The `CPUWeight` of each group, and its process IDs.
+
+    Raises:
+        MissingPrerequisite: This process cannot create a control group with the cpu controller.
+    """
+    cores = os.sched_getaffinity(0)
     with contextlib.ExitStack() as stack:
-        try:
-            group = Path(tempfile.mkdtemp(prefix="primacy-lab-", dir=root))
-            stack.callback(group.rmdir)
-            (group / ("cpu.cfs_quota_us" if is_v1 else "cpu.max")).write_text(str(round(cores * _PERIOD_US)))
-        except OSError as error:
-            raise MissingPrerequisite(f"a CPU quota needs root and the cpu controller of cgroups: {error}") from None
-        memberships = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines())
-        own = next(root / path[1:] for _, names, path in memberships if ("cpu" if is_v1 else "") in names.split(","))
-        origin = own if own.exists() else root  # A container may see only its own group, as the root.
-        try:
+        host = stack.enter_context(_control_group(_cpu_root()))
+        if not _is_v1():
+            (host / "cgroup.subtree_control").write_text("+cpu")
+        for weight, members in slices:
+            group, pids = stack.enter_context(_control_group(host)), list(members)
+            name, value = ("cpu.shares", weight * 1024 // 100) if _is_v1() else ("cpu.weight", weight)
+            (group / name).write_text(str(value))
             _move(pids, group)
-            yield
-        finally:
-            while members := (group / "cgroup.procs").read_text().split():
-                _move(map(int, members), origin)
+            stack.callback(_pin, pids, cores)
+            _pin(pids, {min(cores)})
+        yield
+
+
+def _pin(pids: Iterable[int], cores: set[int]) -> None:
+    for pid in pids:
+        for thread in Path(f"/proc/{pid}/task").glob("*"):
+            with contextlib.suppress(ProcessLookupError):
+                os.sched_setaffinity(int(thread.name), cores)
+
+
+def _is_v1() -> bool:
+    return (_CGROUPS / "cpu/cpu.cfs_quota_us").exists()
+
+
+def _cpu_root() -> Path:
+    return _CGROUPS / "cpu" if _is_v1() else _CGROUPS
+
+
+@contextlib.contextmanager
+def _control_group(parent: Path) -> Iterator[Path]:
+    """Yield a new control group. Afterwards its processes return to the group of this process."""
+    try:
+        group = Path(tempfile.mkdtemp(prefix="primacy-lab-", dir=parent))
+    except OSError as error:
+        raise MissingPrerequisite(f"control groups need root: {error}") from None
+    memberships = (line.split(":", 2) for line in Path("/proc/self/cgroup").read_text().splitlines())
+    root, controller = _cpu_root(), "cpu" if _is_v1() else ""
+    own = next(root / path[1:] for _, names, path in memberships if controller in names.split(","))
+    origin = own if own.exists() else root  # A container may see only its own group, as the root.
+    try:
+        if not (group / ("cpu.shares" if _is_v1() else "cpu.weight")).exists():
+            raise MissingPrerequisite("the cpu controller of cgroups is not available")
+        yield group
+    finally:
+        while members := (group / "cgroup.procs").read_text().split():
+            _move(map(int, members), origin)
+        group.rmdir()
 
 
 def _move(pids: Iterable[int], group: Path) -> None:

@@ -16,6 +16,7 @@ contents:
   - {src: "${STAGE}/primacy", dst: /opt/primacy, type: tree, expand: true}
   - {src: deploy/linux/primacy, dst: /usr/bin/primacy, file_info: {mode: 0o755}}
   - {src: deploy/systemd/primacy.target, dst: /usr/lib/systemd/system/primacy.target}
+  - {src: deploy/systemd/primacy.slice, dst: /usr/lib/systemd/system/primacy.slice}
   - {src: deploy/systemd/primacy@.service, dst: /usr/lib/systemd/system/primacy@.service}
   - {src: deploy/systemd/primacy-agent.service, dst: /usr/lib/systemd/system/primacy-agent.service}
   - {dst: /usr/lib/systemd/system/primacy@recovery.service.d, type: dir}

@@ -154,6 +154,11 @@ class Server:
         return self._process is not None and self._process.running
 
     @property
+    def pid(self) -> int:
+        assert self._process is not None
+        return self._process.pid
+
+    @property
     def was_killed_by_agent(self) -> bool:
         """Whether its agent has killed its last process, which does not end while its disk is frozen."""
         return self._process is not None and f"process {self._process.pid} was killed" in self.agent.log

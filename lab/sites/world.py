@@ -72,6 +72,7 @@ class Environment:
         named_nodes: Nodes get their host name as `--address`. Otherwise `init` and `join` choose the address.
         ipv6: The hosts have only IPv6 addresses.
         shared_hosts: The node of a site runs on the host of the first server there.
+        shared_disks: With `shared_hosts`, such a node also has its data on the disk of that server.
         witness: The last node cannot reach the servers, and never leads.
     """
 
@@ -81,6 +82,7 @@ class Environment:
     ipv6: bool = False
     shared_hosts: bool = False
     witness: bool = False
+    shared_disks: bool = False
 
 
 @contextlib.asynccontextmanager
@@ -223,8 +225,10 @@ class World(Sites):
         if self.environment.witness and site == self.layout.node_sites[-1]:
             self._cleanup.enter_context(self.network.blocked(host.address, PORT))
         data, variables = self.directory / site / "data", {CONFIG_VARIABLE: str(self._config_file(site))}
+        if shared and self.environment.shared_disks:
+            data = next(server for server in self.servers if server.host is host).disk.path / "primacy"
         data.mkdir(mode=0o700)
-        run("chown", "--recursive", f"{SERVICE_USER}:{SERVICE_USER}", self.directory / site)
+        run("chown", "--recursive", f"{SERVICE_USER}:{SERVICE_USER}", self.directory / site, data)
         node = Node(site, host, self.directory / site, variables, Api(self._workstation, host, self._tls))
         self._cleanup.callback(node.signal, signal.SIGKILL)
         self._cleanup.callback(node.api.close)

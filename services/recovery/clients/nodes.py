@@ -199,8 +199,18 @@ class GroupWatch:
 
     @property
     def must_not_lead(self) -> bool:
-        """Whether this node is cut off from servers. For a node that only votes, that matters only while it leads."""
-        return self._cut_off is not None and (self._may_lead or self._node.state.leadership.local)
+        """Whether this node is cut off from servers, or short of disk space, and another node is not.
+
+        For a node that only votes, that matters only while it leads.
+        """
+        is_unfit = self._cut_off is not None or self._lacks_disk_space
+        return is_unfit and (self._may_lead or self._node.state.leadership.local)
+
+    @property
+    def _lacks_disk_space(self) -> bool:
+        reports = filter(None, (self._reports.get(member.name) for member in self._members))
+        peers = (report for report in reports if group.may_lead(report.node, self._status))
+        return group.should_leave_lead(self._host_problems, peers)
 
     @property
     def _may_lead(self) -> bool:
@@ -219,8 +229,9 @@ class GroupWatch:
         holds_lease = status.HasField("leader_lease_valid_for") and any(lease.name == LEASE for lease in status.leases)
         of_member = list(group.member_problems(node.name, status))
         of_readings = self._cut_off_problem() or blindness
-        if self._cut_off is not None:  # That is why the member is not ready.
+        if self._cut_off is not None or self._lacks_disk_space:  # That is why the member is not ready.
             of_member = [cause for cause in of_member if cause.reason != "member-not-ready"]
+        if self._cut_off is not None:
             of_readings = of_readings if self._may_lead else None
         return node_report_pb2.NodeReport(
             node=node.name,
