@@ -109,7 +109,7 @@ format: setup ## Format the code
 lint: setup breaking ## ruff, mypy --strict, import-linter, deptry, buf
 	@echo "==> ruff"; $(BIN)/ruff format --check . && $(BIN)/ruff check .
 	@echo "==> mypy"; $(BIN)/mypy
-	@echo "==> import-linter"; $(BIN)/lint-imports
+	@echo "==> import-linter"; $(BIN)/lint-imports --config .importlinter.toml
 	@echo "==> deptry"; $(BIN)/deptry services
 	@echo "==> buf lint"; cd protos && ../$(BIN)/buf lint
 

@@ -24,7 +24,7 @@ _REMEDIES: Final = {
     (2059,): "give primacy's account on {server} the default authentication plugin",
     (1040,): "raise max_connections on {server}, or end idle sessions",
     (1203, 1226): "raise the connection limit of primacy's account on {server}",
-    (1142, 1143, 1227, 1370): "grant the privileges in docs/reference/accounts.md on {server}",
+    (1142, 1143, 1227, 1370): "give primacy's account on {server} the privileges in docs/reference/accounts.md",
     (NO_PUBLIC_KEY, TLS_REQUIRED): ENABLE_TLS,
 }
 """By the error numbers of MySQL and MariaDB."""

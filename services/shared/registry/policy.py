@@ -91,9 +91,6 @@ class Policy:
     """
 
     mode: Mode = _field(Mode.ACT, "What automatic recovery may do.")
-    repair_intermediates: bool = _field(
-        False, "In mode `advise`, still move the replicas of a dead intermediate primary.", since=GroupVersion.V0_3
-    )
     durability: Durability | None = _field(None, "How commits are protected; recovery configures the servers.")
     degrade_after: timedelta | None = _field(
         None, "If strict: commit without a replica after this long; 0 = never.", since=GroupVersion.V0_2
@@ -127,6 +124,9 @@ class Policy:
     recover_read_only_primary: bool = _field(False, "Report a read-only primary, and make it writable.")
     reopen_restarted_primary: bool = _field(True, "Make a primary writable that is read-only after a restart.")
     start_stopped_replication: bool = _field(True, "Start replication that has stopped for a transient reason.")
+    repair_intermediates: bool = _field(
+        False, "In mode `advise`, still move the replicas of a dead intermediate primary.", since=GroupVersion.V0_3
+    )
     rejoin_automatically: bool = _field(True, "Attach servers that a failover left behind, if nothing is lost by it.")
     rebuild_automatically: bool = _field(False, "Export and replace the data of those that cannot be attached.")
     rebuild_unacknowledged: bool = _field(

@@ -68,7 +68,7 @@ _HELP_SECTIONS: Final = {
     "Which replica is promoted": r"\w*promot\w+|(prevent|lower|rescue)_\w+|replica_wait|\w+_filters",
     "Repairs": r"rewind|(reopen|rejoin|rebuild|start|detach)_\w+|move_events|\w*intermediate\w*",
     "Comparison of rows": r"verify_\w+",
-    "Binary logs": r"\w*(binlog|binary_log|purge)\w*",
+    "Binary logs": "purge_logs_older_than|max_log_size",
     "Planned work and routing": ".*",
 }
 """A field is listed in the first section whose pattern matches its name."""
