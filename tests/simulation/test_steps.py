@@ -38,7 +38,7 @@ def test_applications_commit_after_the_promotion_of_a_replica_with_a_locked_tabl
 
 
 def test_a_fence_binds_clients_that_override_tx_read_only() -> None:
-    kill = Event(Fault(Action.KILL), 1, 3, 1)
+    kill = Event(Fault(Action.KILL), 1, 4, 1)
 
     # With some seeds, no client writes while the fence is watched, so that the rejoin lifts it.
     outcome = played(OVERRIDING, kill, has_stale_clients=True, overriding_s=20, last_pause_s=30)

@@ -97,7 +97,7 @@ async def follow_advice(fleet: Fleet) -> str:
 
 def test_lost_site_is_told_as_a_failover_after_which_only_its_server_is_missing() -> None:
     async def script(fleet: Fleet) -> None:
-        assert status(fleet).endswith("writes work on p.dc1. A failover now would promote r1.dc2, and lose nothing.")
+        assert "writes work on p.dc1. A failover now would promote r1.dc2, and lose nothing. Next step" in status(fleet)
         with fleet.world.cut("dc1"):
             fleet.checker.on_fault()
             for _ in range(40):

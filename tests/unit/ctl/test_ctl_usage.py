@@ -119,10 +119,11 @@ def test_version_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out.startswith("primacy 0.")
 
 
-@pytest.mark.parametrize("arguments", ["policy set -h", "help policy set"])
-def test_help_of_the_policy_has_sections(arguments: str, capsys: pytest.CaptureFixture[str]) -> None:
-    assert run(arguments.split()) == 0
-    shown = capsys.readouterr().out
+def test_help_of_the_policy_has_sections(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["help", "policy", "set"]) == 0
+    assert "--max-lost" in capsys.readouterr().out
+    # In a process of its own, because a command keeps the help option of its first use, which may be another test's.
+    shown = subprocess.check_output((sys.executable, "-m", "services.ctl", "policy", "set", "-h"), text=True)
     assert shown.index("--reason") < shown.index("What is protected:") < shown.index("--max-lost")
     assert shown.index("--max-lost") < shown.index("Repairs:") < shown.index("--rewind")
 
