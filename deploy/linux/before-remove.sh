@@ -5,7 +5,7 @@ set -e
 case "$1" in remove | 0) ;; *) exit 0 ;; esac
 
 if [ -d /run/systemd/system ]; then
-    systemctl stop primacy.target 'primacy@*.service' primacy-agent.service
+    systemctl stop primacy.target 'primacy@*.service' primacy.slice primacy-agent.service
 fi
 systemctl --quiet disable primacy.target primacy-agent.service
 # Without primacy, a primary that starts read-only would stay so.
