@@ -5,14 +5,13 @@ from __future__ import annotations
 import fnmatch
 import itertools
 import random
-from collections import defaultdict
-from collections.abc import Sequence
-from dataclasses import astuple, dataclass
-from typing import Final
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Final, TypeVar
 
 from benchmarks.availability.activities import ACTIVITIES
 from benchmarks.availability.cluster import Setup
-from benchmarks.availability.environments import ENVIRONMENTS
+from benchmarks.availability.environments import DEPLOYMENTS, NETWORKS
 from benchmarks.availability.faults import FAULTS
 from lab import Flavor
 
@@ -36,50 +35,62 @@ class Cell:
 
     @property
     def values(self) -> tuple[str, ...]:
-        setup = self.setup
-        servers = setup.flavor.value, str(setup.server_count), setup.durability
-        return self.activity, self.fault, *servers, self.rule, setup.environment
-
-    @property
-    def pairs(self) -> set[tuple[str, str]]:
-        return set(itertools.combinations(self.values, 2))
+        flavor, server_count, durability, *environment = self.setup.values
+        return self.activity, self.fault, flavor, server_count, durability, self.rule, *environment
 
 
-_SETUPS: Final = tuple(
+_Candidate = TypeVar("_Candidate", Cell, Setup)
+
+SETUPS: Final = tuple(
     setup
-    for setup in itertools.starmap(Setup, itertools.product(Flavor, (3, 2), ("strict", "semi-sync"), ENVIRONMENTS))
+    for setup in itertools.starmap(
+        Setup, itertools.product(Flavor, (3, 2), ("strict", "semi-sync"), NETWORKS, DEPLOYMENTS)
+    )
     if setup.is_supported
 )
-ALL_CELLS: Final = tuple(
-    Cell(activity, fault, setup, rule)
-    for activity, fault, setup in itertools.product(ACTIVITIES, FAULTS, _SETUPS)
-    for rule in ("no-rule", "prefer", "must-not")
-    if not (setup.is_pair and rule == "must-not") and activity not in setup.variant.excluded_activities
-)
+_ATTEMPTS: Final = 20
+"""How many random choices of set-ups are compared. Each further set-up costs an installation, and about ten cells."""
+
+
+def cells_of(setup: Setup) -> Iterator[Cell]:
+    """Yield every cell that is possible in a set-up."""
+    for activity, fault, rule in itertools.product(ACTIVITIES, FAULTS, ("no-rule", "prefer", "must-not")):
+        if not (setup.is_pair and rule == "must-not") and activity not in setup.deployment.excluded_activities:
+            yield Cell(activity, fault, setup, rule)
+
+
+def required_pairs(values: Sequence[str]) -> set[tuple[str, str]]:
+    """Return the pairs among the values of a cell or a set-up that each run must have.
+
+    That is all but the last, of network and deployment: those would need 60 installations, so seeds vary them.
+    """
+    return set(list(itertools.combinations(values, 2))[:-1])
 
 
 def covering_cells(seed: int) -> list[Cell]:
-    """Return cells in which every possible pair of values occurs, in random order."""
+    """Return cells in which every required pair of values occurs, in random order."""
     chance = random.Random(seed)
-    setups = {setup for environment in ENVIRONMENTS for setup in _opposite_setups(environment, chance)}
-    candidates = {cell: cell.pairs for cell in chance.sample(ALL_CELLS, len(ALL_CELLS)) if cell.setup in setups}
-    missing = set().union(*candidates.values())
-    # Activities and environments have the most pairs. One cell for each of those leaves few other pairs, or none.
-    groups = defaultdict[tuple[str, str], list[Cell]](list)
-    for cell in candidates:
-        groups[cell.activity, cell.setup.environment].append(cell)
-    remaining_groups, cells = iter(groups.values()), []
-    while missing:
-        cells.append(max(next(remaining_groups, candidates), key=lambda cell: len(candidates[cell] & missing)))
-        missing -= candidates[cells[-1]]
+    setups = min((_cover(SETUPS, chance) for _ in range(_ATTEMPTS)), key=len)
+    cells = _cover([cell for setup in setups for cell in cells_of(setup)], chance)
     return chance.sample(cells, len(cells))
 
 
-def _opposite_setups(environment: str, chance: random.Random) -> tuple[Setup, Setup]:
-    """Return two set-ups that differ in all that an environment allows. Each further one would cost an installation."""
-    setups = [setup for setup in _SETUPS if setup.environment == environment]
-    first = chance.choice(setups)
-    return first, max(setups, key=lambda setup: len(set(astuple(setup)) - set(astuple(first))))
+def _cover(candidates: Sequence[_Candidate], chance: random.Random) -> list[_Candidate]:
+    """Return few of the candidates that together have all their required pairs, by a greedy search."""
+    pairs = {candidate: required_pairs(candidate.values) for candidate in chance.sample(candidates, len(candidates))}
+    missing, chosen = set().union(*pairs.values()), []
+    for gain in range(max(map(len, pairs.values())), 0, -1):
+        for candidate, own_pairs in pairs.items():
+            if len(own_pairs & missing) >= gain:
+                chosen.append(candidate)
+                missing -= own_pairs
+    return chosen
+
+
+def named_cell(name: str) -> Cell | None:
+    """Return the cell with this full name, or None."""
+    setups = (setup for setup in SETUPS if set(setup.values) <= set(name.split("/")))
+    return next((cell for setup in setups for cell in cells_of(setup) if str(cell) == name), None)
 
 
 def selected_cells(seed: int, patterns: Sequence[str]) -> list[Cell]:
@@ -90,7 +101,8 @@ def selected_cells(seed: int, patterns: Sequence[str]) -> list[Cell]:
     """
     covering, cells = covering_cells(seed), []
     for pattern in patterns:
-        matches = [cell for cell in (covering if "*" in pattern else ALL_CELLS) if fnmatch.fnmatch(str(cell), pattern)]
+        named = named_cell(pattern)
+        matches = [named] if named else [cell for cell in covering if fnmatch.fnmatch(str(cell), pattern)]
         if not matches:
             raise ValueError(f"no cell matches {pattern}; names have the form {covering[0]}")
         cells += matches

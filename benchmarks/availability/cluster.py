@@ -13,7 +13,7 @@ from typing import Final
 
 from primacy.recovery.v1.health_pb2 import VERDICT_HEALTHY
 
-from benchmarks.availability.environments import ENVIRONMENTS, Variant
+from benchmarks.availability.environments import DEPLOYMENTS, NETWORKS, Deployment, Network
 from lab import Flavor
 from lab.dump import find_client
 from lab.sites import (
@@ -60,26 +60,45 @@ class Setup:
     flavor: Flavor
     server_count: int
     durability: str
-    environment: str
+    network_name: str
+    deployment_name: str
 
     @property
-    def variant(self) -> Variant:
-        return ENVIRONMENTS[self.environment]
+    def values(self) -> tuple[str, ...]:
+        return self.flavor.value, str(self.server_count), self.durability, self.network_name, self.deployment_name
+
+    @property
+    def network(self) -> Network:
+        return NETWORKS[self.network_name]
+
+    @property
+    def deployment(self) -> Deployment:
+        return DEPLOYMENTS[self.deployment_name]
 
     @property
     def is_supported(self) -> bool:
-        return not (self.variant.topology and self.is_pair) and not (self.variant.has_co_primaries and self.is_strict)
+        return not (
+            self.deployment_name in self.network.excluded_deployments
+            or (self.deployment.topology and self.is_pair)
+            or (self.deployment.has_co_primaries and self.is_strict)
+        )
 
     @property
     def hosts(self) -> Environment:
         """The hosts of the environment. Where strict durability meets hanging DNS, channels follow the preflight."""
-        needs_addresses = self.variant.dns_hangs and self.is_strict
-        return replace(self.variant.hosts, channels=Naming.ADDRESS) if needs_addresses else self.variant.hosts
+        deployment = self.deployment
+        hosts = replace(self.network.hosts, shared_hosts=deployment.has_shared_hosts, witness=deployment.has_witness)
+        return replace(hosts, channels=Naming.ADDRESS) if self.network.dns_hangs and self.is_strict else hosts
 
     @property
     def node_count(self) -> int:
-        hosts = self.variant.hosts
-        return len(SITES) if hosts.shared_hosts or hosts.witness else NODE_COUNT
+        return len(SITES) if self.deployment.has_shared_hosts or self.deployment.has_witness else NODE_COUNT
+
+    @property
+    def ends_with_promotion(self) -> bool:
+        """Whether a promotion changes the channels that this set-up is about, so the next cell needs a new cluster."""
+        has_floating_source = self.hosts.channels in (Naming.ALIAS, Naming.VIRTUAL_IP)
+        return has_floating_source or bool(self.deployment.topology) or self.deployment.has_co_primaries
 
     @property
     def is_strict(self) -> bool:
@@ -97,7 +116,7 @@ class Setup:
     @property
     def policy(self) -> str:
         """The options of `primacy policy set` with which the cluster should need no operator."""
-        if self.variant.has_co_primaries:
+        if self.deployment.has_co_primaries:
             return "--rebuild-automatically"
         if not self.is_strict:
             return "--durability semi-sync --rebuild-automatically"
@@ -105,25 +124,25 @@ class Setup:
 
     def policy_command(self, options: str) -> str:
         """Return the command that replaces the policy of the cluster, and lets primacy act on it."""
-        mode = " --mode act" if self.variant.fleet_advises else ""
+        mode = " --mode act" if self.deployment.fleet_advises else ""
         return f"policy set {CLUSTER} --replace {options}{mode} --reason benchmark"
 
     @property
     def layout(self) -> Layout:
-        variant = self.variant
-        topology = variant.topology or _TOPOLOGIES[self.server_count]
+        deployment = self.deployment
+        topology = deployment.topology or _TOPOLOGIES[self.server_count]
         return Layout(
             "availability",
-            f"{topology} {variant.bystander}@dc3" if variant.bystander else topology,
+            f"{topology} {deployment.bystander}@dc3" if deployment.bystander else topology,
             self.flavor,
-            semi_sync=SemiSync.DEFAULT_TIMEOUT if variant.has_co_primaries else SemiSync.OFF,
+            semi_sync=SemiSync.DEFAULT_TIMEOUT if deployment.has_co_primaries else SemiSync.OFF,
             option_file=OptionFile.ALL_READ_ONLY,
             stock_channels=True,
-            co_primary=variant.replica if variant.has_co_primaries else "",
-            fleet_policy="--mode advise" if variant.fleet_advises else "",
+            co_primary=deployment.replica if deployment.has_co_primaries else "",
+            fleet_policy="--mode advise" if deployment.fleet_advises else "",
             agents_copy=self.has_agents,
             node_sites=SITES[: self.node_count],
-            options=(*self.server_options, *variant.server_options),
+            options=(*self.server_options, *self.network.server_options, *deployment.server_options),
         )
 
     @property
@@ -219,7 +238,7 @@ class Cluster:
 
     async def boot(self, server: Server) -> None:
         """Start what does not run on the host of a server."""
-        if self.setup.variant.renumbers:
+        if self.setup.network.renumbers:
             server.agent.kill()  # Only a restart of the whole host or container changes its address.
             self.sites.renumber(server.host)
         for node in self._nodes_beside(server):
@@ -242,8 +261,9 @@ async def installed(setup: Setup) -> AsyncIterator[World]:
     """Yield a healthy cluster with its policy, and an application that writes."""
     async with install_world(setup.layout, setup.hosts, applications=False) as sites:
         try:
-            if setup.variant.prepare is not None:
-                await setup.variant.prepare(sites)
+            sites.name_server.delay_s = setup.network.dns_delay_s
+            if setup.deployment.prepare is not None:
+                await setup.deployment.prepare(sites)
             await sites.run_agents(sites.servers if setup.has_agents else ())
             await sites.require("setting set brake.recoveries 0 --reason benchmark")
             await sites.require(setup.policy_command(setup.policy))

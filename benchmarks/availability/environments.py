@@ -1,4 +1,4 @@
-"""How users' hosts, topologies and settings differ. Each environment changes one aspect of the installed world."""
+"""How users' hosts, topologies and settings differ. An environment combines a network and a deployment."""
 
 from __future__ import annotations
 
@@ -9,8 +9,6 @@ from typing import Final
 from lab.sites import Environment, Naming, World
 from lab.topology import InstanceSpec
 
-_NO_REVERSE_LOOKUPS: Final = ("--skip-name-resolve",)
-"""Otherwise a server makes each new client wait for DNS, also without primacy."""
 _USUAL_SETTINGS: Final = (
     "--autocommit=0",
     "--sql-mode=TRADITIONAL,ONLY_FULL_GROUP_BY,ANSI_QUOTES,NO_BACKSLASH_ESCAPES",
@@ -21,42 +19,58 @@ _USUAL_SETTINGS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Variant:
-    """An environment of the table. By default, seeds and channels use names, and nodes have hosts of their own.
+class Network:
+    """How hosts find each other. By default, seeds and channels use names, and DNS works.
 
     Attributes:
-        topology: Replaces the primary with two direct replicas; such an environment has no pairs. After a cell that
-            has moved a replica, the next one gets a new cluster.
+        renumbers: A server or a node gets another address at each restart.
+        dns_delay_s: How long the name server takes for each answer.
+        dns_hangs: The name server drops all queries from the fault until writes have resumed.
+        excluded_deployments: Deployments that cannot be built in this network.
+    """
+
+    hosts: Environment = field(default_factory=Environment)
+    renumbers: bool = False
+    dns_delay_s: float = 0
+    dns_hangs: bool = False
+    excluded_deployments: tuple[str, ...] = ()
+
+    @property
+    def server_options(self) -> tuple[str, ...]:
+        """With reverse lookups, a server makes each new client wait for DNS, also without primacy."""
+        return ("--skip-name-resolve",) if self.dns_delay_s or self.dns_hangs else ()
+
+
+@dataclass(frozen=True, slots=True)
+class Deployment:
+    """What runs on the hosts. By default, a primary has only direct replicas, and nodes have hosts of their own.
+
+    Attributes:
+        topology: Replaces the primary with two direct replicas; such a deployment has no pairs. After a cell that has
+            moved a replica, the next one gets a new cluster.
         bystander: A further replica that is never promoted, and has no activity.
         replica: The server of the activities, unless any replica will do.
         leaves: Replicas of replicas that get neither an activity nor a promotion rule.
         has_co_primaries: The primary also replicates from `replica`. No durability policy supports that, so the option
             files enable semi-sync.
+        has_shared_hosts: Each node runs on the host of a server.
+        has_witness: The third node reaches no server.
         fleet_advises: The fleet has the mode `advise`, and only the cluster has `act`.
-        renumbers: A server or a node gets another address at each restart.
-        dns_hangs: The name server drops all queries from the fault until writes have resumed.
-        ends_with_promotion: A promotion changes the channels that it is about, so the next cell needs a new cluster.
         excluded_activities: Activities whose commands primacy refuses there by design.
         prepare: Runs after the installation.
     """
 
-    hosts: Environment = field(default_factory=Environment)
     server_options: tuple[str, ...] = ()
     topology: str = ""
     bystander: str = ""
     replica: str = ""
     leaves: tuple[str, ...] = ()
     has_co_primaries: bool = False
+    has_shared_hosts: bool = False
+    has_witness: bool = False
     fleet_advises: bool = False
-    renumbers: bool = False
-    dns_hangs: bool = False
-    ends_with_promotion: bool = False
     excluded_activities: tuple[str, ...] = ()
     prepare: Callable[[World], Awaitable[None]] | None = None
-
-
-async def _slow_down_dns(world: World) -> None:
-    world.name_server.delay_s = 1
 
 
 async def _declare_partner(world: World) -> None:
@@ -74,27 +88,31 @@ async def _add_second_source(world: World) -> None:
     await world.require("policy set crm --mode observe --reason benchmark")
 
 
-ENVIRONMENTS: Final = {
-    "names": Variant(),
-    "addresses": Variant(Environment(Naming.ADDRESS, Naming.ADDRESS)),
-    "alias": Variant(Environment(channels=Naming.ALIAS), ends_with_promotion=True),
-    "virtual-ip": Variant(Environment(channels=Naming.VIRTUAL_IP), ends_with_promotion=True),
-    "ipv6": Variant(Environment(channels=Naming.ADDRESS, ipv6=True)),
-    "new-addresses": Variant(Environment(named_nodes=True), renumbers=True),
-    "slow-dns": Variant(server_options=_NO_REVERSE_LOOKUPS, prepare=_slow_down_dns),
-    "dns-down": Variant(server_options=_NO_REVERSE_LOOKUPS, dns_hangs=True),
-    "shared-hosts": Variant(Environment(shared_hosts=True)),
-    "witness": Variant(Environment(witness=True)),
-    "chain": Variant(topology="p@dc1 -> m@dc2(l@dc3)", replica="l", ends_with_promotion=True),
-    "tree": Variant(topology="p@dc1 -> m1@dc2(l1@dc2) m2@dc3(l2@dc3)", leaves=("l1", "l2"), ends_with_promotion=True),
-    "co-primaries": Variant(
+NETWORKS: Final = {
+    "names": Network(),
+    "addresses": Network(Environment(Naming.ADDRESS, Naming.ADDRESS)),
+    "alias": Network(Environment(channels=Naming.ALIAS), excluded_deployments=("co-primaries",)),
+    "virtual-ip": Network(Environment(channels=Naming.VIRTUAL_IP), excluded_deployments=("co-primaries",)),
+    "ipv6": Network(Environment(channels=Naming.ADDRESS, ipv6=True)),
+    # The lab can change a host's address only while nothing runs there, and blocks a witness by its address.
+    "new-addresses": Network(
+        Environment(named_nodes=True), renumbers=True, excluded_deployments=("shared-hosts", "witness")
+    ),
+    "slow-dns": Network(dns_delay_s=1),
+    "dns-down": Network(dns_hangs=True),
+}
+DEPLOYMENTS: Final = {
+    "shared-hosts": Deployment(has_shared_hosts=True),
+    "witness": Deployment(has_witness=True),
+    "chain": Deployment(topology="p@dc1 -> m@dc2(l@dc3)", replica="l"),
+    "tree": Deployment(topology="p@dc1 -> m1@dc2(l1@dc2) m2@dc3(l2@dc3)", leaves=("l1", "l2")),
+    "co-primaries": Deployment(
         replica="r1",
         has_co_primaries=True,
-        ends_with_promotion=True,
         excluded_activities=("after-policy", "after-rebuild"),
         prepare=_declare_partner,
     ),
-    "two-sources": Variant(bystander="reports", prepare=_add_second_source),
-    "settings": Variant(server_options=_USUAL_SETTINGS),
-    "advise": Variant(fleet_advises=True),
+    "two-sources": Deployment(bystander="reports", prepare=_add_second_source),
+    "settings": Deployment(server_options=_USUAL_SETTINGS),
+    "advise": Deployment(fleet_advises=True),
 }

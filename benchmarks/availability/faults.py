@@ -71,7 +71,7 @@ async def restarted_nodes(cluster: Cluster) -> AsyncIterator[None]:
     for node in cluster.running_nodes:
         node.signal(signal.SIGKILL)
     for node in cluster.running_nodes:
-        if cluster.setup.variant.renumbers:
+        if cluster.setup.network.renumbers:
             cluster.sites.renumber(node.host)
         node.start()
     await cluster.sites.require("node wait")

@@ -42,11 +42,11 @@ async def measure(sites: World, cell: Cell, seed: int) -> Record:
     """Run a cell. The cluster is healthy afterwards, unless the record states that a person is needed."""
     chance = random.Random(f"{seed}/{cell}")
     primary = await sites.primary()
-    variant = cell.setup.variant
-    passive = (variant.bystander, *variant.leaves)
+    deployment = cell.setup.deployment
+    passive = (deployment.bystander, *deployment.leaves)
     replicas = [server for server in sites.servers if server is not primary and server.spec.name not in passive]
     chance.shuffle(replicas)
-    replicas.sort(key=lambda server: server.spec.name != variant.replica)
+    replicas.sort(key=lambda server: server.spec.name != deployment.replica)
     cluster = Cluster(sites, cell.setup, primary, replicas[0])
     record = Record(time.time())
     tasks = [asyncio.create_task(_sample_status(sites, record)), asyncio.create_task(_move_alias(sites))]
@@ -105,7 +105,7 @@ async def _disturb(cluster: Cluster, cell: Cell, record: Record, lead_s: float) 
         record.fault_time = time.time()
         fault = FAULTS[cell.fault]
         dns_outage = contextlib.ExitStack()
-        if cell.setup.variant.dns_hangs:
+        if cell.setup.network.dns_hangs:
             dns_outage.enter_context(cluster.sites.name_server.hanging())
         async with contextlib.asynccontextmanager(fault.run)(cluster):
             # The return of the primary must not hide a failover that was due.

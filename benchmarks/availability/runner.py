@@ -20,7 +20,7 @@ from benchmarks.report import progress, report_value
 from lab.sites import require_privileges
 
 BENCH: Final = "availability"
-_ROW: Final = "{:<76} {:>9} {:>6} {:>4} {:>6} {:>6}  {}"
+_ROW: Final = "{:<88} {:>9} {:>6} {:>4} {:>6} {:>6}  {}"
 
 
 def run(cells: Sequence[Cell], seed: int, job_count: int) -> int:
@@ -62,9 +62,9 @@ async def _run_on_new_cluster(pending: deque[Cell], seed: int) -> int:
             if reasons:
                 failed_count += 1
                 progress(f"    logs: {await save_evidence(sites, cell, record)}")
-            if record.person_needed or (record.primary_changes and setup.variant.ends_with_promotion):
+            if record.person_needed or (record.primary_changes and setup.ends_with_promotion):
                 break
-            if setup.variant.topology and await has_moved_replica(sites):
+            if setup.deployment.topology and await has_moved_replica(sites):
                 break
     return failed_count
 

@@ -204,14 +204,14 @@ def _availability(cells: Sequence[Line]) -> Iterable[str]:
     yield (
         "`make bench NAME=availability` checks that primacy neither causes nor prolongs an outage. In each cell, a"
         " fault happens during a routine activity, while an application writes through HAProxy. Every pair of activity,"
-        " fault, flavour, number of servers, durability, promotion rule and environment occurs; `SEED` chooses the"
-        " rest."
+        " fault, flavour, number of servers, durability, promotion rule, network and deployment occurs, except that"
+        " `SEED` chooses which networks meet which deployments."
     )
     yield (
         "The hosts have names and a name server, and primacy is installed by its documented commands. The"
-        " [environments](../../benchmarks/availability/environments.py) add aliases, virtual IPs, IPv6, changing"
-        " addresses, slow or hanging DNS, nodes on the database hosts, a node that reaches no server, other topologies,"
-        " other server settings, and a fleet in `advise`. A cell fails unless all of this holds:"
+        " [networks](../../benchmarks/availability/environments.py) add aliases, virtual IPs, IPv6, changing addresses,"
+        " and slow or hanging DNS. The deployments add nodes on the database hosts, a node that reaches no server,"
+        " other topologies, other server settings, and a fleet in `advise`. A cell fails unless all of this holds:"
     )
     yield (
         "- While the primary works, the application gets no error, except that a switchover closes its connections."

@@ -8,14 +8,13 @@ import pytest
 from primacy.recovery.v1.health_pb2 import VERDICT_CRITICAL, ClusterHealth, Story
 
 from benchmarks.availability.activities import ACTIVITIES
-from benchmarks.availability.cells import ALL_CELLS, covering_cells, selected_cells
-from benchmarks.availability.environments import ENVIRONMENTS
+from benchmarks.availability.cells import SETUPS, cells_of, covering_cells, named_cell, required_pairs, selected_cells
+from benchmarks.availability.environments import NETWORKS
 from benchmarks.availability.expectations import Record, failures
 
-CELLS = {str(cell): cell for cell in ALL_CELLS}
-QUIET = "dump-replica/none/mysql/2/semi-sync/no-rule/names"
-CRASH = "dump-replica/kill/mysql/2/semi-sync/no-rule/names"
-NO_CANDIDATE = "reboot/kill/mysql/3/semi-sync/must-not/names"
+QUIET = "dump-replica/none/mysql/2/semi-sync/no-rule/names/advise"
+CRASH = "dump-replica/kill/mysql/2/semi-sync/no-rule/names/advise"
+NO_CANDIDATE = "reboot/kill/mysql/3/semi-sync/must-not/names/advise"
 CRITICAL = ClusterHealth(verdict=VERDICT_CRITICAL)
 FAILING = ClusterHealth(story=Story(writes=Story.WRITES_FAIL))
 WORKING = ClusterHealth(story=Story(writes=Story.WRITES_WORK))
@@ -30,9 +29,11 @@ def paused(seconds: float) -> Record:
 def test_few_cells_cover_every_pair_of_values() -> None:
     cells = covering_cells(seed=1)
 
-    assert {pair for cell in cells for pair in cell.pairs} == {pair for cell in ALL_CELLS for pair in cell.pairs}
-    assert len(cells) <= len(ACTIVITIES) * len(ENVIRONMENTS) + 5
-    assert len({cell.setup for cell in cells}) == 2 * len(ENVIRONMENTS)
+    possible_pairs = {pair for setup in SETUPS for cell in cells_of(setup) for pair in required_pairs(cell.values)}
+    assert {pair for cell in cells for pair in required_pairs(cell.values)} == possible_pairs
+    assert {("reboot", "ipv6"), ("kill", "witness"), ("2", "alias")} <= possible_pairs
+    assert len(cells) <= 1.2 * len(ACTIVITIES) * len(NETWORKS)
+    assert len({cell.setup for cell in cells}) <= 20
 
 
 def test_a_pattern_without_cells_is_an_error() -> None:
@@ -59,6 +60,9 @@ def test_a_pattern_without_cells_is_an_error() -> None:
     ],
 )
 def test_a_cell_is_judged_by_the_record_of_the_application(name: str, record: Record, failure: str) -> None:
-    reasons = list(failures(CELLS[name], record))
+    cell = named_cell(name)
+    assert cell is not None
+
+    reasons = list(failures(cell, record))
 
     assert [reason[: len(failure)] for reason in reasons] == ([failure] if failure else [])
