@@ -297,7 +297,7 @@ class Suite:
         self._current_until = float("-inf")
         self._was_connected = False
         self.may_be_outdated = False
-        """A read was answered by a node that is not in contact with a majority."""
+        """A read was answered by a node that is not in contact with a leader."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -534,8 +534,7 @@ class Suite:
 
 def _warn_outdated(node: NodeAddress) -> None:
     sys.stderr.write(
-        f"primacy: {node} is not in contact with a majority of the nodes, so its answer may be outdated; "
-        "see `primacy node status`\n"
+        f"primacy: {node} is not in contact with a leader, so its answer may be outdated; see `primacy node status`\n"
     )
 
 

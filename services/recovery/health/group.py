@@ -131,11 +131,15 @@ def with_cut_off_sites(view: GroupView, servers: Collection[Instance]) -> GroupV
     return replace(view, cut_off_sites=sorted(sites), cut_off_routers=absent) if sites and absent else view
 
 
-def without_quorum(advice: Advice) -> Advice:
-    """Return advice that changes nothing: no request can succeed, and a majority elsewhere may have another primary."""
+def without_quorum(advice: Advice, restore: Advice) -> Advice:
+    """Return advice that changes nothing: no request can succeed, and a leader elsewhere may have another primary.
+
+    Args:
+        restore: The result of `quorum_advice`, which takes the place of the options that are left out.
+    """
     kept = (option for option in advice.options if not any(isinstance(step, Request | RunSql) for step in option.steps))
     harmless = Advice(tuple(kept))
-    return advice if harmless == advice else _QUORUM | harmless
+    return advice if harmless == advice else restore | harmless
 
 
 def service_down(node: str, service: str) -> Condition:
@@ -227,7 +231,7 @@ def group_conditions(
     """
     no_quorum = _quorum_problem(view, leader)
     problems = [
-        *((no_quorum, not_ready(no_quorum.reason, no_quorum.evidence, _quorum_advice(view))) if no_quorum else ()),
+        *((no_quorum, not_ready(no_quorum.reason, no_quorum.evidence, quorum_advice(view))) if no_quorum else ()),
         *_coverage_problems(view, cluster_ids),
         *_automation_problems(view, leader, registry, paused_until),
         *(reported for report in view.reports for reported in report.problems),
@@ -258,10 +262,10 @@ def _quorum_problem(view: GroupView, leader: str) -> Condition | None:
     evidence = f"{view.local.node} knows no leader with a quorum; without one, no failed primary is replaced"
     if status.backend_problem:
         evidence = f"{view.local.node} cannot use the shared backend, and starts no failover: {status.backend_problem}"
-    return problem(Condition.TYPE_QUORUM, NO_QUORUM, evidence, _quorum_advice(view), critical=True)
+    return problem(Condition.TYPE_QUORUM, NO_QUORUM, evidence, quorum_advice(view), critical=True)
 
 
-def _quorum_advice(view: GroupView) -> Advice:
+def quorum_advice(view: GroupView) -> Advice:
     return _BACKEND if view.has_shared_backend else _QUORUM
 
 

@@ -46,6 +46,7 @@ from services.recovery.health.group import (
     GroupView,
     group_conditions,
     not_ready,
+    quorum_advice,
     with_cut_off_sites,
     without_quorum,
 )
@@ -124,7 +125,8 @@ class _SharedEvidence:
     observers: Sequence[Observer] = ()
     nodes_without_fencing_hook: Sequence[str] = ()
     is_ready: bool = False
-    lacks_quorum: bool = False
+    restore_quorum: Advice | None = None
+    """How to restore the quorum; None = this node has one."""
     voter_count: int | None = None
 
 
@@ -272,7 +274,8 @@ class HealthMonitor:
             else:
                 advice += self._app.decisions.advice_for(cluster_id, [problem], self._waits.get(cluster_id, ()))
             await asyncio.sleep(0)
-        return list(map(without_quorum, advice)) if self._shared.lacks_quorum else advice
+        restore = self._shared.restore_quorum
+        return advice if restore is None else [without_quorum(options, restore) for options in advice]
 
     def end_watches(self) -> None:
         self._watchers.end()
@@ -405,9 +408,9 @@ class HealthMonitor:
             for name, report in sorted({**view.peers, view.local.node: view.local}.items())
         ]
         without_hook = [report.node for report in view.reports if not report.has_fencing_hook]
-        lacks_quorum = any(cause.reason == NO_QUORUM for cause in conditions)
+        restore_quorum = quorum_advice(view) if any(cause.reason == NO_QUORUM for cause in conditions) else None
         shared = _SharedEvidence(
-            blindness, refusals, observers, without_hook, state.ready, lacks_quorum, view.voter_count
+            blindness, refusals, observers, without_hook, state.ready, restore_quorum, view.voter_count
         )
         if shared != self._shared:
             self._shared = shared  # An unchanged value keeps its identity, which is quick to compare for each cluster.
@@ -542,10 +545,10 @@ class HealthMonitor:
         self._add_apply_time(health)
         rejoining = self._dry_run_rejoins(cluster_id, budget) if cluster.replaced else ()
         held, has_account = self._held.get(cluster_id, ()), self._app.node.has_replication_account
-        if shared.lacks_quorum:
-            held = [replace(wait, advice=without_quorum(wait.advice)) for wait in held]
+        if (restore := shared.restore_quorum) is not None:
+            held = [replace(wait, advice=without_quorum(wait.advice, restore)) for wait in held]
             for cause in causes_of(health.conditions):
-                cause.advice.CopyFrom(advice_to_proto(without_quorum(advice_from_proto(cause.advice))))
+                cause.advice.CopyFrom(advice_to_proto(without_quorum(advice_from_proto(cause.advice), restore)))
         facts = ClusterFacts(cluster, policy, history, held, now, rejoining, has_account, state.findings)
         health.story.CopyFrom(story_of(health, facts))
         if primary and (

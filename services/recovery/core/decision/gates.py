@@ -95,7 +95,7 @@ def _lease(_: Finding, context: GateContext) -> Closed | None:
         return Closed(
             BlockerKind.NO_QUORUM,
             "the consensus group has no leader",
-            by_hand("restore contact between a majority of the nodes; recovery then continues automatically"),
+            by_hand("see `primacy node status` for the cause; recovery continues when a leader is elected"),
         )
     where = f" at {leader.recovery_endpoint}" if leader.recovery_endpoint else ""
     return Closed(
