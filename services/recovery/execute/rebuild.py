@@ -191,7 +191,13 @@ def clone(work: AnyWork) -> StepResult:
     if not state.read_only or state.executed_gtid_set != work.instance.executed_gtid_set:
         return not_begun(work.number, "it has been writable since its export")
     login = donor_account(work.settings)
-    donor, earlier = work.endpoint_of(step.source), work.session.clone_history()
+    # CLONE accepts no IPv6 address (error 3869), but it accepts a name that has one.
+    donor = next(
+        (endpoint for endpoint in (work.endpoint_of(step.source), step.source) if ":" not in endpoint.host), None
+    )
+    if donor is None:
+        return not_begun(work.number, f"MySQL cannot clone from the IPv6 address {step.source}; use the rebuild hook")
+    earlier = work.session.clone_history()
     try:
         for operation in step.operations:
             if not isinstance(operation, Clone):
