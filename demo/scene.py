@@ -19,7 +19,7 @@ from services.ctl.client import Suite, blocked_findings
 from services.ctl.commands.recoveries import follow
 from services.ctl.text import Cell, bad, dim, good, strong, warn
 from services.ctl.views.findings import blockers_lines, finding_name
-from services.ctl.views.plan import loss_line, phases_line, steps_lines
+from services.ctl.views.plan import brief_loss_line, phases_line, steps_lines
 from services.shared.runtime.clock import utc_now
 
 RECOVER_WITHIN_S: Final = 60.0
@@ -85,7 +85,7 @@ class Scene:
             self.directory_watched.set()
             for primary in message.changed:
                 if self.killed_at_ns and primary.epoch > 1 and not self.published.done():
-                    self.say("the directory names ", good(primary.endpoint), f", epoch {primary.epoch}")
+                    self.say("primacy publishes the new primary ", good(primary.endpoint), f", epoch {primary.epoch}")
                     self.published.set_result(primary)
 
     async def follow_writer(self, writer: Writer) -> None:
@@ -128,4 +128,4 @@ async def show_recovery(scene: Scene, suite: Suite, recovery_id: str) -> None:
     scene.say("recovery ended on ", strong(last.node), ", fencing token ", str(last.fencing_token))
     scene.narrator.stage("What the recovery did")
     scene.narrator.show(steps_lines(last))
-    scene.narrator.show([loss_line(last.loss), *phases_line(last)])
+    scene.narrator.show([brief_loss_line(last.loss, last.successor), *phases_line(last)])

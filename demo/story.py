@@ -73,7 +73,7 @@ def _ports(recovery: str) -> str:
 
 async def _act(narrator: Narrator, fleet: Fleet, nodes: tuple[NodeAddress, ...]) -> None:
     async with Suite(nodes, _CALL_TIMEOUT_S) as suite:
-        narrator.stage("Waiting for a leader, the topology on every node, and the primary in the directory")
+        narrator.stage("Waiting until the nodes have elected a leader and found all servers")
         before = await settled(suite, len(fleet))
         narrator.show(nodes_lines([opinion.status for opinion in before]))
         narrator.show(topology_lines(_snapshot(before)))

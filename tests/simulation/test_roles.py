@@ -326,7 +326,7 @@ async def drained_co_primary_is_stopped_without_an_alarm(fleet: Fleet) -> None:
     await p.shut_down()
     await wait(fleet, 25)
     assert health_of(fleet).verdict == health_pb2.VERDICT_HEALTHY
-    assert "primacy waits" not in str(health_of(fleet).story)
+    assert "Recovery is on hold" not in str(health_of(fleet).story)
 
     p.start()
     await run(fleet, f"undrain {p.key}")

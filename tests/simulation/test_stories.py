@@ -108,7 +108,7 @@ def test_lost_site_is_told_as_a_failover_after_which_only_its_server_is_missing(
                 r" p\.dc1 \(site dc1\) does not respond\. When p\.dc1 is back, primacy rejoins it.*"
                 r" Failover cooldown: no automatic failover for 60 min\. It ends early once all servers are healthy\."
                 r" .* writes would hang, .*"
-                r" To do: check the host of p\.dc1:3306 and the network to it, or restart its mysqld with its data .*"
+                r" To do: check that p\.dc1:3306 is up and reachable, or restart its mysqld \(keep its data .*"
                 r"Earlier: failed over just now, p\.dc1 -> r\d\.dc\d, ([\d.]+) s without writes, nothing lost\. .*",
                 status(fleet),
             )
@@ -165,7 +165,9 @@ def test_advice_opens_the_gate_that_holds_a_failover(command: str, advice: str) 
         assert re.search(r"(PENDING|healthy): \S+: writes stopped \d s ago, which ", status(fleet))
         await asyncio.sleep(7)
         now = r"stopped \d+ s ago, which an operator has accepted" if "downtime" in command else r"FAIL for \d+ s"
-        assert re.search(rf"{now}\. The primary p\.dc1 \(site dc1\) is down\. primacy waits, because ", status(fleet))
+        assert re.search(
+            rf"{now}\. The primary p\.dc1 \(site dc1\) is down\. Recovery is on hold, because ", status(fleet)
+        )
         await other_screens(fleet)
         assert (await follow_advice(fleet)).startswith(advice)
         assert cluster.published is not cluster.members[0]
@@ -198,7 +200,7 @@ def test_plans_and_recoveries_of_a_large_cluster_fit_on_a_screen(flavor: Flavor)
         await fail(fleet, fleet.clusters[0].members[0], 10)
         listing = recovery_pb2.ListRecoveriesRequest(view=recovery_pb2.RECOVERY_VIEW_FULL)
         (failover,) = (await read(RECOVERY, listing)).recoveries
-        assert re.match(r"failover .*: succeeded .* loss .* chosen ", on_one_screen(fleet, summary_lines(failover)))
+        assert re.match(r"failover .*: succeeded .* loss:? .* chosen ", on_one_screen(fleet, summary_lines(failover)))
         assert on_one_screen(fleet, result_lines(failover)).startswith("The failover succeeded")
 
     run(script, "p@dc1 -> " + " ".join(f"r{number}@dc2" for number in range(1, 10)), flavor=flavor, node_count=1)
@@ -232,7 +234,7 @@ def test_lost_region_is_told_by_its_former_primary_first() -> None:
         assert await fleet.workstation.run("failover shop --to dr")
         await asyncio.sleep(25)
         assert re.search(r"is reduced\. p\.dc1 \(site dc1\), .* are down\. Keep the data of p\.dc1", status(fleet))
-        assert health_of(fleet).story.action == "start mysqld at p.dc1:3306 with its data"
+        assert health_of(fleet).story.action == "start mysqld at p.dc1:3306 (keep its data directory)"
         assert "GTIDs" not in str(health_of(fleet))
         assert "recovery-blocked" not in str(health_of(fleet))
 
@@ -245,7 +247,7 @@ def test_durability_that_was_lowered_to_promote_a_standby_is_recalled_until_it_i
         for server in region:
             server.kill()
         await fail(fleet, region[0], 10)
-        assert "are down. primacy waits, because only a standby is left, which is promoted only by" in status(fleet)
+        assert "are down. Recovery is on hold, because only a standby is left" in status(fleet)
         assert not await fleet.workstation.run("failover shop --to dr")
         assert await fleet.workstation.run("policy set shop --durability async")
         assert await fleet.workstation.run("failover shop --to dr")
@@ -269,8 +271,8 @@ def test_frozen_only_replica_of_a_strict_cluster_is_critical(flavor: Flavor) -> 
             assert flavor is Flavor.MARIADB or status(fleet).startswith("CRITICAL"), "10 s, and the probes before"
             await asyncio.sleep(10)
             assert re.match(
-                r"CRITICAL: \S+: writes (FAIL for \d\d s|may fail)\. Commits on p\.dc1:3306 wait .*"
-                r" r1\.dc2 \(site dc2\) does not respond\. To do: check the host of r1",
+                r"CRITICAL: \S+: writes (FAIL for \d\d s|may fail)\. Commits on p\.dc1:3306 (hang|wait|need).*"
+                r" r1\.dc2 \(site dc2\) does not respond\. To do: check that r1",
                 status(fleet),
             )
         fleet.checker.on_fault()
@@ -283,7 +285,7 @@ def test_outage_stays_open_while_the_new_primary_cannot_commit() -> None:
         await fail(fleet, fleet.clusters[0].members[0], 30)
         assert re.match(r"CRITICAL: \S+: writes FAIL for 3\d s\. Commits on r1\.dc2:3306 wait", status(fleet))
         assert status(fleet).endswith("Earlier: failed over just now, p.dc1 -> r1.dc2, nothing lost.")
-        assert health_of(fleet).story.action == "start mysqld at p.dc1:3306 with its data"
+        assert health_of(fleet).story.action == "start mysqld at p.dc1:3306 (keep its data directory)"
         assert "partly-succeeded (writes not confirmed)" in (await other_screens(fleet))["recoveries"]
 
     run(script, "p@dc1 -> r1@dc2", STRICT, node_count=1)

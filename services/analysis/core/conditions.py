@@ -50,7 +50,7 @@ _NEVER_ACCEPTED: Final = frozenset(
 """A downtime announces an outage, not damage to the data."""
 
 
-_NEXT_READING: Final = Advice.of(WaitUntil("it has been read again")) | by_hand(
+_NEXT_READING: Final = Advice.of(WaitUntil("primacy has probed it again")) | by_hand(
     "check the server, and the network to it"
 ).when("this lasts")
 
@@ -89,7 +89,7 @@ def _without_writer(view: ClusterView) -> Iterator[Gap]:
 
 
 def _uncompared(replica: Instance) -> Gap:
-    return Gap(replica.key, "its position was not compared with that of its source yet", alarm_delay=SECOND_READING)
+    return Gap(replica.key, "it has not been compared with its source yet", alarm_delay=SECOND_READING)
 
 
 def _exclusion(replica: Instance) -> str:
@@ -121,7 +121,7 @@ def _closed(view: ClusterView) -> Iterator[Gap]:
 def _open(view: ClusterView) -> Iterator[Gap]:
     published = view.recorded_primary  # Routers send writes only there. A group has no fixed primary.
     if view.writers and published is not None and published.group is None and published not in view.writers:
-        yield Gap(published.key, "it is the published primary, and accepts no writes", is_critical=True)
+        yield Gap(published.key, "it is the primary, but accepts no writes", is_critical=True)
     for writer in view.writers:
         denied = [
             reason
@@ -159,7 +159,7 @@ def _open(view: ClusterView) -> Iterator[Gap]:
     for writer in view.writers:
         # A primary counts the connection of a vanished replica until TCP gives up.
         if view.waits_strictly(writer) and not any(map(_is_receiving, view.replicas_of(writer.key))):
-            text = f"commits on {writer.key} wait for a replica, and none is seen to receive"
+            text = f"commits on {writer.key} need a semi-sync replica, and none is known to be connected"
             yield Gap(writer.key, text, ACKNOWLEDGING_REPLICA, timedelta(seconds=10), is_critical=True)
         if writer.commit_wait is not None:
             yield Gap(writer.key, *why_commits_wait(writer.key, writer.commit_wait, view.context.now))
@@ -184,7 +184,7 @@ def _replicating(view: ClusterView) -> Iterator[Gap]:
     for server in _comparable(view):
         links = view.context.progress.get(server.key, Progress()).links
         if not server.sources and server.group is None and server is not view.primary:
-            yield Gap(server.key, "it has no source")
+            yield Gap(server.key, "it has no replication source")
         elif server.sources and not server.replicating:
             yield Gap(server.key, "its replication threads are not all running")
         elif len(links) < len(set(server.sources)) + follows_group(server, view.reference):
@@ -233,7 +233,7 @@ def _proven(claim: Claim, view: ClusterView) -> str:
     """Return the evidence of a true condition; it has no ages or positions, so that it does not change."""
     match claim:
         case Claim.MONITORED:
-            return "every server that the cluster names was read recently"
+            return "every server of the cluster was probed recently"
         case Claim.WRITABLE if view.cluster.writes_closed:
             return "writes are closed by an operator, and no server accepts any"
         case Claim.WRITABLE:
@@ -241,7 +241,7 @@ def _proven(claim: Claim, view: ClusterView) -> str:
         case Claim.REPLICATING if len(view.instances) == 1:
             return "there are no replicas"
         case Claim.REPLICATING:
-            return "every replica reaches the positions of its source in time"
+            return "every replica keeps up with its source"
         case Claim.CONSISTENT if any(server.allows_anonymous for server in view.in_order()):
             return "no position went backwards; without GTIDs, transactions cannot be compared"
         case Claim.CONSISTENT if any(isinstance(view.only_on(server), Has) for server in view.in_order()):

@@ -35,7 +35,7 @@ _SENTENCES: Final[Mapping[FindingKind, str]] = {
         "{it} does not respond to this node, but {replicating} of {n} replicas receive from it"
     ),
     FindingKind.LOCKED_SEMI_SYNC_PRIMARY: (
-        "commits on {it} wait for {wanted} semi-synchronous replicas, it has {clients}, and its binary log stands still"
+        "commits on {it} wait for {wanted} semi-sync replicas, it has {clients}, and its binary log is not growing"
     ),
     FindingKind.LOCKED_SEMI_SYNC_PRIMARY_HYPOTHESIS: (
         "commits on {it} wait for {wanted} semi-synchronous replicas and it has {clients}: it may be locked"
@@ -61,29 +61,33 @@ _SENTENCES: Final[Mapping[FindingKind, str]] = {
         "{it}, a co-primary, responds, and none of its replicas replicates"
     ),
     FindingKind.DEAD_INTERMEDIATE_WITH_SINGLE_REPLICA_FAILING_TO_CONNECT: (
-        "{it}, an intermediate, does not respond and its only replica cannot connect to it"
+        "{it}, an intermediate primary, does not respond and its only replica cannot connect to it"
     ),
     FindingKind.DEAD_INTERMEDIATE_WITH_SINGLE_REPLICA: (
-        "{it}, an intermediate, does not respond and its only replica does not replicate"
+        "{it}, an intermediate primary, does not respond and its only replica does not replicate"
     ),
     FindingKind.DEAD_INTERMEDIATE: (
-        "{it}, an intermediate, does not respond; all {n} replicas respond and none replicates"
+        "{it}, an intermediate primary, does not respond; all {n} replicas respond and none replicates"
     ),
     FindingKind.DEAD_INTERMEDIATE_AND_SOME_REPLICAS: (
-        "{it}, an intermediate, does not respond, {valid} of {n} replicas respond and none of them replicates"
+        "{it}, an intermediate primary, does not respond, {valid} of {n} replicas respond and none of them replicates"
     ),
-    FindingKind.DEAD_INTERMEDIATE_AND_REPLICAS: ("neither {it}, an intermediate, nor any of its replicas responds"),
+    FindingKind.DEAD_INTERMEDIATE_AND_REPLICAS: (
+        "neither {it}, an intermediate primary, nor any of its replicas responds"
+    ),
     FindingKind.UNREACHABLE_INTERMEDIATE_WITH_LAGGING_REPLICAS: (
-        "{it}, an intermediate, does not respond to this node; {replicating} of {n} replicas receive from it, with lag"
+        "{it}, an intermediate primary, does not respond to this node;"
+        " {replicating} of {n} replicas receive from it, with lag"
     ),
     FindingKind.UNREACHABLE_INTERMEDIATE: (
-        "{it}, an intermediate, does not respond to this node, but {replicating} of {n} replicas receive from it"
+        "{it}, an intermediate primary, does not respond to this node,"
+        " but {replicating} of {n} replicas receive from it"
     ),
     FindingKind.ALL_INTERMEDIATE_REPLICAS_FAILING_TO_CONNECT_OR_DEAD: (
-        "{it}, an intermediate, responds; of its {n} replicas {valid} respond and none of those can connect to it"
+        "{it}, an intermediate primary, responds; {valid} of its {n} replicas respond, and none can connect to it"
     ),
     FindingKind.ALL_INTERMEDIATE_REPLICAS_NOT_REPLICATING: (
-        "{it}, an intermediate, responds; {valid} of its {n} replicas respond and none replicates"
+        "{it}, an intermediate primary, responds; {valid} of its {n} replicas respond and none replicates"
     ),
     FindingKind.BINLOG_SERVER_FAILING_TO_CONNECT_TO_PRIMARY: "{it}, a binlog server, cannot connect to its source",
     FindingKind.FIRST_TIER_REPLICA_FAILING_TO_CONNECT_TO_PRIMARY: (
@@ -129,7 +133,9 @@ def describe(kind: FindingKind, warnings: Sequence[StructureWarning], instance_f
     if kind is FindingKind.NO_PROBLEM and warnings:
         sentence = "{it} works".format(**facts)
     if instance_facts.timeout.waits_for and kind.unreachable and not instance_facts.counts.replicating:
-        sentence = f"{instance_facts.instance} does not respond, and {instance_facts.timeout.waits_for} has not ended"
+        sentence = (
+            f"{instance_facts.instance} does not respond, and primacy waits for {instance_facts.timeout.waits_for}"
+        )
     if instance_facts.replaced and kind is not FindingKind.NO_PROBLEM:
         sentence += _REPLACED if instance_facts.role in REPLACED else _NOT_PRIMARY
         sentence += ", but its replicas do not replicate from that server yet" if instance_facts.counts.replicas else ""

@@ -87,7 +87,7 @@ def failure_timeout_of(
     if not is_over and not is_refused:
         waits_for = f"the failure timeout of {timeout.total_seconds():g} s"
     elif any(elapsed is not None and elapsed < _CONNECT_TIME for elapsed in attempts):
-        waits_for = "the attempt of a replica to reconnect"
+        waits_for = "a replica's attempt to reconnect"
 
     connected = [(replica, channel) for replica, channel in channels if channel.io_state is ThreadState.ON]
     all_lag = all((lag_of(channel) or timedelta()) > limits.lag + channel.sql_delay for _, channel in connected)

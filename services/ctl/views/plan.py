@@ -82,7 +82,7 @@ def plan_lines(
         *([line(strong("refused"), " ", bad(plan.refusal_reason))] if plan.refusal else []),
     ]
     foot = [
-        *([] if plan.refusal else [_loss_of_plan(plan)]),
+        *([] if plan.refusal else [_loss_of_plan(plan, full=full)]),
         *lost_replicas_lines(plan.lost_replicas),
         *warning_lines(plan),
         *how_to_run,
@@ -265,11 +265,20 @@ def remaining_lines(step: recovery_pb2.Step) -> list[Line]:
     return indent([line(warn(f"remains: {statement}")) for statement in _terminated(step.remaining_statements)], by=5)
 
 
-def _loss_of_plan(plan: recovery_pb2.Plan) -> Line:
+def _loss_of_plan(plan: recovery_pb2.Plan, *, full: bool) -> Line:
     """Return the loss of the cluster's writes; for a rebuild, which loses none of them, what it does destroy."""
     if plan.kind == recovery_pb2.RECOVERY_KIND_REBUILD:
         return line(bad("erases"), " all data of that server; its errant transactions are exported first")
-    return loss_line(plan.loss)
+    if full or plan.kind in (*_MOVES, *_JOINS):
+        return loss_line(plan.loss)
+    return brief_loss_line(plan.loss, plan.successor, "would have")
+
+
+def brief_loss_line(loss: recovery_pb2.Loss, successor: str, verb: str = "has") -> Line:
+    """Return the loss of a promotion. If nothing is lost, the proof and its assumptions are left to `--full`."""
+    if loss.state != loss.STATE_PROVEN_NONE:
+        return loss_line(loss)
+    return line(good("No data loss"), f": {endpoint_text(successor)} {verb} every acknowledged transaction.")
 
 
 def loss_line(loss: recovery_pb2.Loss) -> Line:

@@ -29,6 +29,7 @@ from services.ctl.text import (
 )
 from services.ctl.views.plan import (
     asked,
+    brief_loss_line,
     candidate_lines,
     data_lines,
     loss_cell,
@@ -151,7 +152,7 @@ def result_lines(recovery: pb.Recovery) -> list[Line]:
 def _consequences(recovery: pb.Recovery) -> list[Line]:
     return [
         *_unfenced(recovery),
-        *([loss_line(recovery.loss)] if recovery.epoch and recovery.HasField("loss") else []),
+        *([brief_loss_line(recovery.loss, recovery.successor)] if recovery.epoch and recovery.HasField("loss") else []),
         *lost_replicas_lines(recovery.lost_replicas),
         *_write_block_line(recovery),
     ]
@@ -169,6 +170,8 @@ _RESULTS: Final[Mapping[int, tuple[str, str]]] = {
     pb.RECOVERY_KIND_REBUILD: ("rebuild", "{failed} has a new copy of the data, and replicates from {successor}"),
     pb.RECOVERY_KIND_DEAD_INTERMEDIATE: ("recovery", _BELOW),
     pb.RECOVERY_KIND_DEAD_GROUP_MEMBER: ("recovery", _BELOW),
+    pb.RECOVERY_KIND_READ_ONLY_PRIMARY: ("recovery", "{failed} is writable again"),
+    pb.RECOVERY_KIND_RESTARTED_PRIMARY: ("recovery", "{failed} is writable again"),
 }
 """Kind -> its name in a sentence, and the state after its success."""
 
@@ -223,7 +226,7 @@ def _unfenced(recovery: pb.Recovery) -> list[Line]:
     promoted = any(step.kind == pb.STEP_KIND_PROMOTE and step.state == pb.Step.STATE_DONE for step in recovery.steps)
     if not promoted or not fences or fences[-1].state == pb.Step.STATE_DONE:
         return []
-    return [line(strong("fence"), " ", warn("promoted unfenced"), f": {fences[-1].error or fences[-1].outcome}")]
+    return [line(warn("The old primary was not fenced"), f": {fences[-1].error or fences[-1].outcome}")]
 
 
 def _gate(gate: pb.PassedGate) -> Line:
@@ -290,28 +293,29 @@ def _what(recovery: pb.Recovery) -> str:
     return template.format(failed=failed, successor=successor)
 
 
+# A summary names the attempt and not its result, because the recovery may have failed.
 _FAILOVER: Final = "failover {failed} -> {successor}"
-_MOVED: Final = "replicas of {failed} moved below {successor}"
+_MOVED: Final = "move the replicas of {failed} below {successor}"
 _SUMMARIES: Final = {
     pb.RECOVERY_KIND_DEAD_PRIMARY: _FAILOVER,
     pb.RECOVERY_KIND_DEAD_CO_PRIMARY: _FAILOVER,
     pb.RECOVERY_KIND_FORCED_FAILOVER: _FAILOVER,
     pb.RECOVERY_KIND_FORCED_TAKEOVER: _FAILOVER,
     pb.RECOVERY_KIND_SWITCHOVER: "switchover {failed} -> {successor}",
-    pb.RECOVERY_KIND_REWIND: "rewind {failed}, unacknowledged transactions cut",
+    pb.RECOVERY_KIND_REWIND: "rewind {failed}, cutting its unacknowledged transactions",
     pb.RECOVERY_KIND_REJOIN: "rejoin {failed} below {successor}",
     pb.RECOVERY_KIND_REBUILD: "rebuild {failed} below {successor}",
-    pb.RECOVERY_KIND_FENCE: "fence {failed}, made read-only",
+    pb.RECOVERY_KIND_FENCE: "fence {failed} (make it read-only)",
     pb.RECOVERY_KIND_DEAD_INTERMEDIATE: _MOVED,
     pb.RECOVERY_KIND_DEAD_GROUP_MEMBER: _MOVED,
-    pb.RECOVERY_KIND_RECONNECT: "replicas of {failed} reconnected",
-    pb.RECOVERY_KIND_UPSTREAM: "upstreams of {failed} matched to its role",
-    pb.RECOVERY_KIND_STANDBY: "{failed} moved to the source that its subcluster requires",
-    pb.RECOVERY_KIND_STOPPED_REPLICA: "replication of {failed} started again",
-    pb.RECOVERY_KIND_DEGRADE: "{failed} commits without a replica",
-    pb.RECOVERY_KIND_RECONCILE: "durability settings applied to {failed} and its replicas",
-    pb.RECOVERY_KIND_READ_ONLY_PRIMARY: "{failed} made writable",
-    pb.RECOVERY_KIND_RESTARTED_PRIMARY: "{failed} made writable after its restart",
+    pb.RECOVERY_KIND_RECONNECT: "reconnect the replicas of {failed}",
+    pb.RECOVERY_KIND_UPSTREAM: "update the upstream channels of {failed}",
+    pb.RECOVERY_KIND_STANDBY: "re-point {failed} within its standby or cluster",
+    pb.RECOVERY_KIND_STOPPED_REPLICA: "start replication on {failed}",
+    pb.RECOVERY_KIND_DEGRADE: "let {failed} commit without a replica",
+    pb.RECOVERY_KIND_RECONCILE: "configure semi-sync on {failed} and its replicas",
+    pb.RECOVERY_KIND_READ_ONLY_PRIMARY: "make {failed} writable",
+    pb.RECOVERY_KIND_RESTARTED_PRIMARY: "make {failed} writable after its restart",
 }
 
 

@@ -473,7 +473,7 @@ class PlannedWorkRequests:
             return ""
         recovery, progress = record.recovery, self._node.executor.progress(record.recovery.failed)
         if recovery.change is not None and recovery.change.kind is ChangeKind.DRAIN_CLIENTS:
-            return f"readers are leaving {recovery.failed}" + (f": {progress}" if progress else "")
+            return f"moving read traffic off {recovery.failed}" + (f": {progress}" if progress else "")
         if (copy := recovery.last_step(StepKind.COPY)) is not None and not copy.state.ended:
             progress = copy.outcome
         text = f"the {recovery.kind.value.replace('_', ' ')} of {recovery.failed} is running"

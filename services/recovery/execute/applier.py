@@ -96,9 +96,11 @@ class ApplierWatch:
         if work.command.resets_on_progress:
             position = position, channel and channel.read_position, self._changed_rows
         executes = self._deadline.note(position, now_s, busy=bool(activity)) and not why_not_applying(state, source)
-        doing = f"executes ({activity or 'applying changes'})" if executes else "does not execute"
+        doing = f"is busy ({activity or 'applying changes'})" if executes else "is idle"
         backlog = abbreviated(str(unapplied(state, source) or "an unknown amount"))
-        work.session.progress = f"after {now_s - self._began_s:.0f} s its applier {doing}; still to apply: {backlog}"
+        work.session.progress = (
+            f"after {now_s - self._began_s:.0f} s, its SQL thread {doing}; still to apply: {backlog}"
+        )
         feeds = step.kind is StepKind.CATCH_UP and step.source != work.command.source
         if (feeds or step.kind is StepKind.APPLY) and self._deadline.stalls(now_s):
             unblock_applier(work, state)

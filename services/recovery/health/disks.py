@@ -72,7 +72,9 @@ def given_up_members(cluster: Cluster) -> Iterator[Condition]:
     """Yield a warning for each absent member whose transactions a purge has deleted."""
     for member in cluster.others:
         if member.record.is_given_up and member.is_absent:
-            evidence = f"{member.key} was given up: binary logs that it needs were purged before they filled a disk"
+            evidence = (
+                f"{member.key} may need a rebuild: binary logs that it needs were purged to keep a disk from filling"
+            )
             advice = by_hand(f"start {member.key}; it needs a rebuild if the primary lacks these logs too")
             yield not_ready("server-given-up", evidence, advice, member.key)
 

@@ -259,7 +259,7 @@ def _quorum_problem(view: GroupView, leader: str) -> Condition | None:
         return problem(Condition.TYPE_QUORUM, down.reason, down.evidence, advice_from_proto(down.advice), unknown=True)
     if leader and status.quorum_have >= status.quorum_need:
         return None
-    evidence = f"{view.local.node} knows no leader with a quorum; without one, no failed primary is replaced"
+    evidence = f"{view.local.node} sees no leader with a quorum of primacy's nodes; failovers need one"
     if status.backend_problem:
         evidence = f"{view.local.node} cannot use the shared backend, and starts no failover: {status.backend_problem}"
     return problem(Condition.TYPE_QUORUM, NO_QUORUM, evidence, quorum_advice(view), critical=True)
@@ -294,10 +294,10 @@ def _automation_problems(
         evidence = f"automatic recoveries are switched off by {author(switch.written)}"
         yield not_ready("recoveries-off", evidence, Advice.of(advised.enable_recoveries()))
     if paused_until is not None:
-        evidence = f"after too many automatic recoveries, further ones are paused until {moment(paused_until)}"
+        evidence = f"automatic recoveries are paused until {moment(paused_until)}, because too many have run recently"
         yield not_ready("brake", evidence, CIRCUIT_BREAKER_RESET)
     if not any(report.holds_lease for report in view.reports):
-        evidence = "no node is known to hold the lease that a recovery needs"
+        evidence = "no recovery can start until a node holds the leader's lease"
         yield not_ready("no-lease", evidence, f"see the logs of recovery and consensus on {leader}", unknown=True)
 
 

@@ -55,12 +55,14 @@ _MAX_EVENTS: Final = 20
 RECOVERY_BLOCKED: Final = "recovery-blocked"
 _NO_DRY_RUN: Final = not_ready(
     "not-rehearsed",
-    "no dry run of a failover was made since the cluster or its policy changed",
-    Advice.of(WaitUntil("the next dry run")),
+    "failover readiness has not been checked since the cluster or its policy changed",
+    Advice.of(WaitUntil("primacy has checked it again")),
     unknown=True,
 )
 _NOT_PUBLISHED: Final = not_ready(
-    "no-primary", "the cluster has no published primary", "make exactly one server writable, with a running replica"
+    "no-primary",
+    "primacy has not identified the cluster's primary yet",
+    "make exactly one server writable, with a running replica",
 )
 _EXPECTED_BLOCKERS: Final = frozenset({
     BlockerKind.NOT_LEADER, BlockerKind.RECOVERY_OPEN,  # Part of every recovery.
@@ -71,7 +73,7 @@ _REASONS: Final = {
         "failover-refused",
         "correct that on {server}; `primacy preflight {primary}` has the statements",
     ),
-    WeaknessKind.COMMITS_WAIT: ("commits-would-wait", "add a replica that can acknowledge, or use `--degrade-after`"),
+    WeaknessKind.COMMITS_WAIT: ("commits-would-wait", "add a semi-sync replica, or set the policy's `--degrade-after`"),
     WeaknessKind.REPLICA_LOST: (
         "replica-would-be-lost",
         "correct that on the replica, or accept it with a downtime; `primacy preflight {primary}` has the statements",
@@ -158,7 +160,7 @@ def _silence_problem(situation: Situation, side_effects: SideEffects) -> Conditi
     if silence.successor is not None:
         return None
     evidence = f"a primary that hangs or is cut off would not be replaced, because {why_refused(silence)}"
-    advice = "set a strict durability, require a fence by a hook, or relax the loss rule"
+    advice = "set the durability to strict, require fencing by a hook, or relax loss_rule"
     return not_ready("silent-primary-refused", evidence, advice, situation.failed)
 
 
@@ -275,9 +277,9 @@ def rebuild_hook_problems(check_failure: str) -> Iterator[Condition]:
 
 def fence_problems(policy: Policy, nodes_without_hook: Sequence[str]) -> Iterator[Condition]:
     if policy.fence_required and nodes_without_hook:
-        evidence = f"policy requires a fence, but there is no fencing hook on {', '.join(nodes_without_hook)}"
+        evidence = f"the policy requires fencing, but no fencing hook is configured on {', '.join(nodes_without_hook)}"
         yield not_ready(
-            "no-fencing-hook", evidence, "configure [[hooks.fence]] on every node, or do not require a fence"
+            "no-fencing-hook", evidence, "configure [[hooks.fence]] on every node, or stop requiring fencing"
         )
 
 
@@ -289,7 +291,7 @@ def login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[str]) 
             continue
         evidence = f"{report.node} has not checked recovery's account in this cluster yet"
         advice = Advice.of(WaitUntil(f"{report.node} has checked the account"))
-        advice |= by_hand("check that it knows the cluster").when("this lasts")
+        advice |= by_hand("check that it knows the cluster").when("it persists")
         unchecked = not_ready("login-unchecked", evidence, advice, unknown=True)
         problems |= dict.fromkeys(unchecked_ids, unchecked)
     for report in reversed(reports):

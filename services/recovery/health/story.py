@@ -65,11 +65,16 @@ _PROCEDURES: Final = {
     RecoveryKind.REJOIN: "rejoin",
     RecoveryKind.REBUILD: "rebuild",
     RecoveryKind.REWIND: "rewind",
-    RecoveryKind.FENCE: "fence",
+    RecoveryKind.FENCE: "fencing",
     RecoveryKind.RECONNECT: "connection test",
-    RecoveryKind.RESTARTED_PRIMARY: "reopening",
-    RecoveryKind.READ_ONLY_PRIMARY: "reopening",
-    RecoveryKind.TOPOLOGY_CHANGE: "change",
+    RecoveryKind.RESTARTED_PRIMARY: "switch to read-write",
+    RecoveryKind.READ_ONLY_PRIMARY: "switch to read-write",
+    RecoveryKind.TOPOLOGY_CHANGE: "topology change",
+}
+_RUNNING_SENTENCES: Final = {
+    RecoveryKind.FENCE: Sentence.FENCING,
+    RecoveryKind.RESTARTED_PRIMARY: Sentence.REOPENING,
+    RecoveryKind.READ_ONLY_PRIMARY: Sentence.REOPENING,
 }
 _ORDER: Final = (
     Condition.TYPE_CONSISTENT,
@@ -498,7 +503,7 @@ def _running(facts: ClusterFacts) -> Iterator[_Problem]:
     running, record = facts.running, facts.cluster.record
     if running is None:
         return
-    sentence, server = Sentence.RUNNING, running.failed
+    sentence, server = _RUNNING_SENTENCES.get(running.kind, Sentence.RUNNING), running.failed
     if record is not None and record.recovery_id == running.recovery_id and record.endpoint != running.failed:
         sentence, server = Sentence.FINISHING, record.endpoint
     sentences = [sentence(procedure=_name_of(running), server=facts.name(server))]

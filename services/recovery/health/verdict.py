@@ -30,7 +30,7 @@ _MAX_FURTHER_CAUSES: Final = 10
 DATA_CENTER_LOST: Final = "data-center-lost"
 NODE_DOWN: Final = "node-down"
 _WITHOUT_FAILOVER: Final = frozenset({"policy", "downtime", "no-replica", "failover-refused"})
-_FIRST_REPORT: Final = Advice.of(WaitUntil("analysis has reported")) | by_hand("see its log").when("this lasts")
+_FIRST_REPORT: Final = Advice.of(WaitUntil("analysis has reported")) | by_hand("see its log").when("it persists")
 OF_ANALYSIS: Final = (
     Condition.TYPE_MONITORED,
     Condition.TYPE_WRITABLE,
@@ -183,7 +183,8 @@ def with_degradation(durable: Condition, cluster: Cluster, earlier: Sequence[Con
         return durable
     condition = deepcopy(durable)
     if cluster.degrade_time is not None:
-        evidence = f"the cluster is degraded, so the writes since {moment(cluster.degrade_time)} may have only one copy"
+        since = moment(cluster.degrade_time)
+        evidence = f"writes since {since} may exist only on the primary, because the cluster is degraded (no semi-sync)"
         degraded = problem(Condition.TYPE_DURABLE, code, evidence, NO_ADVICE, primary.key)
         others = (cause for cause in causes_of([durable]) if cause.reason != code)
         condition = condition_of(Condition.TYPE_DURABLE, [degraded, *others], "")
@@ -221,7 +222,7 @@ def _healthy_summary(clusters: Collection[pb.ClusterHealth]) -> str:
     )
     if len(clusters) == 1 and without_failover:
         return f"{without_failover[0]} is healthy, but automatic failover is off"
-    summary = f"the group and {len(clusters)} {'cluster' if len(clusters) == 1 else 'clusters'} are healthy"
+    summary = f"all nodes and {len(clusters)} {'cluster' if len(clusters) == 1 else 'clusters'} are healthy"
     return summary + (f", but automatic failover is off for {names_text(without_failover)}" if without_failover else "")
 
 

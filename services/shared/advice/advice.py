@@ -74,9 +74,9 @@ class StartServer:
 
     @property
     def text(self) -> str:
-        check = f"check the host of {self.instance} and the network to it, or restart its mysqld"
+        check = f"check that {self.instance} is up and reachable, or restart its mysqld"
         start = check if self.may_run else f"start mysqld at {self.instance}"
-        return start + (" with its data" if self.with_data else "")
+        return start + (" (keep its data directory)" if self.with_data else "")
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +88,7 @@ class Upgrade:
 
     @property
     def text(self) -> str:
-        return f"upgrade {self.instance} to version {self.version}, that of the primary"
+        return f"upgrade {self.instance} to version {self.version} to match the primary"
 
 
 @dataclass(frozen=True, slots=True)

@@ -167,7 +167,7 @@ async def test_topology_of_one_cluster_has_its_roles_and_reads_only_its_record()
         "role: fenced",
         "paused by ann: upgrade",
         "old:3306 has data drift, because a server has lost transactions, and may have",
-        "used their GTIDs again",
+        "reused their GTIDs",
         "gone:3306 has the role deposed, but is not monitored",
         "standby dr: its primary is r:3306, its lag is not known",
         "members: r:3306",

@@ -55,7 +55,7 @@ async def assert_failover_is_refused(pair: Pair) -> str:
     _, replica = pair.fleet
 
     async def has_decided() -> bool:
-        return await is_writable(replica) or await pair.states("a loss of transactions cannot be excluded")
+        return await is_writable(replica) or await pair.states("forbids a possible data loss")
 
     await pair.until(has_decided)
     status = " ".join((await pair.operator.run("status shop", code=None)).split())

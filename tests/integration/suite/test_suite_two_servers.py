@@ -126,7 +126,7 @@ async def test_commits_pause_without_an_error_if_the_replica_hangs_or_dies(
             replica.stop()
             await pair.until(pair.is_degraded)
             await pair.commits(writer)
-            await pair.until(lambda: pair.states("only one copy"))
+            await pair.until(lambda: pair.states("may exist only on the primary"))
 
             with primary.connect(account=pair.fleet.credentials.management) as paused_leader:
                 paused_leader.cursor().execute("DO GET_LOCK('primacy', 30)")
@@ -216,7 +216,7 @@ async def test_stale_replica_is_promoted_only_after_a_rescue(lab: Lab, tmp_path:
             await pair.commits(writer)
             primary.kill()
             await replica.start()
-            await pair.until(lambda: pair.states("waits, because a loss of transactions cannot be excluded"))
+            await pair.until(lambda: pair.states("on hold, because strict durability forbids a possible"))
             status = " ".join((await pair.operator.run("status shop", code=None)).split())
             assert all(part in status for part in ("degraded", "To do: start", "gives up the writes since")), status
             assert not await is_writable(replica)

@@ -154,11 +154,11 @@ def _missing(kind: type[SetT], claim: Claim, only_there: GtidSet | None, present
 def _describe_loss(server: Instance, lost: GtidSet, present: Instance, export: str) -> Seen:
     text, former, answers = str(lost), server.key, server.reading.last_check_valid
     if export:
-        advice = by_hand(f"write the missing data again from the export that `primacy history {export}` names")
+        advice = by_hand(f"re-apply the missing transactions from their export (see `primacy history {export}`)")
     else:
         advice = NO_ADVICE if answers else Advice.of(StartServer.of(server, with_data=True))
     verb = "has" if answers and not export else "had"
-    description = f"it {verb} {_counted(lost)} that {present.key} lacks, and on which clients may rely"
+    description = f"it {verb} {_counted(lost)} that {present.key} lacks, and that clients may have seen committed"
     return Seen(former, f"{description} ({_shown(text)})", advice, text)
 
 
@@ -172,10 +172,10 @@ def set_back_primaries(view: ClusterView) -> Iterator[Seen]:
         setback = server.setback and server.setback.whole
         if setback is None or (setback.of_replica and not setback.reused):
             continue
-        text = "its position went backwards, as after a restore"
+        text = "its binary log position went backwards, as after a restore"
         text += f" (it lost {_shown(setback.gtid_set)})" if setback.gtid_set else ""
         may_differ = setback.reused or not setback.gtid_set
-        text += ", and replicas may have other rows at the same position" if may_differ else ""
+        text += ", so its replicas may have different data" if may_differ else ""
         compare = by_hand("do not just start replication: compare the data, and back up the servers that differ")
         yield Seen(server.key, text, compare if may_differ else NO_ADVICE, setback.gtid_set)
 
@@ -223,7 +223,7 @@ def errant_transactions(view: ClusterView) -> Iterator[Seen]:
             advice = reset.when(f"those under server id {instance.server_id} in its binary log have changed no data")
             yield Seen(instance.key, f"it has errant transactions, the newest of which is {newest}", advice)
         elif instance.role is Role.DIVERGED and instance.sources and not _is_explained_by_setback(instance, view):
-            text = "it has diverged, so it may have other rows than the primary, whatever its GTIDs are"
+            text = "it has diverged: its data may differ from the primary's, even if the GTIDs match"
             yield Seen(instance.key, drift_text(instance.drift) or text)
 
 

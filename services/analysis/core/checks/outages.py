@@ -64,7 +64,7 @@ _MAX_COMMIT_WAIT: Final = timedelta(seconds=3)
 """A wait is seen when it is 2 s old, and its finding is pending for 5 s. The sum is the default timeout of semi-sync;
 backups and large transactions block commits for less time."""
 _SMALLEST_GROUP: Final = 3
-ACKNOWLEDGING_REPLICA: Final = by_hand("start or repair a replica that acknowledges")
+ACKNOWLEDGING_REPLICA: Final = by_hand("start or repair a semi-sync replica")
 
 OURS: Final = {
     FailureKind.ACCESS_DENIED: ("it refuses the account of primacy", "correct the account or its password"),
@@ -158,7 +158,10 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, Advice]:
         others = "" if replaceable else ", nor does any other server of the cluster"
         return _answer(first, str(first.key)) + others, Advice.of(StartServer.of(first))
     if _lacks_acknowledgers(first, view):
-        return f"commits on {first.key} wait for acknowledgements that no replica sends", ACKNOWLEDGING_REPLICA
+        return (
+            f"commits on {first.key} hang, because no replica sends a semi-sync acknowledgement",
+            ACKNOWLEDGING_REPLICA,
+        )
     if first.commit_wait is not None and _commits_wait(first, view):
         return why_commits_wait(first.key, first.commit_wait, view.context.now)
     if first.is_outside_group:
@@ -169,10 +172,10 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, Advice]:
     if first.sources:
         return f"every server of the cluster is a replica, also {first.key}", NO_ADVICE
     if first.setback is not None:
-        return f"{first.key} is read-only, and its position went backwards", NO_ADVICE
+        return f"{first.key} is read-only, and its binary log position went backwards", NO_ADVICE
     may_lack = first is not view.primary or any(_may_have_more(server, first) for server in view.in_order())
     if may_lack and view.cluster.epoch:
-        return f"{first.key} is read-only, and may lack transactions of other servers", NO_ADVICE
+        return f"{first.key} is read-only, and may be missing transactions that other servers have", NO_ADVICE
     return f"{first.key} is read-only", NO_ADVICE
 
 
@@ -217,7 +220,7 @@ def unpublished_writers(view: ClusterView) -> Iterator[Seen]:
     for server in view.in_order():
         if server.key == primary.key or not server.takes_writes or server.group is not None:
             continue
-        published = f"the published primary is {primary.key}"
+        published = f"the primary is {primary.key}"
         if not server.writable:
             revoke = ByHand("revoke the privilege that exempts their accounts from read_only")
             advice = Advice.of(StopClients(server.key), revoke)
@@ -339,7 +342,11 @@ def less_durable(view: ClusterView) -> Iterator[Seen]:
         if count is None or count >= required:
             continue
         if state.source_enabled and not count:
-            cause = "too few are connected" if state.source_status else "it has fallen back to asynchronous replication"
+            cause = (
+                "too few replicas are connected"
+                if state.source_status
+                else "it has fallen back to asynchronous replication"
+            )
             advice = by_hand("repair the replicas, or enable semi-synchronous replication on more of them")
         else:
             cause = f"its commits wait for {count}" if count else "semi-synchronous replication is switched off"
@@ -368,9 +375,9 @@ def _error(channel: ReplicationChannel) -> tuple[int, str, str]:
     if channel.sql_errno and channel.sql_state is not ThreadState.ON:
         worker = next((worker for worker in channel.failed_workers if worker.error_number), None)
         number, text = (channel.sql_errno, channel.sql_error) if worker is None else (worker.error_number, worker.error)
-        return number, text, "applier"
+        return number, text, "SQL thread"
     if channel.io_errno and channel.io_state is ThreadState.OFF and channel.io_errno not in CONNECTION_ERRORS:
-        return channel.io_errno, channel.io_error, "receiver"
+        return channel.io_errno, channel.io_error, "IO thread"
     return 0, "", ""
 
 
@@ -434,7 +441,7 @@ def not_receiving(view: ClusterView) -> Iterator[Seen]:
 def not_applying(view: ClusterView) -> Iterator[Seen]:
     for replica, channel in view.following:
         if channel.sql_state is ThreadState.OFF and channel.io_state is not ThreadState.OFF and not _error(channel)[0]:
-            description = f"it receives from {channel.source}, and its SQL thread is stopped"
+            description = f"its SQL thread is stopped, while its IO thread still receives from {channel.source}"
             yield Seen(replica.key, description, channel=channel.name)
 
 
@@ -466,9 +473,7 @@ def _why_stranded(replica: Instance, above: Ancestry, primary: Instance, view: C
     else:
         why, advice = f"receives nothing from the primary {primary.key}", by_hand(f"repair replication at {end}")
     through = "" if end in view.sources[replica.key] else f" through {view.sources[replica.key][0]}"
-    description = (
-        f"it replicates from {end}{through}, which {why}, so its data is out of date, even if it reports no lag"
-    )
+    description = f"it has stale data, even if it reports no lag: it replicates from {end}{through}, which {why}"
     return Seen(replica.key, description, advice)
 
 
@@ -547,11 +552,11 @@ def can_rejoin(view: ClusterView) -> Iterator[Seen]:
         if not isinstance(view.only_on(instance), Has):  # Errant transactions have their own notice.
             assert view.active_primary is not None
             primary = view.active_primary.key
-            description = f"it was the primary before {primary} and has not replicated since then"
+            description = f"it is a former primary, and has not rejoined as a replica of {primary}"
             if instance.role is Role.DIVERGED:
-                description = f"it has the role `diverged`, and does not replicate from {primary}"
+                description = f"it has diverged from {primary}, and does not replicate from it"
             elif instance.role is Role.COPYING:
-                description = f"it was not rebuilt to the end, and does not replicate from {primary}"
+                description = f"it has an unfinished rebuild, and does not replicate from {primary}"
             yield Seen(instance.key, description)
 
 
@@ -564,7 +569,7 @@ def detached(view: ClusterView) -> Iterator[Seen]:
             description = f"it was detached from {source} and does not replicate"
             yield Seen(instance.key, description, channel=instance.channels[0].name)
         else:
-            yield Seen(instance.key, "it has no source")
+            yield Seen(instance.key, "it has no replication source")
 
 
 _OWN_THREADS: Final = (broken, not_receiving, not_applying)

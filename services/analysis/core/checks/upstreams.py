@@ -101,7 +101,7 @@ def not_running(view: ClusterView) -> Iterator[Seen]:
                     f"check the password in the file upstream-{upstream.password_name} on every node"
                     f" and the account on {channel.endpoint}"
                 )
-            yield _about(primary, accepted, f"does not import{cause}", by_hand(repair))
+            yield _about(primary, accepted, f"is not replicating{cause}", by_hand(repair))
         elif channel.lag is not None and channel.lags(view.context.lag):
             advice = by_hand(f"check SHOW PROCESSLIST on {primary.key} for a long transaction or a lock")
             yield _about(primary, accepted, f"is {channel.lag.total_seconds():.0f} s behind", advice)

@@ -213,7 +213,7 @@ const KINDS = {
   read_only_primary: 'Primary made writable',
   dead_intermediate: 'Replicas moved from a dead source',
   dead_group_member: 'Replicas moved from a dead group member',
-  reconcile: 'Durability settings applied',
+  reconcile: 'Semi-sync configuration',
   standby: 'Standby rearranged',
   upstream: 'Upstreams adjusted',
   reconnect: 'Replicas reconnected',
@@ -260,7 +260,7 @@ export function finalAttempts(recoveries) {
 export function sentence(recovery) {
   const { failed, successor, source } = recovery;
   const to = successor ?? source;
-  if (recovery.kind === 'reconcile' && recovery.state === 'failed') return `Could not apply the durability settings: ${shorten(failed)}`;
+  if (recovery.kind === 'reconcile' && recovery.state === 'failed') return `Could not configure semi-sync on ${shorten(failed)}`;
   if (!to || to === failed || WITHOUT_MOVE.includes(recovery.kind)) return `${kindWords(recovery)}: ${shorten(failed)}`;
   return `${kindWords(recovery)}: ${shorten(failed)} → ${shorten(to)}`;
 }

@@ -29,18 +29,22 @@ _HOW_TO_REPAIR = "see docs/how-to/verify.md#repair-rows"
 
 def of_errant(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
     if is_unread(server, problem.errant):
-        return Advice.of(WaitUntil("primacy has read these transactions"))
+        return Advice.of(WaitUntil("primacy has read its errant transactions"))
     if is_harmless(server, problem.errant) and not server.errant_gtid_set:
-        return Advice.of(WaitUntil("the report shows their injection"))
+        return Advice.of(WaitUntil("the status shows the injected empty transactions"))
     injection = NO_ADVICE
     if problem.errant is ErrantContent.NO_DATA and takes_injection(known.cluster):
-        request = advised.inject_errant(server.key).that("gives their GTIDs to the primary; they change no data")
+        request = advised.inject_errant(server.key).that("injects empty transactions for them on the primary")
         injection = dry_runs.allowed(known, known.primary.key, Advice.of(request))
     if is_harmless(server, problem.errant):
         return injection or Advice.of(WaitUntil("the primary completes commits, so that they can be injected"))
-    export = advised.export_errant(server.key).that("shows them")
+    export = advised.export_errant(server.key).that("shows its errant transactions")
     rebuild = rejoin.rebuild(known, server.key).after(export)
-    return injection.when("they do not stand for skipped transactions") | rebuild | problem.manual
+    return (
+        injection.when("its errant transactions, which change no data, do not hide skipped ones")
+        | rebuild
+        | problem.manual
+    )
 
 
 def of_lost(problem: Problem, former: Instance, known: DecisionInput) -> Advice:
@@ -50,7 +54,7 @@ def of_lost(problem: Problem, former: Instance, known: DecisionInput) -> Advice:
         return problem.manual | acceptance
     if problem.manual:  # A rebuild has exported them.
         return problem.manual.then(acknowledge)
-    export = advised.export_errant(former.key).that("shows the rows to write again")
+    export = advised.export_errant(former.key).that("shows the lost rows, so that you can re-apply them")
     return (rejoin.rebuild(known, former.key) or Advice.of(acknowledge)).after(export) | acceptance
 
 
@@ -60,13 +64,15 @@ def of_setback(problem: Problem, server: Instance, known: DecisionInput) -> Advi
         return rejoin.rebuild(known, server.key)
     if problem.manual:
         return problem.manual.then(acknowledge)
-    return dry_runs.failover(known, server.key) | Advice.of(acknowledge.that(gives_up="what it has lost"))
+    return dry_runs.failover(known, server.key) | Advice.of(
+        acknowledge.that(gives_up="the transactions that it has lost")
+    )
 
 
 def of_rebuild(known: DecisionInput, server: Member) -> tuple[str, Advice]:
     advice = rejoin.rebuild(known, server.key)
     if server.other_server is not None:
-        return f"{server.key} has returned without the data that it had as the primary", advice
+        return f"{server.key} is a former primary, and has come back without its data", advice
     if server.role is Role.COPYING:
         return f"a copy to {server.key} was not completed", advice
     if server.record.has_unacknowledged_surplus:
@@ -135,4 +141,4 @@ def _comparison(cluster: Cluster, member: Member) -> Request:
     last = verification.recorded(cluster).get(member.record.endpoint)
     has_failed = last is not None and last.tables and last.problem  # One of them may be dropped or ignored by now.
     request = advised.verify(member.key, () if has_failed else verification.drift_tables(cluster, member) or ())
-    return request.that("compares its rows, and ends the drift if they are equal")
+    return request.that("compares its rows with the primary, and clears the drift if they match")

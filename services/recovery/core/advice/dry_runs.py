@@ -44,7 +44,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 
-CHANNEL: Final = "its channel, with its account"
+CHANNEL: Final = "its replication channel and the stored credentials"
 
 
 def forgetting(server: InstanceKey, when: str = "it is permanently gone") -> Advice:
@@ -69,7 +69,7 @@ def policy_change(known: DecisionInput, **values: object) -> Request:
 
 def without_durability(known: DecisionInput) -> Request:
     request = policy_change(known, durability=Durability.ASYNC)
-    return request.that(gives_up="the protection of new writes", cost=Cost.PROTECTION)
+    return request.that(gives_up="semi-sync for new writes", cost=Cost.PROTECTION)
 
 
 def degradation(known: DecisionInput) -> Advice:
@@ -83,9 +83,8 @@ def degradation(known: DecisionInput) -> Advice:
         gate = gate_before(known, RecoveryKind.DEGRADE, primary.key)
         return gate or Advice.of(WaitUntil("primacy lets commits continue without a replica"))
     request = policy_change(known, degrade_after=RECOMMENDED_DEGRADE_AFTER)
-    return Advice.of(
-        request.that(gives_up="the second copy of writes while no replica is in sync", cost=Cost.PROTECTION)
-    )
+    effect = "lets commits continue while no replica is in sync"
+    return Advice.of(request.that(effect, gives_up="the second copy of those writes", cost=Cost.PROTECTION))
 
 
 def present_durability(known: DecisionInput) -> Durability:
@@ -168,7 +167,9 @@ def writes(known: DecisionInput, primary: InstanceKey) -> Advice:
         alone = known.cluster.with_readings([replace(server, channels=(), co_primary=False)])
         if server.co_primary and not why_refused(replace(known, cluster=alone), opening):
             is_automatic = known.policy_of(primary).recover_read_only_primary
-            reset = advised.reset_replication(primary).that("ends the pair", gives_up=CHANNEL, cost=Cost.TIME)
+            reset = advised.reset_replication(primary).that(
+                "ends the co-primary pair", gives_up=CHANNEL, cost=Cost.TIME
+            )
             separation = Advice.of(reset, WaitUntil("primacy has made it writable") if is_automatic else request)
             return by_hand(f"switch read_only off on {primary} by SQL") | allowed(known, primary, separation)
         if server.sources and not why_refused(replace(known, cluster=alone), opening):
@@ -184,7 +185,7 @@ def failover(known: DecisionInput, primary: InstanceKey) -> Advice:
     plan = known.dry_run(RecoveryKind.FORCED_FAILOVER, primary)
     if plan.successor is None:
         return NO_ADVICE
-    loss = "" if plan.loss.state is LossState.PROVEN_NONE else "what no replica has"
+    loss = "" if plan.loss.state is LossState.PROVEN_NONE else "the writes that no replica has"
     return allowed(known, primary, Advice.of(advised.failover(primary).that("promotes a replica", gives_up=loss)))
 
 
@@ -214,7 +215,7 @@ def adoption(known: DecisionInput, member: Member) -> Advice:
         steps.insert(0, advised.reset_replication(member.key).that(gives_up=CHANNEL, cost=Cost.TIME))
     is_reopened = member.role is Role.PRIMARY and member.has_restarted
     if member.is_read_only and not (is_reopened or known.cluster.is_closed):
-        steps.append(advised.read_only(member.key, on=False).that("opens it"))
+        steps.append(advised.read_only(member.key, on=False).that("makes it writable"))
     return Advice.of(*steps)
 
 

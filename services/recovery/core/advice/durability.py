@@ -71,7 +71,7 @@ def _until_reconciled(primary: Instance, known: DecisionInput) -> Advice:
     if why_unattainable(situation := known.situation(primary.key)):
         return of_unattainable(situation)
     if known.cluster.record is None:
-        return Advice.of(WaitUntil("its primary is published"))
+        return Advice.of(WaitUntil("primacy has identified the primary"))
     gate = dry_runs.gate_before(known, RecoveryKind.RECONCILE, primary.key)
     return gate or Advice.of(WaitUntil("primacy has restored these settings"))
 
@@ -88,7 +88,7 @@ def of_unattainable(situation: Situation) -> Advice:
     if situation.policy.durability is Durability.STRICT_CROSS_SITE:
         is_placed = bool(primary.data_center)
         return by_hand("start or add a replica in another site" if is_placed else "set the site of each server")
-    return by_hand("start or add a replica that acknowledges")
+    return by_hand("start or add a semi-sync replica")
 
 
 def of_missing_acknowledger(cluster: Cluster, failover: Plan) -> Advice:
@@ -107,5 +107,5 @@ def of_missing_acknowledger(cluster: Cluster, failover: Plan) -> Advice:
         readings = as_read_bottom_up(cluster, replica.key)
         move = ChangeRequest(ChangeKind.RELOCATE, replica.key, primary)
         if not plan_change(ChangeContext(readings, move)).refusal_reason:
-            return Advice.of(advised.relocate(replica.key, primary).that("lets it acknowledge"))
+            return Advice.of(advised.relocate(replica.key, primary).that("lets it act as a semi-sync replica"))
     return NO_ADVICE

@@ -86,7 +86,7 @@ def of_grey_failure(problem: Problem, server: Instance, known: DecisionInput) ->
 def of_missing_replica(known: DecisionInput, candidates: Sequence[Member]) -> tuple[str, Advice]:
     primary, adoption = known.primary.key, dry_runs.adoption(known, split_brain.most_complete(candidates)[0])
     failure = "has lost transactions in a restart" if known.primary.has_restarted else "has failed"
-    reason = f"{primary} {failure}, and no replica with all its data responds"
+    reason = f"{primary} {failure}, and no reachable replica has all of its data"
     return reason, return_of_data(known, primary) | adoption.when("they are permanently gone")
 
 
@@ -101,7 +101,7 @@ def return_of_data(known: DecisionInput, primary: InstanceKey) -> Advice:
 def revival(known: DecisionInput, primary: InstanceKey) -> Advice:
     """Return how a failed primary returns to service."""
     if _runs_without_data(known, primary):
-        return by_hand(f"if the lost data of {primary} still exists, restart its mysqld with that data")
+        return by_hand(f"if the original data directory of {primary} still exists, restart mysqld with it")
     server = instance_of(known.cluster.snapshot, primary)
     is_stalled = server.stalled and server.reading.last_check_valid
     if server.reading.last_check_valid and server.read_only and not is_stalled:
@@ -117,11 +117,13 @@ def _runs_without_data(known: DecisionInput, server: InstanceKey) -> bool:
 def of_unreachable_replicas(primary: Member, replicas: Sequence[Member]) -> tuple[str, Advice]:
     names = ", ".join(str(server.key) for server in replicas)
     start = Advice.of(*map(dry_runs.start_with_data, replicas))
-    forget = Advice.of(advised.forget(replicas[0].key).that(gives_up="what only that server has"))
+    forget = Advice.of(advised.forget(replicas[0].key).that(gives_up="the writes that only that server has"))
     if primary.state is State.LOST_DATA:
-        reason = f"{primary.key} has restarted without transactions that it had, and {names} may have them"
+        reason = f"{primary.key} has lost transactions in a restart, and {names} may have them"
     else:
-        reason = f"{primary.key} has restarted and does not flush each commit, so it may lack what {names} received"
+        reason = (
+            f"{primary.key} may have lost writes that {names} received: it restarted, and does not flush each commit"
+        )
     return reason, start | forget
 
 

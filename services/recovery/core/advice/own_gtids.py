@@ -50,9 +50,9 @@ def discard(replica: Instance, known: DecisionInput) -> Advice:
         *sql_of([StartReplica(Threads.SQL, channel.name)], dialect_of(replica)),
     )
     return Advice.of(
-        advised.export_errant(replica.key).that("shows and saves them"),
-        RunSql(replica.key, statements, "delete its binary logs, and their GTIDs with them"),
-        advised.verify(replica.key).that("compares its rows, and ends the drift if they are equal"),
+        advised.export_errant(replica.key).that("shows and saves its errant transactions"),
+        RunSql(replica.key, statements, "delete its binary logs and its errant GTIDs"),
+        advised.verify(replica.key).that("compares its rows with the primary, and clears the drift if they match"),
         when=f"{replica.key} ran only statements that change no data, such as FLUSH PRIVILEGES",
     )
 

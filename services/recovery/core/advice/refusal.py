@@ -44,7 +44,7 @@ def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
     reason = why_refused(plan)
     if action.row is Row.FAILOVER_BY_SQL and action.target is not None:
         advice = split_brain.of_refused_adoption(known, action.target)
-        return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot be adopted ({reason})", advice)
+        return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot become the primary ({reason})", advice)
     if advice := _of_stopped_replica(known, action, plan):
         return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
     if _why_loss_refused(plan):
@@ -124,8 +124,8 @@ def of_dry_run(situation: Situation, plan: Plan) -> Advice:
     if situation.policy.is_strict or situation.primary.semi_sync.source_enabled:
         if any(server.reading.has_failed for server in situation.servers):
             return by_hand("start the replicas that are down; one that has just started counts after a few seconds")
-        return by_hand("wait a few seconds if a replica has just started; else check that each one is monitored")
-    return by_hand("set a strict durability, or relax the loss rule")
+        return by_hand("wait a few seconds if a replica has just started; otherwise check that all are monitored")
+    return by_hand("set the durability to strict, or relax loss_rule")
 
 
 def _of_drift_everywhere(cluster: Cluster, plan: Plan) -> Advice:
@@ -144,7 +144,7 @@ def _of_drift_everywhere(cluster: Cluster, plan: Plan) -> Advice:
 def why_refused(plan: Plan) -> str:
     """Return the cause of a refusal for a blocker or a condition, which has its own advice and names no candidate."""
     if _has_only_standbys(plan):
-        return "only a standby is left, which is promoted only by request"
+        return "only a standby is left, and a standby is never promoted automatically"
     if {candidate.refusal for candidate in plan.candidates} == {Refusal.UNREACHABLE}:
         return f"no replica of {plan.failed} responds"
     return _why_loss_refused(plan) or plan.refusal_reason
@@ -172,13 +172,13 @@ def _of_loss(known: DecisionInput, action: Action) -> Advice:
     start = outage.revival(known, action.server)
     if acceptance := _acceptance_of_loss(known, action.server):
         return start | Advice.of(*acceptance)
-    recover = advised.recover(action.server).that(gives_up="what no replica has")
+    recover = advised.recover(action.server).that(gives_up="the writes that no replica has")
     forced = (
         dry_runs.recovery(known, action.finding, recover)
         if action.is_reported
         else dry_runs.failover(known, action.server)
     )
-    replicas = NO_ADVICE if action.row is Row.REINSTALLED_PRIMARY else by_hand("start its silent replicas")
+    replicas = NO_ADVICE if action.row is Row.REINSTALLED_PRIMARY else by_hand("start its unreachable replicas")
     return start | replicas | forced
 
 
@@ -195,7 +195,11 @@ def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey, *promotion: A
         return []
     check = [_fence_by_hand(failed)] if "fence_required" in values else []
     since = known.cluster.degrade_time
-    loss = f"the writes since {moment(since)}, and any others that no replica has" if since else "what no replica has"
+    loss = (
+        f"the writes since {moment(since)}, and any others that no replica has"
+        if since
+        else "the writes that no replica has"
+    )
     lowering = dry_runs.policy_change(known, **values).that(gives_up=loss)
     if policy.is_strict and not check:  # It implies its loss rule, which would otherwise outlast it.
         values.pop("loss_rule", None)
@@ -215,7 +219,9 @@ def _of_stopped_replica(known: DecisionInput, action: Action, plan: Plan) -> Adv
     others = _of_loss(known, action) if _why_loss_refused(plan) else NO_ADVICE
     for key in stopped:
         request = advised.failover_to(action.server, key)
-        promotion = request.that("applies its relay log, and promotes it", gives_up=f"the stop of {key}")
+        promotion = request.that(
+            "applies its relay log, and promotes it", gives_up=f"the operator's stop of replication on {key}"
+        )
         requested = known.dry_run(RecoveryKind.FORCED_TAKEOVER, action.server, key)
         if requested.successor == key:
             return start | Advice.of(promotion) | others
@@ -276,7 +282,7 @@ def _of_refused_reopening(known: DecisionInput, holders: Sequence[Member]) -> Ad
     best = split_brain.most_complete(holders)[0]
     names = ", ".join(str(holder.key) for holder in holders)
     promotion = dry_runs.failover(known, known.primary.key) or dry_runs.adoption(known, best)
-    stop = ByHand(f"back up and stop {names}, which gives up what {known.primary.key} lacks", cost=Cost.DATA)
+    stop = ByHand(f"back up and stop {names}, which gives up the writes that {known.primary.key} lacks", cost=Cost.DATA)
     return promotion | Advice.of(stop)
 
 

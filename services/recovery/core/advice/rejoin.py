@@ -76,7 +76,7 @@ def attachment(known: DecisionInput, key: InstanceKey) -> Advice:
     if steps is None:
         return _instead(known, server, primary, plan)
     if not steps and record is not None and record.failed_kind is RecoveryKind.REJOIN:
-        steps = [ByHand(f"correct the error with which the last rejoin of {key} has failed")]
+        steps = [ByHand(f"correct the error that stopped the last rejoin of {key}")]
     return dry_runs.allowed(known, key, Advice.of(*steps, advised.rejoin(key)))
 
 
@@ -95,7 +95,7 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
     if acceptance := acceptance_of_imports(known, server):
         return acceptance
     primary, role = instance_of(known.cluster.snapshot, known.primary.key), known.cluster.role_of(key)
-    effect = "copies it again" if role is Role.COPYING else "exports what the primary lacks, and replaces its data"
+    effect = "copies it again" if role is Role.COPYING else "saves its errant transactions, and replaces its data"
     advice = Advice.of(advised.rebuild(key).that(effect))
     may_lose_rows = needs_backup(server, known.cluster) or (role is not Role.COPYING and server.setback is not None)
     if may_lose_rows:
@@ -106,7 +106,7 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
     if is_delayed_by_commits:
         durability = dry_runs.present_durability(known)
         restore = [] if durability is Durability.ASYNC else [dry_runs.policy_change(known, durability=durability)]
-        further_replica = advice.after(ByHand("add a replica that acknowledges")).when("you have a spare server")
+        further_replica = advice.after(ByHand("add a semi-sync replica")).when("you have a spare server")
         lowered = advice.after(dry_runs.without_durability(known)).then(*restore)
         degradation = dry_runs.degradation(known)
         advice = (advice.after(*degradation.steps) if degradation else lowered) | further_replica
@@ -146,8 +146,8 @@ def _is_written_after_copy(server: Instance, known: DecisionInput) -> bool:
 
 def _by_hand_only(server: Instance) -> Advice:
     """Return the advice for a server that neither a rejoin nor a rebuild can compare with a primary."""
-    cause = "without gtid_mode = ON it cannot be compared" if server.allows_anonymous else "no primary is published"
-    restore = f"{cause}: save what only it has, restore a backup of the primary there and attach it by hand"
+    cause = "without gtid_mode = ON it cannot be compared" if server.allows_anonymous else "the primary is not known"
+    restore = f"save any data that only it has, restore a backup of the primary there and attach it by hand ({cause})"
     return Advice.of(ByHand(restore, cost=Cost.TIME)) | Advice.of(advised.forget(server.key))
 
 
@@ -214,7 +214,9 @@ def _start(server: Instance) -> list[StartServer]:
 
 def _against_refusal(known: DecisionInput, server: Instance, primary: Instance) -> Iterator[AdviceStep]:
     if server.key in primary.sources:
-        yield advised.reset_replication(primary.key).that("ends the pair", gives_up=dry_runs.CHANNEL, cost=Cost.TIME)
+        yield advised.reset_replication(primary.key).that(
+            "ends the co-primary pair", gives_up=dry_runs.CHANNEL, cost=Cost.TIME
+        )
     if not known.cluster.is_comparable(primary) and primary.setback is not None:
         yield advised.acknowledge_setback(primary.key)
     replica = instance_of(as_read_before_primary(known.cluster, server.key).snapshot, server.key)

@@ -44,7 +44,7 @@ def of_group_member(problem: Problem, server: Instance, _: DecisionInput) -> Adv
 def of_stopped_channel(problem: Problem, replica: Instance, known: DecisionInput) -> Advice:
     channel = reported_channel(problem, replica)
     if channel is None:  # Analysis has a newer reading.
-        return problem.manual or Advice.of(WaitUntil("it has been read again"))
+        return problem.manual or Advice.of(WaitUntil("primacy has probed it again"))
     source = known.cluster.snapshot.at(channel.source)
     if channel.replicating:  # It lacks transactions that it skips, or that its source cannot send.
         return rejoin.attachment(known, replica.key)
@@ -124,7 +124,7 @@ def _past_error(channel: ReplicationChannel, replica: Instance, known: DecisionI
     if channel.sql_errno:
         return rejoin.rebuild(known, replica.key).when("its rows differ")
     if channel.io_errno in BINLOG_UNAVAILABLE:
-        return rejoin.rebuild(known, replica.key).when("its source lacks what it needs")
+        return rejoin.rebuild(known, replica.key).when("its source no longer has the binary logs that it needs")
     return NO_ADVICE
 
 
@@ -164,4 +164,4 @@ def of_unfit(problem: Problem, replica: Instance, known: DecisionInput) -> Advic
 
 
 def of_incomplete_gtids(_: Problem, __: Instance, known: DecisionInput) -> Advice:
-    return Advice.of(advised.enable_gtid(dry_runs.cluster_name(known)).that("completes it"))
+    return Advice.of(advised.enable_gtid(dry_runs.cluster_name(known)).that("completes the change to GTIDs"))

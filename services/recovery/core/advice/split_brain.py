@@ -105,7 +105,7 @@ def _rivalry(rival: Member, primary: Member) -> str:
     how = "was promoted by hand" if rival.takes_writes else "may have been promoted"
     beside = f", and the primary {primary.key} takes writes too" if rival.takes_writes and primary.takes_writes else ""
     has, lacks = _amount(rival.compared_with(primary)), _amount(primary.compared_with(rival))
-    return f"{rival.key} {how}{beside} ({rival.key} has {has} that {primary.key} lacks, and lacks {lacks})"
+    return f"{rival.key} {how}{beside} ({rival.key} has {has} that {primary.key} lacks, and is itself missing {lacks})"
 
 
 def _amount(comparison: Comparison) -> str:
@@ -151,7 +151,7 @@ def most_complete(members: Sequence[Member]) -> list[Member]:
 
 def of_undeclared_writer(known: DecisionInput, member: Member) -> tuple[str, Advice]:
     key = member.key
-    reason = f"{key} is writable beside the primary {known.primary.key}, and is not its declared co-primary"
+    reason = f"{key} and the primary {known.primary.key} are both writable, and are not declared as co-primaries"
     checked = ChangeRequest(ChangeKind.SET_READ_ONLY, key, read_only=True)
     demotion = dry_runs.change(known, checked, advised.read_only(key, on=True))
     return reason, demotion | Advice.of(advised.set_partner(key), when="both are meant to take writes")
@@ -195,5 +195,5 @@ def of_other_writer(known: DecisionInput, action: Action) -> Advice:
 
 
 def _demotion(server: InstanceKey) -> Advice:
-    demote = advised.read_only(server, on=True).that(gives_up="what only that server has")
+    demote = advised.read_only(server, on=True).that(gives_up="the writes that only that server has")
     return Advice.of(demote) | Advice.of(advised.split(server))

@@ -23,7 +23,7 @@ from services.shared.topology.channel import (
 )
 from services.shared.topology.instance import Instance
 
-_CONTINUES: Final = "continues it on the primary"
+_CONTINUES: Final = "moves that channel to the primary"
 
 
 def of_unaccepted_upstream(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
@@ -71,7 +71,7 @@ def acceptance_of_imports(known: DecisionInput, server: Instance) -> Advice:
     for upstream in known.cluster.upstreams:
         channel = channel_of(server, upstream) if upstream.state is UpstreamState.FOUND else None
         if channel is not None:
-            effect = f"continues the import on the primary, so that {server.key} can become a replica"
+            effect = f"moves its external channel to the primary, so that {server.key} can become a replica"
             return _continuation(known, server, channel, effect)
     return NO_ADVICE
 

@@ -127,17 +127,14 @@ def loss_refusal(loss: Loss, policy: Policy) -> RefusedCandidate | None:
     lost, limit = loss.transaction_count, policy.max_lost_transactions
     match policy.loss_rule:
         case LossRule.LOSSLESS if loss.state is not LossState.PROVEN_NONE:
-            rule = "durability is strict" if policy.is_strict else "loss_rule is lossless"
-            return Refusal.LOSS, f"a loss of transactions cannot be excluded ({loss.proof}), and {rule}"
+            rule = "strict durability" if policy.is_strict else "loss_rule = lossless"
+            return Refusal.LOSS, f"{rule} forbids a possible data loss ({loss.proof})"
         case LossRule.BOUNDED if loss.state is LossState.UNKNOWN:
-            return (
-                Refusal.LOSS,
-                f"the number of lost transactions is not known ({loss.proof}), and loss_rule is bounded",
-            )
+            return Refusal.LOSS, f"loss_rule = bounded forbids a data loss of unknown size ({loss.proof})"
         case LossRule.BOUNDED if (
             loss.state is LossState.BOUNDED and limit is not None and (lost is None or lost > limit)
         ):
             many = "an unknown number of" if lost is None else lost
-            return Refusal.LOSS, f"{many} transactions would be lost, and loss_rule is bounded to {limit}"
+            return Refusal.LOSS, f"{many} transactions would be lost, and the policy allows at most {limit}"
         case _:
             return None

@@ -78,17 +78,17 @@ def _weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
         if result is not None:
             yield from _of_outcome(replica_set, result, replica)
         if result is None or result.behind > usual.behind:
-            case = f"if only {replica.key} has the last write"
+            case = f"if only {replica.key} had the last write"
             if replica_set.is_worth_waiting_for(replica) and loss_refusal(_LOSS_OF_MANY, policy):
-                text = f"{case}, a failover would be refused, because it can be neither promoted nor a donor"
+                text = f"a failover would be refused {case}: that replica can neither be promoted nor pass the write on"
                 yield Weakness(WeaknessKind.REFUSED, replica.key, text)
             elif may_acknowledge(replica):
                 yield Weakness(
-                    WeaknessKind.WRITE_LOST, replica.key, f"{case}, that is lost, although it has acknowledged it"
+                    WeaknessKind.WRITE_LOST, replica.key, f"{case}, a failover would lose that acknowledged write"
                 )
 
     if _has_no_spare_acknowledger(replica_set, receiving) and not policy.may_degrade:
-        text = f"no commit on {primary.key} would complete after the failure of one acknowledging replica"
+        text = f"writes on {primary.key} would hang if one semi-sync replica failed"
         yield Weakness(WeaknessKind.COMMITS_WAIT, primary.key, text)
 
 

@@ -28,7 +28,9 @@ from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.registry.items import moment
 from services.shared.registry.policy import value_text
 
-CIRCUIT_BREAKER_RESET: Final = by_hand("check them").then(advised.acknowledge_all().that("ends the pause"))
+CIRCUIT_BREAKER_RESET: Final = by_hand("review the recent recoveries").then(
+    advised.acknowledge_all().that("ends the pause")
+)
 
 
 def flapping(finding: Finding, context: GateContext) -> Closed | None:

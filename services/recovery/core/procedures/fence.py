@@ -67,5 +67,5 @@ def require(step: Step | Command) -> Procedure[StepResult]:
     result = yield from execute(command)
     if not result.done:
         refusal = result.refusal if isinstance(result, GuardResult) else None
-        raise Abort(f"{command.kind.value} at {command.step.instance}: {result.error}", refusal)
+        raise Abort(f"the step {command.kind.value} failed on {command.step.instance}: {result.error}", refusal)
     return result

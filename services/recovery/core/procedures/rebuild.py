@@ -275,7 +275,7 @@ def _why_needed(server: Instance, primary: Instance, situation: Situation) -> Re
     if server.cluster_id != primary.cluster_id and (replicas or set(server.sources) - {primary.key}):
         return PlanRefusal.VETO, f"{server.key} belongs to another cluster than {primary.key}"
     if _is_awaited(server, primary, situation) and not _may_degrade(primary, situation):
-        remedy = f"add a replica that acknowledges, {_WITHOUT_REPLICA}"
+        remedy = f"add a semi-sync replica, {_WITHOUT_REPLICA}"
         if situation.policy.durability is Durability.SEMI_SYNC and len(situation.servers) == 2:
             remedy = f"drain {server.key} first, which ends that wait, and undrain it afterwards"
         return PlanRefusal.VETO, f"commits on {primary.key} would wait for {server.key} during the copy: {remedy}"

@@ -263,7 +263,7 @@ def timers_step(replica: Instance, policy: Policy, *, always: bool = False) -> S
     Args:
         always: Also if they are short, for the number of attempts.
     """
-    purpose, channel, mariadb = "notice a lost connection soon", replica.channels[0], dialect_of(replica).mariadb
+    purpose, channel, mariadb = "shorten the replication timeouts", replica.channels[0], dialect_of(replica).mariadb
     wanted = _FAST_TIMERS if policy.failure_timeout < MIN_LENIENT_TIMEOUT else _TIMERS
     current = {
         "heartbeat_period": channel.heartbeat_period,

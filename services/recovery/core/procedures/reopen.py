@@ -134,7 +134,7 @@ def _doubt(situation: Situation) -> str:
     """Return why a reopening may give up more than what no server has any more; empty = it does not."""
     cluster = situation.cluster
     if cluster.primary is not None and cluster.primary.state is State.LOST_DATA:
-        return f"{situation.failed} has restarted without transactions that it had"
+        return f"{situation.failed} has lost transactions in a restart"
     if flushes_each_commit(situation.primary):
         return ""
     silent = ", ".join(str(member.key) for member in cluster.others if member.is_absent and member.record.drift)

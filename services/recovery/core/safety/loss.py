@@ -77,7 +77,7 @@ _MERGED_READINGS: Final = timedelta(seconds=3)
 
 It exceeds the probe interval, because discovery does not pass on every result in which only positions have changed.
 """
-_NO_OPEN_RESTART: Final = "its option file lets it acknowledge no commit alone if it restarts unseen"
+_NO_OPEN_RESTART: Final = "its option file prevents commits without a replica after an unnoticed restart"
 """An assumption in the loss report for MariaDB, which has no `SET PERSIST` for `read_only` or semi-sync."""
 _SHUTDOWN: Final = "a normal shutdown acknowledges waiting commits, and no replica is known to have received them"
 _CRASH_ASSUMED: Final = (
@@ -278,7 +278,7 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
         return AcknowledgedTransactions(AcknowledgedState.UNKNOWN, found_time=now), _ANONYMOUS
     if situation.fenced is not None:
         bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(situation.fenced), found_time=now)
-        return bound, "the failed primary was made read-only and read afterwards"
+        return bound, "the old primary was made read-only before its final position was read"
 
     if evidence := why_not_in_sync(situation):
         return AcknowledgedTransactions(AcknowledgedState.AT_ONCE, found_time=now), evidence
@@ -301,9 +301,9 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
     known_count = len(possible) + outside_acknowledger_count(primary, situation.servers)
     needed, absent = _wait_count(primary), max(primary.semi_sync.clients or 0, known_count) - len(read)
     if absent >= needed:
-        replicas = "a replica" if absent == 1 else f"{absent} replicas"
+        replicas = "a semi-sync replica" if absent == 1 else f"{absent} semi-sync replicas"
         verb = "is" if absent == 1 else "are"
-        return unknown, f"{replicas} that may have acknowledged commits {verb} down, just restarted or unknown"
+        return unknown, f"{replicas} that may have the last commits {verb} down, just restarted or unknown"
     if _may_have_acknowledged_in_shutdown(primary, read):
         return unknown, _SHUTDOWN
     received = union_all(primary.flavor, filter(None, (holdings[replica.key].replicated for replica in read)))
@@ -422,7 +422,7 @@ def _why_unproven(situation: Situation) -> str:
             return f"{primary.key} may have lost its last transactions in a crash, and some may be on no replica"
     elif not situation.primary_has_ended and timeout < NO_FALLBACK:
         return (
-            f"{primary.key} may still be running, and acknowledges commits without a replica"
+            f"{primary.key} may still be running, and falls back to asynchronous commits"
             f" after its semi-sync timeout of {timeout.total_seconds():g} s"
         )
     return ""

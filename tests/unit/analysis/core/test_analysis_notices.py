@@ -359,7 +359,7 @@ def test_the_error_of_a_worker_is_told_and_not_that_its_coordinator_stopped() ->
         R1, sql_state=ThreadState.OFF, sql_errno=13121, sql_error=coordinator, failed_workers=(worker,)
     )
     (broken,) = [each for each in notices(P, stopped, R2) if each.kind is K.REPLICA_BROKEN]
-    assert broken.seen == "its applier has stopped with error 1062: Duplicate entry '7' for key 't.PRIMARY'"
+    assert broken.seen == "its SQL thread has stopped with error 1062: Duplicate entry '7' for key 't.PRIMARY'"
 
 
 def test_what_the_decision_table_says_is_not_repeated() -> None:
@@ -516,8 +516,9 @@ def test_a_replica_is_stranded_unless_its_running_channels_lead_up_to_the_primar
     instances: tuple[Instance, ...], stranded: Mapping[str, str]
 ) -> None:
     told = [each for each in notices(*instances) if each.kind is K.REPLICA_STRANDED]
-    assert {each.instance.host: each.seen.removeprefix("it replicates from ") for each in told} == {
-        host: f"{words}, so its data is out of date, even if it reports no lag" for host, words in stranded.items()
+    assert {each.instance.host: each.seen for each in told} == {
+        host: f"it has stale data, even if it reports no lag: it replicates from {words}"
+        for host, words in stranded.items()
     }
 
 

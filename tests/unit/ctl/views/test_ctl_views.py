@@ -265,7 +265,7 @@ steps
   +100 ms   1 promote  done      9 ms  r1:3306  takes writes
             2 repoint  failed   40 ms  r3:3306  does not respond
        remains: START REPLICA;
-fence promoted unfenced: not reached
+The old primary was not fenced: not reached
 loss none, proven: r1 has all
 replicas left behind r3:3306
 time confirm 40 ms
@@ -280,8 +280,8 @@ def test_summary_of_a_recovery_begins_with_its_result_and_keeps_what_remains() -
         == """
 failover p:3306 -> r1:3306: partly-succeeded (1 replica left behind)
   cluster orders, 2026-01-31 11:59:59Z, started automatically, took 500 ms
-fence promoted unfenced: not reached
-loss none, proven: r1 has all
+The old primary was not fenced: not reached
+No data loss: r1:3306 has every acknowledged transaction.
 replicas left behind r3:3306
 finding The primary does not respond.
 done
@@ -320,8 +320,8 @@ def test_recoveries_are_one_line_each() -> None:
     [
         (recovery_pb2.RECOVERY_KIND_SWITCHOVER, "switchover p:3306 -> r:3306"),
         (recovery_pb2.RECOVERY_KIND_REJOIN, "rejoin p:3306 below r:3306"),
-        (recovery_pb2.RECOVERY_KIND_FENCE, "fence p:3306, made read-only"),
-        (recovery_pb2.RECOVERY_KIND_DEAD_INTERMEDIATE, "replicas of p:3306 moved below r:3306"),
+        (recovery_pb2.RECOVERY_KIND_FENCE, "fence p:3306 (make it read-only)"),
+        (recovery_pb2.RECOVERY_KIND_DEAD_INTERMEDIATE, "move the replicas of p:3306 below r:3306"),
     ],
 )
 def test_kinds_of_recoveries_do_not_look_alike(kind: recovery_pb2.RecoveryKind.ValueType, description: str) -> None:

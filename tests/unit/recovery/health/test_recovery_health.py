@@ -116,7 +116,7 @@ async def test_advice_starts_no_replica_while_all_of_them_run() -> None:
     scene.node.apply_registry(policy_item(FLEET, loss_rule=LossRule.LOSSLESS))
     await scene.verdict()
     assert scene.ready.reason == "failover-refused"
-    assert "check that each one is monitored" in str(scene.ready.advice)
+    assert "check that all are monitored" in str(scene.ready.advice)
 
 
 @pytest.mark.parametrize("has_account", [True, False])

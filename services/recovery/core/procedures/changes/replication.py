@@ -155,7 +155,7 @@ def plan_skip(context: ChangeContext) -> ChangePlan:
             raise Refused(
                 ChangeRefusal.UNKNOWN_TRANSACTION, f"{replica.key} does not report the transaction at which it stopped"
             )
-        skip = change_step(replica, f"count {gtid} as executed", InjectEmpty(gtid))
+        skip = change_step(replica, f"skip {gtid} with an empty transaction", InjectEmpty(gtid))
     elif channel.gtid_positioning:
         raise Refused(
             ChangeRefusal.UNSUPPORTED,

@@ -69,7 +69,9 @@ def plan_inject(context: ChangeContext) -> ChangePlan:
             f" {replica.key}, which empty transactions would hide, so it needs a rebuild;"
             " if you have made the data equal, add --force",
         )
-    step = change_step(_primary(context, replica), f"count {chosen} as executed", *map(InjectEmpty, chosen.each()))
+    step = change_step(
+        _primary(context, replica), f"inject empty transactions for {chosen}", *map(InjectEmpty, chosen.each())
+    )
     if changes_data is False:
         return context.plan((step,))
     note = f"{replica.key} keeps the changes of these transactions, so it has data drift until its rows are compared"

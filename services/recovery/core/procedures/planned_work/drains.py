@@ -274,7 +274,7 @@ def _in_use(place: JobContext, drains: Sequence[DrainedServer]) -> Iterator[Wait
         since = max(entry.begin_time, place.record.publish_time or entry.begin_time)
         known = place.discovered.at(server.key)
         if (known is not None and known.downtime is None) or place.now < since + _READERS_LEAVE:
-            yield Waiting(f"readers are leaving {server.key}")
+            yield Waiting(f"moving read traffic off {server.key}")
 
 
 def _is_released(place: JobContext) -> bool:
@@ -342,7 +342,7 @@ def _return(place: JobContext, entry: DrainedServer, owner: str, *, await_restar
     if await_restart and server.process == entry.process:
         return Waiting(f"{server.key} has not restarted yet")
     if known.reading.has_failed or (known.process, known.replicating) != (server.process, server.replicating):
-        return Waiting(f"{server.key} is being read", server.key)
+        return Waiting(f"checking {server.key}", server.key)
     if server.key == place.primary.key:
         return None
     if move := _replicate(place, server, owner) or require_logins(place, server, f"{server.key} stays drained"):
@@ -440,7 +440,7 @@ def _await_protection(place: JobContext) -> Waiting | None:
         is_in_force = (primary.semi_sync.acknowledgement_count or 0) >= max(1, place.cluster.remembered.wait_count)
     else:
         is_in_force = not why_not_in_force(durability, primary, place.situation.servers)
-    return Waiting(f"{primary.key} is being read", primary.key) if is_reported and is_in_force else None
+    return Waiting(f"checking {primary.key}", primary.key) if is_reported and is_in_force else None
 
 
 # Joining and leaving.
@@ -532,7 +532,7 @@ def join(place: JobContext, endpoint: InstanceKey, site: str, owner: str) -> Mov
         return undrain(place, [endpoint], owner)
     discovered = instance_of(place.discovered, server.key)
     if discovered.reading.has_failed or site not in ("", discovered.data_center):
-        return Waiting(f"{server.key} is being read", server.key)
+        return Waiting(f"checking {server.key}", server.key)
     if reason := why_site_is_needed(place, discovered.data_center):
         return Store(place.work.without_drained(entry.endpoint), refusal=f"{server.key} was not added: {reason}")
     return Copy(entry)

@@ -107,7 +107,7 @@ def test_policy_says_whether_the_loss_is_accepted(policy: Policy, successor: str
     else:
         assert finished.state is RecoveryState.FAILED
         assert "a:3306: it did not apply its relay log: nothing was applied for 10 s" in finished.error
-        assert f"loss_rule is {policy.loss_rule.value}" in finished.error
+        assert f"loss_rule = {policy.loss_rule.value}" in finished.error
 
 
 def test_primary_that_answers_supplies_what_the_stuck_replica_has() -> None:

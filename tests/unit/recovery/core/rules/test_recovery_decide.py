@@ -262,7 +262,7 @@ def test_two_writers_are_compared_and_neither_is_changed() -> None:
     decision = decided(replace(UP, executed_gtid_set=gtids(102)), rival, replica("b", source=A.key, **ON))
     (wait,) = decision.waits
     assert (wait.row, decision.procedure) == (Row.SPLIT_BRAIN, None)
-    assert "a:3306 has 5 transactions that p:3306 lacks, and lacks 2 transactions" in wait.blocked.reason
+    assert "a:3306 has 5 transactions that p:3306 lacks, and is itself missing 2" in wait.blocked.reason
     assert "`primacy cluster split a:3306 --name NEW`" in wait.blocked.advice.options[0].text
     assert "`primacy adopt a:3306 --accept-loss` makes it the primary, and" in wait.blocked.advice.options[1].text
     assert "`primacy adopt p:3306 --accept-loss`" in decided(UP, BY_HAND, B).waits[0].blocked.advice.options[1].text

@@ -378,7 +378,7 @@ def test_dead_replica_leaves_the_list_only_with_evidence(
 def test_position_of_mariadb_counts_after_the_restart_of_any_listed_server() -> None:
     wiped = mariadb_replica("b", 99, channels=(), uptime=MINUTE / 2)
     servers = mariadb_primary(semi_sync=WAITS), mariadb_replica("a", 99, semi_sync=ON), wiped
-    assert "cannot be excluded" in planned(*servers, cluster=in_force("a", "b")).refusal_reason
+    assert "possible data loss" in planned(*servers, cluster=in_force("a", "b")).refusal_reason
 
 
 @pytest.mark.parametrize("kind", [RecoveryKind.DEAD_PRIMARY, RecoveryKind.SWITCHOVER, RecoveryKind.RESTARTED_PRIMARY])
