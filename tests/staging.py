@@ -185,7 +185,7 @@ async def _check(staging: Staging) -> None:
     await staging.check_health()
     preflight = staging.primacy("preflight", "staging")
     staging.report(preflight.strip())
-    assert "0 that would break a failover, 0 that would delay it" in preflight
+    assert "0 would break a failover, 0 could lose data or delay it" in preflight
 
     with _client_of_page() as engine:
         assert await staging.check_routes(engine) == "mysql1"

@@ -49,12 +49,14 @@ async def preflight(
     cluster: Annotated[str, typer.Argument(metavar="CLUSTER", help="Cluster: its id, alias or any member.")],
     apply: Annotated[bool, typer.Option("--apply", help="Correct the settings of the servers.")] = False,
     yes: Annotated[bool, typer.Option("--yes", help="With --apply: do not ask.")] = False,
+    full: Annotated[bool, typer.Option("--full", help="Also show the effect and the fix of each note.")] = False,
     reason: ReasonOption = "",
 ) -> Exit:
-    """Show what would break or delay a failover of a cluster, why it matters, and how to fix it.
+    """Show what would break a failover of a cluster, delay it or lose data, and how to fix it.
 
-    Reads every server now, and includes primacy's own accounts, hooks, routers and nodes. Exit code 5 if something
-    would break a failover, or could not be checked.
+    Reads every server now, and includes primacy's own accounts, hooks, routers and nodes. A finding marked `breaks`
+    prevents a failover, and a `risk` can lose data or delay one. Exit code 5 if something would break a failover, or
+    could not be checked.
 
     --apply shows its changes and their price, asks, makes them, and lists what is left. It restarts no server. MariaDB
     cannot persist settings, so its agent writes them to an option file if it allows that. Otherwise they are printed.
@@ -67,7 +69,7 @@ async def preflight(
         change = await _apply(session, report, reason, asks=not yes)
         report = await _report(session.suite, cluster)
     next_steps = restart_lines(report, cluster, change) if apply else apply_hint(report, cluster)
-    session.show(lambda: [*preflight_lines(report, brief=apply), *next_steps], report)
+    session.show(lambda: [*preflight_lines(report, brief=apply, full=full), *next_steps], report)
     return Exit.WRONG if would_break(report) else Exit.OK
 
 

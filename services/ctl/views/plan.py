@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from itertools import chain
-from typing import Final
+from typing import Final, TypeVar
 
 from primacy.analysis.v1 import analysis_pb2
 from primacy.recovery.v1 import change_pb2, recovery_pb2
@@ -37,6 +37,8 @@ from services.ctl.views.findings import finding_name
 from services.shared.mysql.option_file import SECTION
 from services.shared.mysql.settable import SETTABLE
 from services.shared.topology.convert import key_from_proto
+
+T = TypeVar("T")
 
 _VERDICTS: Final[Mapping[int, Style]] = {
     recovery_pb2.CANDIDATE_VERDICT_CHOSEN: Style.GOOD,
@@ -335,7 +337,7 @@ def _what_is_missing(recovery: recovery_pb2.Recovery) -> str:
 
 _WORDS: Final[dict[int, tuple[Callable[[str], Span], str]]] = {
     analysis_pb2.ADVICE_SEVERITY_CRITICAL: (bad, "breaks"),
-    analysis_pb2.ADVICE_SEVERITY_WARNING: (warn, "slows"),
+    analysis_pb2.ADVICE_SEVERITY_WARNING: (warn, "risk"),
     analysis_pb2.ADVICE_SEVERITY_NOTE: (dim, "note"),
 }
 
@@ -348,14 +350,25 @@ def would_break(response: analysis_pb2.PreflightResponse) -> bool:
     return bool(response.unread) or not response.read or analysis_pb2.ADVICE_SEVERITY_CRITICAL in severities
 
 
-def preflight_lines(response: analysis_pb2.PreflightResponse, *, brief: bool = False) -> list[Line]:
-    """Return the problems, the failed checks, and a summary; `brief`: without notes, and what the option file fixes."""
-    note = analysis_pb2.ADVICE_SEVERITY_NOTE
-    shown = (advice for advice in response.advice if not (brief and (advice.in_option_file or advice.severity == note)))
-    advice = [text for advice in shown for text in _advice(advice)]
-    undecided = [text for check in response.undecided for text in _undecided(check)]
-    unread = [line(bad("unread"), " ", strong(endpoint_text(endpoint)), "  no data") for endpoint in response.unread]
-    return [*advice, *undecided, *unread, _sum(response)]
+def preflight_lines(response: analysis_pb2.PreflightResponse, *, brief: bool = False, full: bool = False) -> list[Line]:
+    """Return the findings, the checks that could not run, and a summary. Equal findings share one entry.
+
+    Args:
+        brief: Omit the notes, and the findings that the option file fixes.
+        full: Show the effect and the fix of each note. Otherwise a note takes one line.
+    """
+    shown = [advice for advice in response.advice if not (brief and (advice.in_option_file or _is_note(advice)))]
+    lines: list[Line] = []
+    for findings in _grouped_by(shown, _fix_of):
+        if full or not _is_note(findings[0]):
+            lines += _entry_lines(findings, response.read)
+        else:
+            lines += _head_lines(findings, response.read)
+    for checks in _grouped_by(response.undecided, lambda check: (check.severity, check.check, check.reason)):
+        lines.append(_undecided_line(checks, response.read))
+    lines += [line(bad("unread"), " ", strong(endpoint_text(endpoint)), "  no data") for endpoint in response.unread]
+    hint = [line(dim("--full explains the notes"))] if not full and any(map(_is_note, shown)) else []
+    return [*lines, _summary_line(response), *hint]
 
 
 def apply_hint(report: analysis_pb2.PreflightResponse, cluster: str) -> list[Line]:
@@ -422,15 +435,48 @@ def price_lines(variables: Iterable[str]) -> list[Line]:
     return [line(f"{', '.join(names)}: {price}") for price, names in by_price.items()]
 
 
-def _head(severity: int, endpoint: str, check: str, text: str) -> Line:
-    style, word = _WORDS.get(severity, (warn, "unknown"))
-    return line(style(f"{word:<6}"), " ", strong(endpoint), f"  {check}: {text}")
+def _is_note(advice: analysis_pb2.PreflightAdvice) -> bool:
+    return advice.severity == analysis_pb2.ADVICE_SEVERITY_NOTE
 
 
-def _advice(advice: analysis_pb2.PreflightAdvice) -> list[Line]:
-    head = _head(advice.severity, endpoint_text(advice.instance), advice.check, advice.problem)
-    remedy = [line("" if advice.remedy.startswith("then ") else "to do: ", advice.remedy)] if advice.remedy else []
-    return [head, *indent([line(dim(advice.reason)), *_statements(advice.statements), *remedy], 7)]
+def _fix_of(advice: analysis_pb2.PreflightAdvice) -> Hashable:
+    """Return the key of a finding's entry. Different checks share an entry if the same statements fix them."""
+    return advice.severity, tuple(advice.statements) or advice.check, advice.remedy
+
+
+def _grouped_by(items: Iterable[T], key: Callable[[T], Hashable]) -> list[list[T]]:
+    """Return the items with equal keys, in the order of their first occurrence."""
+    groups: dict[Hashable, list[T]] = {}
+    for item in items:
+        groups.setdefault(key(item), []).append(item)
+    return list(groups.values())
+
+
+def _entry_lines(findings: Sequence[analysis_pb2.PreflightAdvice], read: Sequence[str]) -> list[Line]:
+    """Return findings that have the same fix: each check with its effect, and then the fix."""
+    lines: list[Line] = []
+    for of_check in _grouped_by(findings, lambda advice: (advice.check, advice.reason)):
+        lines += [*_head_lines(of_check, read), *indent([line(dim(of_check[0].reason))], 7)]
+    remedy = [line("to do: ", findings[0].remedy)] if findings[0].remedy else []
+    return [*lines, *indent([*_statements(findings[0].statements), *remedy], 7)]
+
+
+def _head_lines(findings: Sequence[analysis_pb2.PreflightAdvice], read: Sequence[str]) -> list[Line]:
+    """Return a line for each distinct problem, with the servers that have it."""
+    style, word = _WORDS.get(findings[0].severity, (warn, "unknown"))
+    return [
+        line(style(f"{word:<6}"), " ", _servers_span(equal, read), f"  {equal[0].check}: {equal[0].problem}")
+        for equal in _grouped_by(findings, lambda advice: (advice.check, advice.problem))
+    ]
+
+
+def _servers_span(
+    entries: Iterable[analysis_pb2.PreflightAdvice | analysis_pb2.UndecidedCheck], read: Sequence[str]
+) -> Span:
+    endpoints = dict.fromkeys(entry.instance for entry in entries)
+    if len(read) > _MAX_NAMES and endpoints.keys() == set(read):
+        return strong(f"all {len(read)} servers")
+    return strong(", ".join(map(endpoint_text, endpoints)))
 
 
 def _statements(statements: Sequence[str]) -> list[Line]:
@@ -442,24 +488,26 @@ def _terminated(statements: Sequence[str]) -> list[str]:
     return list(statements) if SECTION in statements[:1] else [f"{statement};" for statement in statements]
 
 
-def _undecided(check: analysis_pb2.UndecidedCheck) -> list[Line]:
-    _, word = _WORDS.get(check.severity, (warn, "unknown"))
-    text = f"could not be checked (worst case: {word}): {check.reason}"
-    return [line(warn("?     "), " ", strong(endpoint_text(check.instance)), f"  {check.check}: {text}")]
+def _undecided_line(checks: Sequence[analysis_pb2.UndecidedCheck], read: Sequence[str]) -> Line:
+    _, word = _WORDS.get(checks[0].severity, (warn, "unknown"))
+    text = f"could not be checked (worst case: {word}): {checks[0].reason}"
+    return line(warn("?     "), " ", _servers_span(checks, read), f"  {checks[0].check}: {text}")
 
 
-def _sum(response: analysis_pb2.PreflightResponse) -> Line:
-    by_severity = Counter(advice.severity for advice in response.advice)
+def _summary_line(response: analysis_pb2.PreflightResponse) -> Line:
+    """Return the counts of the findings. A check that fails on several servers counts once."""
+    failed_checks = {(advice.severity, advice.check) for advice in response.advice}
+    by_severity = Counter(severity for severity, _ in failed_checks)
     notes = by_severity[analysis_pb2.ADVICE_SEVERITY_NOTE]
     counts = (
-        f"{by_severity[analysis_pb2.ADVICE_SEVERITY_CRITICAL]} that would break a failover",
-        f"{by_severity[analysis_pb2.ADVICE_SEVERITY_WARNING]} that would delay it",
+        f"{by_severity[analysis_pb2.ADVICE_SEVERITY_CRITICAL]} would break a failover",
+        f"{by_severity[analysis_pb2.ADVICE_SEVERITY_WARNING]} could lose data or delay it",
         f"{notes} note{'' if notes == 1 else 's'}",
+        f"{len({check.check for check in response.undecided})} not checked",
     )
-    looked = f"{len(response.read)} servers, {response.check_count} checks each: "
-    rest = f", {len(response.undecided)} not checked, {len(response.unread)} not read"
+    unread = f"; servers not read: {len(response.unread)}" if response.unread else ""
     style = bad if would_break(response) else good
-    return line(style(looked + ", ".join(counts) + rest))
+    return line(style(f"{response.check_count} checks on {len(response.read)} servers: {', '.join(counts)}{unread}"))
 
 
 _CHANGE_STATES: Final[Mapping[int, tuple[str, Style]]] = {

@@ -111,33 +111,33 @@ def _log_engine(subject: Subject) -> Verdict:
 BINARY_LOG_RULES: Final = (
     Problem(
         "binlog-storage-engine",
-        Impact.SLOWS,
+        Impact.RISK,
         "a binary log inside InnoDB rules out semi-sync and so every durability but async, the agent's rescue, rewind"
         " and copy, and the export of errant transactions",
         _log_engine,
     ),
     Problem(
         "enforce-gtid-consistency",
-        Impact.SLOWS,
-        "statements that are unsafe with GTIDs are accepted, and break replicas or the change to GTIDs",
+        Impact.RISK,
+        "replicas or the change to GTIDs can break, because statements that are unsafe with GTIDs are accepted",
         _gtid_consistency,
     ),
     Problem(
         "gtid-strict-mode",
-        Impact.SLOWS,
-        "missing or out-of-order transactions are accepted without an error after a promotion: data diverges",
+        Impact.RISK,
+        "data can diverge unnoticed after a failover, because out-of-order transactions are accepted",
         Wanted(("gtid_strict_mode",), is_on, "ON"),
     ),
     Problem(
         "binlog-format",
-        Impact.SLOWS,
-        "statements may have a different effect on a replica: the promoted server has different data",
+        Impact.RISK,
+        "a promoted replica may have different data, because statements can have another effect there",
         Wanted(("binlog_format",), among("ROW"), "ROW"),
     ),
     Problem(
         "binlog-filters",
-        Impact.SLOWS,
-        "what it does not log reaches no replica, and is missing after a promotion although no loss is stated",
+        Impact.RISK,
+        "a failover silently loses the filtered changes, because they reach no replica",
         _log_filters,
     ),
     Problem(
@@ -154,31 +154,31 @@ BINARY_LOG_RULES: Final = (
     ),
     Problem(
         "sync-binlog",
-        Impact.SLOWS,
-        "after a crash of the host, its binary log may lack committed transactions",
+        Impact.RISK,
+        "a host crash can lose committed transactions from its binary log",
         Wanted(("sync_binlog",), is_number(lambda value: value == 1), "1", where=_has_log_files),
     ),
     Problem(
         "flush-log-at-commit",
-        Impact.SLOWS,
-        "after a crash of the host, it may lack committed transactions that its replicas have",
+        Impact.RISK,
+        "a host crash can lose committed transactions that its replicas already have",
         Wanted(("innodb_flush_log_at_trx_commit",), is_number(lambda value: value in FLUSHING_AT_COMMIT), "1"),
     ),
     Problem(
         "binlog-expiry",
-        Impact.SLOWS,
-        "if a server was down for longer, the transactions that it lacks are purged, and it must be rebuilt",
+        Impact.RISK,
+        "a server that is down for longer needs a rebuild, because the binary logs that it needs are purged",
         _kept_for(lambda seconds: seconds == 0 or seconds >= _DAY_S, "less than a day"),
     ),
     Problem(
         "binlog-without-expiry",
         Impact.NOTE,
         "a full disk stops all writes and makes a failover difficult",
-        _kept_for(bool, "they are kept until the disk is full"),
+        _kept_for(bool, "binary logs are kept until the disk is full"),
     ),
     Problem(
         "binlog-expiry-beside-policy",
-        Impact.SLOWS,
+        Impact.RISK,
         "the server purges binary logs that the policy would keep for an absent member, which must then be rebuilt",
         _purges_by_itself,
     ),
@@ -214,7 +214,10 @@ def _where_used(judge: Callable[[Subject], Verdict]) -> Callable[[Subject], Verd
 def _unused(subject: Subject) -> Verdict:
     if not subject.is_primary or subject.instance.group is not None or _in_use(subject) or not _has_log_files(subject):
         return None
-    return Fault("no server of the cluster uses it", remedy="set a durability, see docs/how-to/durability.md")
+    return Fault(
+        "no server uses semi-sync, so a failover may lose the last writes",
+        remedy="set a durability, see docs/how-to/durability.md",
+    )
 
 
 def _name(subject: Subject, part: str) -> str:
@@ -273,7 +276,7 @@ def _timeout(subject: Subject) -> Verdict:
     statements, remedy = set_variable(
         subject.dialect, _name(subject, "source_timeout"), str(int(LONG_ENOUGH.total_seconds() * 1000))
     )
-    severity = Impact.SLOWS if state.timeout < _SHORTEST else None
+    severity = Impact.RISK if state.timeout < _SHORTEST else None
     return Fault(f"commits wait for {state.timeout.total_seconds():g} s at most", statements, remedy, severity)
 
 
@@ -298,13 +301,13 @@ SEMI_SYNC_RULES: Final = (
     ),
     Problem(
         "semi-sync-plugins",
-        Impact.SLOWS,
-        "after a failover it cannot wait for acknowledgements, or send them",
+        Impact.RISK,
+        "after a failover, it cannot take part in semi-sync",
         _where_used(_plugins),
     ),
     Problem(
         "semi-sync-replica-count",
-        Impact.SLOWS,
+        Impact.RISK,
         "each commit waits for missing acknowledgements until its timeout",
         _where_used(_enough_replicas),
     ),
@@ -317,7 +320,7 @@ SEMI_SYNC_RULES: Final = (
     ),
     Problem(
         "semi-sync-wait-point",
-        Impact.SLOWS,
+        Impact.RISK,
         "other sessions can read a transaction before a replica has it, and a failover may lose it",
         _where_used(_wait_point),
     ),

@@ -36,29 +36,31 @@ _RESTART: Final = Problem(severity=Severity.WARNING, alarm_delay=timedelta(secon
 """A restarted server is available again within this time."""
 _UNREAD: Final = replace(_RESTART, contradicts=Claim.MONITORED)
 _BEHIND: Final = replace(_RESTART, contradicts=Claim.REPLICATING)
-_STOPPED: Final = _BEHIND.breaks("it lacks transactions, and provides no evidence about a failure")
+_STOPPED: Final = _BEHIND.breaks("it falls behind, and cannot confirm that the primary has failed")
 _N: Final = FindingKind
 
 _CHECKED: Final[Mapping[FindingKind, Problem]] = {
     _N.NO_WRITABLE_PRIMARY: replace(_OUTAGE, check=outages.no_writer).breaks("there is no working primary to replace"),
     _N.TRANSACTIONS_LOST: replace(_DAMAGE, contradicts=Claim.CONSISTENT, check=losses.lost_transactions),
     _N.PRIMARY_SET_BACK: replace(_DAMAGE, contradicts=Claim.CONSISTENT, check=losses.set_back_primaries).breaks(
-        "the promoted replica may have other rows"
+        "the promoted replica may have different data"
     ),
     _N.SEVERAL_PRIMARIES: replace(_DAMAGE, contradicts=Claim.WRITABLE, check=outages.several_primaries).breaks(
-        "it is unknown which server to replace"
+        "primacy cannot tell which server to replace"
     ),
     _N.UNPUBLISHED_WRITER: replace(_OUTAGE, check=outages.unpublished_writers).breaks("it would be a second writer"),
     _N.SERVER_DOWN: replace(_UNREAD, check=outages.down),
     _N.PROBER_REFUSED: replace(_WARNING, contradicts=Claim.MONITORED, check=outages.refused),
-    _N.SERVER_UNMONITORED: replace(_UNREAD, check=outages.unmonitored).breaks("that server is not re-pointed"),
-    _N.GROUP_MEMBER_NOT_ONLINE: replace(_BEHIND, check=outages.not_online).slows("it cannot be elected"),
+    _N.SERVER_UNMONITORED: replace(_UNREAD, check=outages.unmonitored).breaks(
+        "a failover would not re-point that server"
+    ),
+    _N.GROUP_MEMBER_NOT_ONLINE: replace(_BEHIND, check=outages.not_online).risks("it cannot be elected"),
     _N.GREY_FAILURE: replace(_WARNING, check=outages.impaired),
     _N.REPLICA_BROKEN: replace(_STOPPED, alarm_delay=timedelta(seconds=2), check=outages.broken),
     _N.REPLICA_NOT_RECEIVING: replace(_STOPPED, check=outages.not_receiving, statements=channels.start),
     _N.REPLICA_NOT_APPLYING: replace(_STOPPED, check=outages.not_applying, statements=channels.start),
     _N.REPLICA_STRANDED: replace(_STOPPED, check=outages.stranded),
-    _N.REPLICA_LAGS: replace(_WARNING, contradicts=Claim.REPLICATING, check=outages.lagging).slows(
+    _N.REPLICA_LAGS: replace(_WARNING, contradicts=Claim.REPLICATING, check=outages.lagging).risks(
         "if it is promoted, writes wait until it has caught up"
     ),
     _N.UPSTREAM_NOT_RUNNING: replace(_WARNING, contradicts=Claim.REPLICATING, check=upstreams.not_running),
@@ -66,22 +68,22 @@ _CHECKED: Final[Mapping[FindingKind, Problem]] = {
     _N.NOT_PROTECTED: replace(_RESTART, check=outages.unprotected).breaks("no server can take over"),
     _N.ERRANT_TRANSACTIONS: replace(
         _WARNING, contradicts=Claim.CONSISTENT, check=losses.errant_transactions, judge=servers.errant_unknown
-    ).breaks("it is not promoted, and may be unable to replicate from another"),
+    ).breaks("it cannot be promoted, and may be unable to replicate from a new primary"),
     _N.DATA_DRIFT: replace(_WARNING, contradicts=Claim.CONSISTENT, check=losses.data_drift).breaks(
         "it is promoted last, and its rows then become those of the cluster"
     ),
     _N.UNACKNOWLEDGED_TRANSACTIONS: replace(
         _WARNING, contradicts=Claim.REPLICATING, check=losses.unacknowledged_transactions
-    ).breaks("it is not promoted, and acknowledges no commit"),
+    ).breaks("it cannot be promoted, and cannot act as a semi-sync replica"),
     _N.CAN_REJOIN: replace(_BEHIND, check=outages.can_rejoin),
     _N.DETACHED: replace(_BEHIND, check=outages.detached),
-    _N.DURABILITY_REDUCED: replace(_WARNING, contradicts=Claim.DURABLE, check=outages.less_durable).slows(
+    _N.DURABILITY_REDUCED: replace(_WARNING, contradicts=Claim.DURABLE, check=outages.less_durable).risks(
         "transactions that it commits now may be lost in a failover"
     ),
-    _N.GTID_INCOMPLETE: replace(_BEHIND, check=weaknesses.gtid_incomplete).slows("a failover may lose replicas"),
+    _N.GTID_INCOMPLETE: replace(_BEHIND, check=weaknesses.gtid_incomplete).risks("a failover may lose replicas"),
     _N.SEVERAL_WRITABLE: replace(
         _RESTART, contradicts=Claim.WRITABLE, check=weaknesses.several_writable, statements=servers.set_read_only
-    ).breaks("writes to it exist only there: it cannot be promoted, or these writes are lost"),
+    ).breaks("a write to it becomes an errant transaction, which prevents its promotion or is lost"),
     _N.REPLICA_UNFIT: Problem(check=weaknesses.unfit),
     _N.SEEN_TWICE: Problem(check=weaknesses.seen_twice).breaks(
         "a source disconnects a replica when another one with the same UUID connects; the GTIDs of both are mixed up"

@@ -182,39 +182,39 @@ def _reverse_lookups(subject: Subject) -> Verdict:
 CHANNEL_RULES: Final = (
     Problem(
         "left-over-channel",
-        Impact.SLOWS,
+        Impact.RISK,
         "after a restart it replicates from its former source again",
         _left_over,
     ),
     Problem("replication-delay", Impact.NOTE, "if it is promoted, writes wait until it has caught up", _delay),
     Problem(
         "replication-filters",
-        Impact.SLOWS,
-        "it lacks data of its source, which is lost if it is promoted",
+        Impact.RISK,
+        "the filtered data is lost if it is promoted",
         _filters,
     ),
     Problem(
         "heartbeat-period",
-        Impact.SLOWS,
-        f"for more than {SLOWEST_HEARTBEAT.total_seconds():g} s a hung primary looks like an idle one",
+        Impact.RISK,
+        f"a failover is delayed: a hung primary looks idle for more than {SLOWEST_HEARTBEAT.total_seconds():g} s",
         _each_channel(slow_heartbeat, _no_heartbeat_read),
     ),
     Problem(
         "connect-retry",
-        Impact.SLOWS,
-        f"after a failed attempt to connect it waits for more than {SLOWEST_RETRY.total_seconds():g} s",
+        Impact.RISK,
+        f"it is slow to reconnect: after a failed attempt, it waits for more than {SLOWEST_RETRY.total_seconds():g} s",
         _each_channel(slow_retry, _no_settings_read),
     ),
     Problem(
         "connect-retry-count",
-        Impact.SLOWS,
-        f"after an outage of less than {SHORTEST_RETRY_PERIOD.total_seconds():g} s it must be started again",
+        Impact.RISK,
+        f"it gives up reconnecting within {SHORTEST_RETRY_PERIOD.total_seconds():g} s, and must then be started again",
         _each_channel(_stops_waiting, _no_settings_read),
     ),
     Problem(
         "net-timeout",
-        Impact.SLOWS,
-        "for this long it treats a hanging source as idle, and does not reconnect",
+        Impact.RISK,
+        "it needs this long to notice a hung source and reconnect",
         Wanted(
             ("replica_net_timeout", "slave_net_timeout"),
             is_number(lambda value: 0 < value <= 60),
@@ -223,7 +223,7 @@ CHANNEL_RULES: Final = (
     ),
     Problem(
         "net-timeout-below-heartbeat",
-        Impact.SLOWS,
+        Impact.RISK,
         "it reconnects whenever its source is idle, so its connection state says nothing about its source",
         _net_timeout_and_heartbeat,
     ),
@@ -294,12 +294,12 @@ APPLIER_RULES: Final = (
     Problem(
         "parallel-workers",
         Impact.NOTE,
-        "a single thread applies the writes of many: it lags sooner, and needs longer to catch up before its promotion",
+        "a single SQL thread lags sooner, and needs longer to catch up before a promotion",
         Wanted(_WORKERS, is_number(lambda value: value > 1), "4", where=is_replica, stopped=True),
     ),
     Problem(
         "preserve-commit-order",
-        Impact.SLOWS,
+        Impact.RISK,
         "its appliers commit in another order: applications can read states that never existed, and after a crash"
         " transactions in between may be missing",
         Wanted(
@@ -312,8 +312,8 @@ APPLIER_RULES: Final = (
     ),
     Problem(
         "relay-log-recovery",
-        Impact.SLOWS,
-        "after a crash its relay log may be corrupt, and it does not resume replication automatically",
+        Impact.RISK,
+        "replication may not resume after a crash, because its relay log can be corrupt",
         Wanted(("relay_log_recovery",), is_on, "ON", Setting.RESTART, _is_mysql),
     ),
     Problem(

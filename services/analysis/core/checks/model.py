@@ -25,8 +25,8 @@ class Impact(enum.IntEnum):
     """The effect of a problem on a failover; the numbers are those of `AdviceSeverity`."""
 
     NOTE = 1
-    SLOWS = 2
-    """It slows a failover, or increases its loss of transactions."""
+    RISK = 2
+    """It can lose data, or delay a failover."""
     BREAKS = 3
     """It breaks a failover."""
 
@@ -239,5 +239,5 @@ class Problem:
     def breaks(self, effect: str) -> Problem:
         return replace(self, impact=Impact.BREAKS, effect=effect)
 
-    def slows(self, effect: str) -> Problem:
-        return replace(self, impact=Impact.SLOWS, effect=effect)
+    def risks(self, effect: str) -> Problem:
+        return replace(self, impact=Impact.RISK, effect=effect)

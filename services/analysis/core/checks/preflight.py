@@ -42,7 +42,7 @@ def report(cluster: ClusterReading, view: ClusterView) -> pb.PreflightResponse:
                         reason=problem.effect,
                         statements=outcome.statements,
                         remedy=outcome.remedy,
-                        in_option_file=bool(is_in_file) and problem.impact is Impact.SLOWS,
+                        in_option_file=bool(is_in_file) and problem.impact is Impact.RISK,
                     )
                 case Undecided(why):
                     response.undecided.add(severity=problem.impact, instance=str(key), check=problem.code, reason=why)

@@ -70,7 +70,7 @@ def _read_only_at_start(subject: Subject) -> Verdict:
     if starts is None:
         return Undecided(
             subject.server.gaps.get(ORIGINS)
-            or "read_only was set while the server ran, and it does not report the content of its option file",
+            or "read_only was changed at runtime, and primacy cannot read the option file",
             variables,
         )
     if starts:
@@ -145,23 +145,23 @@ IDENTITY_RULES: Final = (
     Problem("no-replica", Impact.BREAKS, "no server can take over", _alone),
     Problem(
         "super-read-only",
-        Impact.SLOWS,
-        "writes of administrators exist only there: it cannot be promoted, or these writes are lost",
+        Impact.RISK,
+        "an administrator's write becomes an errant transaction, which prevents its promotion or is lost",
         _super_read_only,
     ),
     Problem(
         "read-only-at-start",
-        Impact.SLOWS,
-        "if it returns after a failover, it accepts writes before they can be prevented",
+        Impact.RISK,
+        "if it restarts after a failover, it accepts writes until primacy fences it, and they are lost",
         _read_only_at_start,
     ),
     Problem(
         "version",
-        Impact.SLOWS,
+        Impact.RISK,
         "if it is promoted, servers with an older version cannot replicate from it",
         _versions,
     ),
-    Problem("site", Impact.SLOWS, "it counts neither as in the site of the primary, nor as in another one", _site),
+    Problem("site", Impact.RISK, "rules about sites do not apply to it", _site),
     Problem("version-unsupported", Impact.NOTE, "failovers are not tested with this series", _supported),
     Problem(
         "report-host",
@@ -327,13 +327,13 @@ def _unfenced_events(subject: Subject) -> Verdict:
 ACCOUNT_RULES: Final = (
     Problem(
         "unfenced-events",
-        Impact.SLOWS,
+        Impact.RISK,
         "they write to a primary that returns from a crash, which then needs a rebuild",
         _unfenced_events,
     ),
     Problem(
         "unfenced-accounts",
-        Impact.SLOWS,
+        Impact.RISK,
         "these accounts can write to a former primary that is read-only, and their writes are lost",
         _unfenced_accounts,
     ),
@@ -345,7 +345,7 @@ ACCOUNT_RULES: Final = (
     ),
     Problem(
         "probe-grants",
-        Impact.SLOWS,
+        Impact.RISK,
         "data that probes cannot read is missing when a failure is analysed, or the server cannot be read at all",
         _grants(_of_probes, READER_TASKS),
     ),
@@ -359,7 +359,7 @@ ACCOUNT_RULES: Final = (
     Problem(
         "command-grants",
         Impact.NOTE,
-        "without them, primacy cannot install the plugins for a durability, purge binary logs, or clone a server",
+        "without them, primacy cannot install the semi-sync plugins, purge binary logs, or clone a server",
         _command_grants,
     ),
     Problem(
@@ -370,13 +370,13 @@ ACCOUNT_RULES: Final = (
     ),
     Problem(
         "gtid-tag-grant",
-        Impact.SLOWS,
+        Impact.RISK,
         "errant transactions with tagged GTIDs cannot be injected",
         _tag_grant,
     ),
     Problem(
         "auth-plugin",
-        Impact.SLOWS,
+        Impact.RISK,
         "if this server is promoted, these accounts cannot log in; it is not ready if one of them is in use",
         _auth_plugins,
     ),
@@ -388,7 +388,7 @@ ACCOUNT_RULES: Final = (
     ),
     Problem(
         "rejoin-account",
-        Impact.SLOWS,
+        Impact.RISK,
         "a former primary without an account cannot replicate from the new one",
         _rejoin_account,
     ),

@@ -31,11 +31,11 @@ def set_variable(
         case Setting.DYNAMIC if dialect.persists_variables:
             return (f"SET PERSIST {name} = {value}",), ""
         case Setting.DYNAMIC:
-            return (f"SET GLOBAL {name} = {value}",), f"also {in_file}: otherwise the value is lost at a restart"
+            return (f"SET GLOBAL {name} = {value}",), f"also set {in_file}, or a restart undoes it"
         case Setting.RESTART if dialect.persists_variables:
-            return (f"SET PERSIST_ONLY {name} = {value}",), "then restart the server"
+            return (f"SET PERSIST_ONLY {name} = {value}",), "restart the server afterwards"
         case _:
-            return (), f"{in_file}, then restart the server"
+            return (), f"set {in_file}, then restart the server"
 
 
 def wrong_variable(subject: Subject, problem: str, name: str, value: str, how: Setting = Setting.DYNAMIC) -> Fault:

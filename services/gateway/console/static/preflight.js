@@ -43,7 +43,7 @@ function report({ advice = [], undecided = [], unread = [], read = [], checkCoun
     h(
       'p',
       { class: 'story' },
-      `${plural(checks, 'check')} on ${plural(read.length, 'server')}: ${count('critical')} would break a failover, and ${count('warning')} would delay it or increase its loss.`,
+      `${plural(checks, 'check')} on ${plural(read.length, 'server')}: ${count('critical')} would break a failover, and ${count('warning')} could lose data or delay it.`,
       (fixes || optionFile) && prose(` \`primacy preflight ${alias} --apply\` corrects the settings.`),
     ),
     h(

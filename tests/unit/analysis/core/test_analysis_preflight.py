@@ -214,7 +214,7 @@ def test_of_a_healthy_cluster_nothing_is_said(flavor: Flavor) -> None:
 
 
 MY, MARIA = Flavor.MYSQL, Flavor.MARIADB
-CRITICAL, WARNING, NOTE = Impact.BREAKS, Impact.SLOWS, Impact.NOTE
+CRITICAL, WARNING, NOTE = Impact.BREAKS, Impact.RISK, Impact.NOTE
 TIMERS: Final = (
     "STOP REPLICA IO_THREAD FOR CHANNEL ''",
     "CHANGE REPLICATION SOURCE TO SOURCE_HEARTBEAT_PERIOD = 1, SOURCE_CONNECT_RETRY = 1, SOURCE_RETRY_COUNT = 86400"

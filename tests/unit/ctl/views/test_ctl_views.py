@@ -789,14 +789,49 @@ def test_preflight_names_what_fixes_and_what_is_not_known() -> None:
     assert (
         text(preflight_lines(found))
         == """
-slows  p:3306  sync_binlog: sync_binlog = 0
+risk   p:3306  sync_binlog: sync_binlog = 0
        its binary log may lack transactions
        SET GLOBAL sync_binlog = 1;
        to do: also in the option file
 ?      r:3306  log_bin: could not be checked (worst case: breaks): not read
 unread q:3306  no data
-2 servers, 42 checks each: 0 that would break a failover, 1 that would delay it, 0 notes, 1 not checked, 1 not read"""
+42 checks on 2 servers: 0 would break a failover, 1 could lose data or delay it, 0 notes, 1 not checked; \
+servers not read: 1"""
     )
+
+
+def test_preflight_shows_each_finding_and_each_fix_once() -> None:
+    report = analysis_pb2.PreflightResponse(read=[at("p"), at("a"), at("b")], check_count=42)
+    risk, note = analysis_pb2.ADVICE_SEVERITY_WARNING, analysis_pb2.ADVICE_SEVERITY_NOTE
+    for severity, hosts, check, problem, statement in (
+        (risk, "pab", "sync-binlog", "0", "SET sync_binlog = 1"),
+        (risk, "ab", "heartbeat", "30 s", "CHANGE timers"),
+        (risk, "a", "retry", "60 s", "CHANGE timers"),
+        (risk, "b", "retry", "90 s", "CHANGE timers"),
+        (note, "ab", "workers", "0", "SET workers = 4"),
+    ):
+        finding = {"severity": severity, "check": check, "problem": problem, "reason": f"effect of {check}"}
+        for host in hosts:
+            report.advice.add(**finding, instance=at(host), statements=[statement])
+    report.advice.sort(key=lambda advice: (-advice.severity, advice.instance))
+
+    assert (
+        text(preflight_lines(report))
+        == """
+risk   all 3 servers  sync-binlog: 0
+       effect of sync-binlog
+       SET sync_binlog = 1;
+risk   a:3306, b:3306  heartbeat: 30 s
+       effect of heartbeat
+risk   a:3306  retry: 60 s
+risk   b:3306  retry: 90 s
+       effect of retry
+       CHANGE timers;
+note   a:3306, b:3306  workers: 0
+42 checks on 3 servers: 0 would break a failover, 3 could lose data or delay it, 1 note, 0 not checked
+--full explains the notes"""
+    )
+    assert "effect of workers\n       SET workers = 4;" in text(preflight_lines(report, full=True))
 
 
 @pytest.mark.parametrize(
