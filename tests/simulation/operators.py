@@ -22,6 +22,8 @@ from services.shared.advice.advice import (
     StartServer,
     StopClients,
     Upgrade,
+    back_up,
+    fence_by_hand,
 )
 from services.shared.advice.convert import advice_from_proto
 from services.shared.topology.convert import drift_from_proto
@@ -47,8 +49,6 @@ _ADVISED_S: Final = 7.0
 """Longer than a poll interval, so that the advice is about the present state."""
 _REMEDY_S: Final = 6.0
 _MAX_REMEDIES: Final = 16
-_PRECAUTIONS: Final = ("back up ", "make sure that ")
-"""Work by hand that changes no server, so that no later request depends on it."""
 
 
 def is_whole(fleet: Fleet) -> bool:
@@ -193,8 +193,12 @@ class Operator:
             elif step is option.steps[-1] and isinstance(step, Request) and step.method.endswith("/SetPolicy"):
                 self._deferred.append(step)
             else:  # A request may fail after work that this operator cannot do.
-                is_precaution = isinstance(step, ByHand) and step.text.startswith(_PRECAUTIONS)
-                is_prepared &= is_precaution or isinstance(step, Request | StopClients)
+                is_prepared &= self._is_precaution(step) or isinstance(step, Request | StopClients)
+
+    def _is_precaution(self, step: AdviceStep) -> bool:
+        """Return whether a step is work by hand that changes no server, so that no later request depends on it."""
+        keys = (server.key for server in self._world.servers)
+        return any(step in (back_up(key), fence_by_hand(key)) for key in keys)
 
     async def _send(self, request: Request, *, is_prepared: bool) -> bool:
         """Send a request, which must succeed if the steps before it are done; return whether it has."""

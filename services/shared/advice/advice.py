@@ -228,6 +228,14 @@ def by_hand(*texts: str) -> Advice:
     return Advice(tuple(Option((ByHand(text),)) for text in texts))
 
 
+def back_up(server: InstanceKey) -> ByHand:
+    return ByHand(f"back up {server}")
+
+
+def fence_by_hand(server: InstanceKey) -> ByHand:
+    return ByHand(f"make sure that {server} takes no writes")
+
+
 def manual_repair(server: InstanceKey) -> Advice:
     """Return the advice for a problem of which every option was dropped."""
     return by_hand(f"repair {server} by hand, because primacy cannot do so in this state")

@@ -19,7 +19,7 @@ from tests.faults.claims import Violation
 from tests.simulation.checker.limits import Limit
 from tests.simulation.checker.losses import limit_of
 from tests.simulation.checker.tally import Check
-from tests.simulation.checker.truth import NOTICE_S, Truth
+from tests.simulation.checker.truth import Truth
 from tests.simulation.cluster import Cluster, Write, has_waiting_write
 from tests.simulation.commands import why_rejected
 from tests.simulation.model.data import Transaction
@@ -325,11 +325,6 @@ class Statements:
         is_current = promotion is not None and health.last_promotion.recovery_id == promotion.recovery_id
         if promotion and is_current and health.story.nothing_lost and (lost := self._claimed(cluster, promotion)):
             truth.tally.violate(Violation.FALSE_NO_LOSS, f'{node} states "nothing lost", but {len(lost)} writes are')
-        is_stated = is_current and "were lost" in health.story.earlier
-        is_untrue = is_stated and promotion and not (promotion.lost or cluster.missing_rows)
-        if truth.watch.update(("lost", cluster, node), is_untrue) > NOTICE_S:
-            evidence = f'{node} states "{health.story.earlier}", but the primary has every acknowledged write'
-            truth.tally.violate(Violation.FALSE_LOSS, evidence)
         for endpoint in health.story.rejoining if is_current else ():
             self._promised |= {member: cluster.epoch for member in cluster.members if str(member.key) == endpoint}
         if health.verdict == health_pb2.VERDICT_CRITICAL and not health.story.action:

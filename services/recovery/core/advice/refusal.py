@@ -31,6 +31,7 @@ from services.shared.advice.advice import (
     Request,
     WaitUntil,
     by_hand,
+    fence_by_hand,
 )
 from services.shared.advice.replication import stopped_thread_remedy
 from services.shared.registry.items import moment
@@ -79,7 +80,7 @@ def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFind
         return blocked.advice
     fence, alternatives = attempt.last_step(StepKind.FENCE, attempt.failed), Advice(blocked.advice.options[1:])
     if fence is not None and fence.state is not StepState.DONE and known.cluster.policy.fence_required:
-        unfenced = Advice.of(_fence_by_hand(action.server), dry_runs.policy_change(known, fence_required=False))
+        unfenced = Advice.of(fence_by_hand(action.server), dry_runs.policy_change(known, fence_required=False))
         retry = WaitUntil("the next attempt", blocked.until_time)
         return (
             outage.revival(known, action.server)
@@ -193,7 +194,7 @@ def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey, *promotion: A
         values["fence_required"] = False
     if not values:
         return []
-    check = [_fence_by_hand(failed)] if "fence_required" in values else []
+    check = [fence_by_hand(failed)] if "fence_required" in values else []
     since = known.cluster.degrade_time
     loss = (
         f"the writes since {moment(since)}, and any others that no replica has"
@@ -204,10 +205,6 @@ def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey, *promotion: A
     if policy.is_strict and not check:  # It implies its loss rule, which would otherwise outlast it.
         values.pop("loss_rule", None)
     return [*check, lowering, *promotion, *dry_runs.restoring(known, *values, "max_lost_transactions")]
-
-
-def _fence_by_hand(server: InstanceKey) -> ByHand:
-    return ByHand(f"make sure that {server} takes no writes")
 
 
 def _of_stopped_replica(known: DecisionInput, action: Action, plan: Plan) -> Advice:

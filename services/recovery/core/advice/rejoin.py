@@ -38,6 +38,7 @@ from services.shared.advice.advice import (
     StopClients,
     Upgrade,
     WaitUntil,
+    back_up,
     by_hand,
 )
 from services.shared.advice.replication import NEW_UUID, stopped_thread_remedy
@@ -118,7 +119,7 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
         advice = copy = _instead(known, server, primary, plan)
     else:
         clients = [StopClients(key)] if _is_written_after_copy(server, known) else []
-        backup = [ByHand(f"back up {key}")] if may_lose_rows else []
+        backup = [back_up(key)] if may_lose_rows else []
         preparations: list[AdviceStep] = [*clients, *_start(server), *backup, *steps]
         advice, copy = (dry_runs.allowed(known, key, way.after(*preparations)) for way in (advice, copy))
     if is_delayed_by_commits and copy:
@@ -200,7 +201,7 @@ def _instead(known: DecisionInput, server: Instance, primary: Instance, plan: Pl
         return NO_ADVICE
     restore = ByHand(f"restore a backup of {primary.key} on {key}, and start its replication by SQL", cost=Cost.TIME)
     wait = [] if known.cluster.is_serving(primary) else [WORKING_PRIMARY]
-    advice = Advice.of(*_start(server), *wait, ByHand(f"back up {key}"), restore)
+    advice = Advice.of(*_start(server), *wait, back_up(key), restore)
     if not _lacks_hook(known, server) or agent_obstacle(server, primary, known.situation(key)) is not None:
         return advice
     agents = " or agents that allow copies" if may_use_agents(server, known.cluster.policy) else ""
