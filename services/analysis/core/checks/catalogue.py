@@ -29,6 +29,9 @@ from services.analysis.core.kinds import NOTICES, RULE_KINDS, Claim, Severity
 from services.shared.topology.findings import FindingKind
 
 _DAMAGE: Final = Problem(severity=Severity.CRITICAL, alarm_delay=timedelta(seconds=2))
+_LOSS: Final = replace(_DAMAGE, alarm_delay=timedelta(seconds=10))
+"""The extra transactions of a returned primary count as lost until its fence has proven that no client saw them. On a
+busy host, that took 3 s."""
 _OUTAGE: Final = Problem(severity=Severity.CRITICAL, alarm_delay=timedelta(seconds=5), contradicts=Claim.WRITABLE)
 """A switchover blocks writes for less time, and so does the failover of a server that has ended."""
 _WARNING: Final = Problem(severity=Severity.WARNING, alarm_delay=timedelta(seconds=5))
@@ -41,7 +44,7 @@ _N: Final = FindingKind
 
 _CHECKED: Final[Mapping[FindingKind, Problem]] = {
     _N.NO_WRITABLE_PRIMARY: replace(_OUTAGE, check=outages.no_writer).breaks("there is no working primary to replace"),
-    _N.TRANSACTIONS_LOST: replace(_DAMAGE, contradicts=Claim.CONSISTENT, check=losses.lost_transactions),
+    _N.TRANSACTIONS_LOST: replace(_LOSS, contradicts=Claim.CONSISTENT, check=losses.lost_transactions),
     _N.PRIMARY_SET_BACK: replace(_DAMAGE, contradicts=Claim.CONSISTENT, check=losses.set_back_primaries).breaks(
         "the promoted replica may have different data"
     ),
