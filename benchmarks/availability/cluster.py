@@ -120,7 +120,8 @@ class Setup:
             return "--rebuild-automatically"
         if not self.is_strict:
             return "--durability semi-sync --rebuild-automatically"
-        return "--durability strict" + (f" --degrade-after {DEGRADE_AFTER_S}s" if self.is_pair else "")
+        has_one_replica = self.is_pair or self.deployment_name == "chain"  # The status warns without this option.
+        return "--durability strict" + (f" --degrade-after {DEGRADE_AFTER_S}s" if has_one_replica else "")
 
     def policy_command(self, options: str) -> str:
         """Return the command that replaces the policy of the cluster, and lets primacy act on it."""
