@@ -40,7 +40,7 @@ from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.planning import kind_if_dead
+from services.recovery.core.procedures.planning import choose_kind_if_dead
 from services.recovery.messages.convert import plan_to_proto
 from services.shared.offline.offline_file import (
     POLICY,
@@ -170,7 +170,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _asked(situation: Situation, given: argparse.Namespace) -> Situation:
-    kind = _KINDS[given.kind] if given.kind else kind_if_dead(situation)
+    kind = _KINDS[given.kind] if given.kind else choose_kind_if_dead(situation)
     return replace(situation, kind=kind, target=given.target, any_target=given.any_target)
 
 

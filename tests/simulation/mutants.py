@@ -151,10 +151,10 @@ _OF_A_READER: Final = (
     ),
     Mutant(
         "hold-overrides-lost-lease",
-        f"{_CORE}.engine.lease:why_not",
-        "    lost = why_lost(",
-        "    if hold_until_ns is not None and now_ns + bound_ns < hold_until_ns:\n"
-        '        return ""\n    lost = why_lost(',
+        f"{_CORE}.engine.lease:why_statement_refused",
+        "    loss_reason = why_lease_lost(",
+        "    if hold_until_ns is not None and now_ns + timeout_ns < hold_until_ns:\n"
+        '        return ""\n    loss_reason = why_lease_lost(',
     ),
     Mutant(
         "failover-apply-ignores-progress",
@@ -164,9 +164,9 @@ _OF_A_READER: Final = (
     ),
     Mutant(
         "drain-counts-leaving-acknowledgers",
-        f"{_CORE}.procedures.planned_work.drains:_shortage",
-        " and replica.key not in leaving for replica in able",
-        " for replica in able",
+        f"{_CORE}.procedures.planned_work.drains:_why_too_few_acknowledgers",
+        " and replica.key not in leaving for replica in acknowledgers",
+        " for replica in acknowledgers",
     ),
 )
 """Faults in the guards, proofs, fences, gates, the lease and the drain, by a reader who had not seen the checker."""
@@ -254,7 +254,7 @@ _CONFIGURE: Final = "services.recovery.execute.configure"
 _WRONG_ORDERS: Final = (
     Mutant(
         "release-before-degraded",
-        f"{_CORE}.steps.command:Command.effects",
+        f"{_CORE}.steps.command:Command.list_effects",
         "step.is_first_entry and step.operations_of(Degrade)",
         "step.state is StepState.DONE and step.operations_of(Degrade)",
         Family.DEGRADATION,

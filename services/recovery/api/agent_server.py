@@ -22,7 +22,7 @@ from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.rewinds import Rewinds
-from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
+from services.recovery.core.engine.lease import LeaseGuard, to_nanoseconds
 from services.recovery.core.model.errors import GivenUp, HoldOver
 from services.recovery.core.servers.agents import (
     AgentFailed,
@@ -110,7 +110,7 @@ class _Stream:
     @property
     def expire_ns(self) -> int:
         """The end of a message that is sent now, on the agent's clock; the delay of its report makes that earlier."""
-        return self.clock_ns + boottime_ns() - self.received_ns + nanoseconds(_VALID)
+        return self.clock_ns + boottime_ns() - self.received_ns + to_nanoseconds(_VALID)
 
     def wake(self) -> None:
         if self.outbox.empty():
@@ -183,8 +183,8 @@ def _keys_of_nodes(trust: TrustState) -> TrustState:
 def _token_for(guard: LeaseGuard, valid: timedelta) -> int:
     """Return the fencing token for a request that is valid this long; raise `AgentFailed` or `LeaseLost`."""
     try:
-        guard.wait_on()
-        guard.check(nanoseconds(valid))
+        guard.check_wait()
+        guard.check(to_nanoseconds(valid))
     except (GivenUp, HoldOver) as over:
         raise AgentFailed(f"it was not asked: {over}") from None
     return guard.token
@@ -492,7 +492,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         if self.tails().get(server) != gtid_set:
             raise AgentFailed("its server no longer waits")
         start, token = self._starts[server], _token_for(guard, _ORDER_VALID)
-        expire_ns = boottime_ns() + start.ahead_ns + nanoseconds(_ORDER_VALID)
+        expire_ns = boottime_ns() + start.ahead_ns + to_nanoseconds(_ORDER_VALID)
         order = pb.RewindResponse.Order(recovery_id=recovery_id, fencing_token=token, expire_ns=expire_ns)
         start.order.set_result(pb.RewindResponse(order=order))
         await asyncio.wait([start.result], timeout=_MAX_START_S)

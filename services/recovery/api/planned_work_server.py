@@ -13,8 +13,8 @@ from primacy.topology.v1.topology_pb2 import SchemaComparison
 from services.recovery.controller.planned_work import PlannedWorkRequests, Progress, Scope
 from services.recovery.controller.verifications import Verifier
 from services.recovery.core.model.planned_work import Drill
-from services.recovery.core.procedures.planned_work.drains import DEFAULT_DOWNTIME, DrainTerms
-from services.recovery.core.procedures.planned_work.roll import RollTerms
+from services.recovery.core.procedures.planned_work.drains import DEFAULT_DOWNTIME, DrainOptions
+from services.recovery.core.procedures.planned_work.roll import RollOptions
 from services.recovery.health.monitor import HealthMonitor
 from services.recovery.health.story import failover_refusal
 from services.recovery.messages.convert import roll_to_proto, verification_to_proto
@@ -60,7 +60,7 @@ class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
 
     async def Roll(self, request: pb.RollRequest, context: Any) -> pb.RollResponse:
         fields_from_request(request, "cluster", "client_id")
-        terms = RollTerms(
+        terms = RollOptions(
             _terms(request, "roll"),
             words_from_request(request.client_id, "client_id", _MAX_NAME),
             request.begin,
@@ -151,10 +151,12 @@ def _terms(
     request: pb.DrainRequest | pb.RollRequest | pb.RetireServerRequest,
     default_reason: str,
     downtime: timedelta = DEFAULT_DOWNTIME,
-) -> DrainTerms:
+) -> DrainOptions:
     given = fields_from_request(request)
     force = not isinstance(request, pb.RetireServerRequest) and request.force
-    return DrainTerms(_owner(given), given["reason"].strip() or default_reason, downtime, given.get("successor"), force)
+    return DrainOptions(
+        _owner(given), given["reason"].strip() or default_reason, downtime, given.get("successor"), force
+    )
 
 
 def _owner(given: dict[str, Any]) -> str:

@@ -29,7 +29,7 @@ from services.recovery.core.model.errors import (
 )
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step
-from services.recovery.core.procedures.switchover import drain_length
+from services.recovery.core.procedures.switchover import get_client_wait
 from services.recovery.core.safety.closed_writes import closure_by, opens_writes
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.messages.convert import (
@@ -133,7 +133,7 @@ class ConsensusClient:
             step=records[0],
             more_steps=records[1:],
             recovery_data=_data(recovery),
-            drain=duration_to_proto(drain_length(recovery, steps)),
+            drain=duration_to_proto(get_client_wait(recovery, steps)),
             notes=members_to_proto(notes),
         )
         response = await _call(recovery, self.records.RecordStep(request, **_within()))

@@ -28,7 +28,7 @@ from services.recovery.core.servers.copies import (
 )
 from services.recovery.core.servers.replicate_from import endpoint_for
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.rebuild import MAX_RESTART_S, CopyCommand, not_begun
+from services.recovery.core.steps.rebuild import MAX_RESTART_S, CopyCommand, build_skipped_copy_result
 from services.shared.mapping import duration_to_proto
 from services.shared.runtime.clock import monotonic_s
 from services.shared.runtime.config.values import size_text
@@ -94,7 +94,7 @@ class AgentCopy:
 
     def with_state_of_data(self, result: StepResult) -> StepResult:
         """Return the result of a copy, changed to "not begun" unless the server's data may have been replaced."""
-        return result if self._may_have_swapped else not_begun(result.number, result.error)
+        return result if self._may_have_swapped else build_skipped_copy_result(result.number, result.error)
 
     async def _stage(self) -> str:
         """Store a prepared backup beside the current data of the server; return the outcome text of the step."""

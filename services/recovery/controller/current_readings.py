@@ -13,7 +13,7 @@ from typing import Final
 
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.steps.freeze import is_current
+from services.recovery.core.steps.freeze import is_reading_current
 from services.recovery.ports import Executor
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -66,7 +66,7 @@ class CurrentReadings:
             {replica.key for replica in snapshot.direct_replicas(failed)} if recovery.kind.begins_with_freeze else set()
         )
         around = members_around(snapshot, failed, recovery.cluster_id)
-        old = [member for member in around if member.key not in frozen and not is_current(member, known, now)]
+        old = [member for member in around if member.key not in frozen and not is_reading_current(member, known, now)]
         if not old:
             return
         reading = [asyncio.ensure_future(self._executor.read(member)) for member in old]

@@ -25,7 +25,7 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Fi
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.refusals import refused
+from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.core.rules.decide import decide, first_members
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord
@@ -222,7 +222,7 @@ class Decisions:
         except Exception as error:
             log.exception("recovery.not_planned", extra={"cluster": situation.cluster_id, "failed": str(action.server)})
             reason = f"an internal error prevents a plan: {type(error).__name__}, see the log of recovery"
-            return refused(situation, (), PlanRefusal.NO_PROMOTION_CANDIDATE, reason)
+            return refuse_plan(situation, (), PlanRefusal.NO_PROMOTION_CANDIDATE, reason)
 
     def dated(self, waits: Iterable[Wait], now: datetime) -> list[Wait]:
         """Return the blockers of all clusters with the time each was first seen, sorted by cluster and endpoint."""

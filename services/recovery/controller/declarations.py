@@ -24,10 +24,10 @@ from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, LossNotAccepted, RecoveryOpen
 from services.recovery.core.model.recovery import AUTOMATIC
 from services.recovery.core.procedures.changes.release import (
-    file_settings_text,
-    remaining_settings,
-    undoing,
-    undoing_in_file,
+    describe_option_file,
+    describe_remaining_settings,
+    undo_option_file_operations,
+    undo_settings_operations,
 )
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, Pause, RecordUpdate
 from services.recovery.ports import ClusterStore, JournalRefused, JournalUnavailable, Monitoring
@@ -600,15 +600,15 @@ class Declarations:
             if key in self._state.snapshot.instances and not server.reading.has_failed:
                 server = await self._node.executor.read(server, settings=True)
             cluster = self._node.policies.cluster(server.cluster_id, self._state.snapshot)
-            if in_file := undoing_in_file(cluster, server, stays_read_only=read_only):
-                effects.append(file_settings_text(server, is_undone=terms.undo_settings))
-            if in_file or undoing(server, stays_read_only=read_only):
+            if in_file := undo_option_file_operations(cluster, server, stays_read_only=read_only):
+                effects.append(describe_option_file(server, is_undone=terms.undo_settings))
+            if in_file or undo_settings_operations(server, stays_read_only=read_only):
                 have_settings = True
                 if terms.undo_settings and not dry_run:
                     await self._change(
                         ChangeRequest(ChangeKind.RELEASE_SERVER, key, read_only=read_only, owner=terms.owner)
                     )
-            effects += remaining_settings(server, stays_read_only=read_only, is_undone=terms.undo_settings)
+            effects += describe_remaining_settings(server, stays_read_only=read_only, is_undone=terms.undo_settings)
         return Released(effects, have_settings and not terms.undo_settings)
 
     async def _until_unmonitored(self, keys: set[InstanceKey]) -> None:

@@ -45,7 +45,7 @@ class Drills:
                     record
                     and state.ready
                     and self._node.may_act
-                    and drills.is_due(record.planned_work.drill, utc_now())
+                    and drills.is_drill_due(record.planned_work.drill, utc_now())
                 ):
                     try:
                         await self._drill(record)
@@ -63,7 +63,7 @@ class Drills:
         refusal = node.policies.why_not_reconciled(primary)
         refusal = refusal or drills.why_skipped(record.planned_work, self._health.get(record.cluster_id), now)
         problem = refusal and f"it was skipped: {refusal}"
-        begun = drills.after(due, problem or _INTERRUPTED, now)
+        begun = drills.record_drill_outcome(due, problem or _INTERRUPTED, now)
         if await self._replace(record, due, begun) and not problem:
             problem = await self._switch_over(record, due)
             await self._replace(record, begun, replace(begun, problem=problem))

@@ -22,7 +22,7 @@ from services.recovery.controller.recoveries import Recoveries
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.procedures.reconcile import outranks_copy, plan_reconcile
+from services.recovery.core.procedures.reconcile import must_reconcile_before_copy, plan_reconcile
 from services.recovery.core.safety.degradation import replicas_in_service, why_interrupted
 from services.recovery.core.safety.durability import (
     absent_acknowledgers,
@@ -235,7 +235,9 @@ class DurabilityKeeper:
             return
         if why_not_in_force(durability, known.primary, known.servers):
             situation = await with_configuration(known, self._node.executor)
-            if self._is_copying(cluster_id) and outranks_copy(situation, copied):  # It may have ended meanwhile.
+            if self._is_copying(cluster_id) and must_reconcile_before_copy(
+                situation, copied
+            ):  # It may have ended meanwhile.
                 self._recoveries.preempt(cluster_id, f"{PREEMPTED_BY}{known.failed}", promotes=True)
 
     def _may_change(self, situation: Situation) -> bool:

@@ -14,7 +14,7 @@ from services.recovery.core.model.finding import Finding, GateState
 from services.recovery.core.model.plan import AcknowledgedTransactions, ExtraTransactions, Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.procedures.outage import failure_time_of
+from services.recovery.core.procedures.outage import estimate_failure_time
 from services.recovery.core.servers.record import ClusterRecord
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.system import new_uuid
@@ -45,7 +45,7 @@ def recovery_of_finding(
         orchestrator_code=finding.kind.orchestrator_code,
         detect_time=finding.detect_time,
         phases=phases_until_start(finding, failed, now),
-        failure_time=failure_time_of(failed, finding) if finding.recovery.counts_as_promotion else None,
+        failure_time=estimate_failure_time(failed, finding) if finding.recovery.counts_as_promotion else None,
         description=finding.description,
         gates=gates,
     )
@@ -68,7 +68,7 @@ def requested_recovery(
         failed_server_uuid=primary.server_uuid,
         orchestrator_code=finding.kind.orchestrator_code if finding is not None else "",
         detect_time=None,
-        failure_time=failure_time_of(primary, finding) if kind.begins_with_freeze else None,
+        failure_time=estimate_failure_time(primary, finding) if kind.begins_with_freeze else None,
         options=options,
         **origin,
     )

@@ -27,7 +27,7 @@ from services.recovery.core.model.recovery import Precondition, Recovery, Recove
 from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.procedures.planned_work import drains, roll
-from services.recovery.core.procedures.planned_work.drains import DrainTerms
+from services.recovery.core.procedures.planned_work.drains import DrainOptions
 from services.recovery.core.procedures.planned_work.moves import (
     Change,
     CloseSessions,
@@ -140,7 +140,7 @@ class PlannedWorkRequests:
         self._health = health
         self._starting = asyncio.Lock()
 
-    async def drain(self, scope: Scope, terms: DrainTerms, wait: timedelta, *, dry_run: bool = False) -> Progress:
+    async def drain(self, scope: Scope, terms: DrainOptions, wait: timedelta, *, dry_run: bool = False) -> Progress:
         servers = self._servers(scope)
         unrecorded = [
             key for cluster_id in servers.keys() - self._state.primaries.keys() for key in servers[cluster_id]
@@ -151,7 +151,9 @@ class PlannedWorkRequests:
                 f"{unrecorded[0]} belongs to no cluster with a primary", by_hand("use `primacy server downtime begin`")
             )
         progress = Progress([f"{key} is left out: its cluster has no published primary" for key in sorted(unrecorded)])
-        jobs = [_Job(key, partial(drains.drain, endpoints=keys, terms=terms)) for key, keys in servers.items()]
+        jobs = [
+            _Job(key, partial(drains.drain_servers, endpoints=keys, options=terms)) for key, keys in servers.items()
+        ]
         for cluster_id, keys in () if dry_run else servers.items():
             self._require_drain_allowed(cluster_id, keys)
 
@@ -181,8 +183,8 @@ class PlannedWorkRequests:
 
     async def undrain(self, scope: Scope, owner: str, wait: timedelta, *, await_restart: bool, force: bool) -> Progress:
         def next_move(endpoints: Sequence[InstanceKey], place: JobContext) -> Move | None:
-            move = drains.undrain(place, endpoints, owner, await_restart=await_restart, force=force)
-            return move or (None if force else drains.unprotected(place))
+            move = drains.undrain_servers(place, endpoints, owner, await_restart=await_restart, force=force)
+            return move or (None if force else drains.wait_for_acknowledgers(place))
 
         self._node.require_lease()
         servers = defaultdict[str, list[InstanceKey]](list)
@@ -196,7 +198,7 @@ class PlannedWorkRequests:
         return await self._advance([_Job(key, partial(next_move, keys)) for key, keys in servers.items()], wait)
 
     async def roll(
-        self, cluster: str, terms: roll.RollTerms, wait: timedelta, *, dry_run: bool = False
+        self, cluster: str, terms: roll.RollOptions, wait: timedelta, *, dry_run: bool = False
     ) -> tuple[Progress, Roll | None]:
         """Run the next steps of a rolling restart, which takes a cluster's servers out of service one at a time.
 
@@ -205,11 +207,11 @@ class PlannedWorkRequests:
         it. The second result is the stored state, with the remaining servers; None if this client has no rolling
         restart.
         """
-        job = _Job(self._record(cluster).cluster_id, partial(roll.roll, terms=terms))
+        job = _Job(self._record(cluster).cluster_id, partial(roll.advance_roll, options=terms))
         self._node.policies.require(job.cluster_id)
         progress = Progress()
         if dry_run or terms.begin:
-            place, planned = await self._checked(job, partial(roll.begin, terms=terms))
+            place, planned = await self._checked(job, partial(roll.begin_roll, options=terms))
             await self._require_writer(place, planned.work.roll.remaining if planned.work.roll else (), terms.drain)
             warning = restart_warning(await self._node.executor.uncloned_tables(place.primary))
             progress.effects += [f"warning: {warning}"] if warning else []
@@ -220,7 +222,7 @@ class PlannedWorkRequests:
         state = None if record is None else record.planned_work.roll
         return progress, state if state is not None and state.client_id == terms.client_id else None
 
-    async def _require_writer(self, place: JobContext, leaving: Sequence[InstanceKey], terms: DrainTerms) -> None:
+    async def _require_writer(self, place: JobContext, leaving: Sequence[InstanceKey], terms: DrainOptions) -> None:
         """Raise `WorkRefused` if the primary is in `leaving`, and routers could not send writes to its successor.
 
         `leaving` are the servers to take out of service. `terms.force` skips the check.
@@ -241,7 +243,9 @@ class PlannedWorkRequests:
         self, endpoint: InstanceKey, cluster: str, site: str, login: AdminLogin | None, owner: str, wait: timedelta
     ) -> Progress:
         await self._publish_single_server(cluster, endpoint)
-        job = _Job(self._record(cluster).cluster_id, partial(drains.join, endpoint=endpoint, site=site, owner=owner))
+        job = _Job(
+            self._record(cluster).cluster_id, partial(drains.join_server, endpoint=endpoint, site=site, owner=owner)
+        )
         self._node.policies.require(job.cluster_id, endpoint)
         place, progress = await self._job_context(job), Progress()
         if place.drain_of(endpoint) is None and not drains.is_in_service(place, endpoint):
@@ -259,7 +263,7 @@ class PlannedWorkRequests:
                     login,
                     place.primary,
                     place.situation.servers,
-                    drains.options_of_blank_server(place, endpoint),
+                    drains.list_options_of_blank_server(place, endpoint),
                     guard,
                     partial(self._require_copy, place, endpoint, site),
                 )
@@ -280,7 +284,7 @@ class PlannedWorkRequests:
                 break
             await asyncio.sleep(1)
         plan = await self._app.requests.plan_rebuild_as_member(
-            drains.as_prepared(place, endpoint, version), place.record
+            drains.predict_prepared_server(place, endpoint, version), place.record
         )
         refusal = plan.refusal_reason if plan.refusal is not None else ""
         # Where sites come from labels, that of the server is known only once it has an account and was read.
@@ -315,7 +319,7 @@ class PlannedWorkRequests:
             raise WorkRefused(f"{joining} is the server to add: name the server with the data in --cluster")
         self._node.policies.require(cluster_id, joining)
         reading = await self._node.executor.read(members[0])
-        primary = drains.single_server(self._node.situation(reading.key).with_readings([reading]))
+        primary = drains.require_single_server(self._node.situation(reading.key).with_readings([reading]))
         try:
             await self._app.publish(cluster_id, None, primary)
         except EpochChanged:
@@ -324,7 +328,7 @@ class PlannedWorkRequests:
             raise DependencyUnavailable("consensus", str(error)) from None
 
     async def retire(
-        self, endpoint: InstanceKey, terms: DrainTerms, wait: timedelta, *, undo_settings: bool, dry_run: bool
+        self, endpoint: InstanceKey, terms: DrainOptions, wait: timedelta, *, undo_settings: bool, dry_run: bool
     ) -> Progress:
         scope, release = Scope(endpoint), ReleaseTerms(terms.owner, undo_settings)
         ((cluster_id, (key,)),) = self._servers(scope).items()
@@ -338,7 +342,9 @@ class PlannedWorkRequests:
         self._require_drain_allowed(cluster_id, [key])
         if (server := self._state.snapshot.at(key)) and server.reading.last_check_valid and server.channels:
             self._node.policies.require(cluster_id, key)
-        progress = await self._advance([_Job(cluster_id, partial(drains.detach, endpoint=key, terms=terms))], wait)
+        progress = await self._advance(
+            [_Job(cluster_id, partial(drains.detach_server, endpoint=key, options=terms))], wait
+        )
         if not progress.waits_for:
             with _keeping_effects(progress):
                 outcome = await self._declarations.forget(key, release, dry_run=False)

@@ -15,7 +15,7 @@ from services.recovery.core.model.hooks import Hook, HookCall, HookFacts, HookPo
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.rebuild import is_cloned
+from services.recovery.core.procedures.rebuild import uses_clone_plugin
 from services.shared.runtime.clock import monotonic_s, until_tick_s
 from services.shared.topology.key import InstanceKey
 
@@ -63,6 +63,6 @@ class RebuildHookChecks:
         node = self._node
         running = [member for member in node.state.snapshot.members(cluster_id) if member.reading.last_check_valid]
         policy = node.policies.policy(cluster_id)
-        servers = [server.key for server in running if not is_cloned(dialect_of(server), policy)]
+        servers = [server.key for server in running if not uses_clone_plugin(dialect_of(server), policy)]
         self.failures[cluster_id] = failure = await why_hook_would_fail(node, cluster_id, servers)
         self._due_s[cluster_id] = monotonic_s() + (_RETRY_S if failure or not running else _PERIOD_S)

@@ -33,7 +33,7 @@ from services.recovery.core.model.recovery import (
     trace_ids,
 )
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.procedures.promotion import wait_before_publication
+from services.recovery.core.procedures.promotion import enable_wait_before_publication
 from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.recovery.ports import JournalRefused, JournalUnavailable
@@ -306,7 +306,7 @@ class Recoveries:
         """
         node = self._node
         cluster = node.policies.cluster(recovery.cluster_id, node.state.snapshot)
-        machine = RecoveryMachine(recovery, node.apply_timeout, cluster, procedure=wait_before_publication)
+        machine = RecoveryMachine(recovery, node.apply_timeout, cluster, procedure=enable_wait_before_publication)
         runner = RecoveryRunner(node, machine, guard)
         await runner.perform(runner.start())
         if runner.recovery.state is not RecoveryState.RUNNING:

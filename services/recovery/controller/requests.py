@@ -59,12 +59,12 @@ from services.recovery.core.model.operations import Clone, InstallSemiSync, Oper
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import UNCONDITIONAL, Precondition, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.changes.context import ChangeContext, affected
+from services.recovery.core.procedures.changes.context import ChangeContext, group_servers_to_read
 from services.recovery.core.procedures.changes.procedure import plan_change
-from services.recovery.core.procedures.changes.server_changes import transactions_to_inject
-from services.recovery.core.procedures.planning import kind_if_dead
-from services.recovery.core.procedures.reconcile import outranks_copy
-from services.recovery.core.procedures.refusals import refused
+from services.recovery.core.procedures.changes.server_changes import find_transactions_to_inject
+from services.recovery.core.procedures.planning import choose_kind_if_dead
+from services.recovery.core.procedures.reconcile import must_reconcile_before_copy
+from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.safety.durability import failover_warnings, why_unattainable
 from services.recovery.core.safety.loss import unbound_warning
 from services.recovery.core.servers.inventory import restart_warning, why_not_cloned
@@ -227,7 +227,7 @@ class Requests:
                     return replace(other, warning=f"{planned.successor} is passed over: {problems[0].evidence}")
         if options.force:
             return replace(planned, warning=f"applications may be unable to write afterwards: {_evidence(problems)}")
-        return refused(situation, planned.candidates, PlanRefusal.VETO, _without_writer(problems))
+        return refuse_plan(situation, planned.candidates, PlanRefusal.VETO, _without_writer(problems))
 
     async def why_no_writer(self, situation: Situation, successor: InstanceKey | None) -> str:
         """Return why routers, such as ProxySQL, could not send writes to `successor` after a switchover; else empty.
@@ -339,7 +339,7 @@ class Requests:
         """
         while monotonic_s() < deadline_s and (record := self._state.primaries.get(cluster_id)) is not None:
             known = self._node.situation(record.endpoint, automatic=True)
-            if not outranks_copy(known, copied) or self._policies.why_not_reconciled(known.primary):
+            if not must_reconcile_before_copy(known, copied) or self._policies.why_not_reconciled(known.primary):
                 break
             await asyncio.sleep(_READ_AGAIN_S)
         await self._recoveries.wait_for_housekeeping(cluster_id, deadline_s - monotonic_s())
@@ -374,7 +374,7 @@ class Requests:
             if step.source is not None and step.operations_of(Clone):
                 tables = await self._node.executor.uncloned_tables(self._instance(step.source))
                 if reason := why_not_cloned(tables):
-                    return refused(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
+                    return refuse_plan(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
                 return replace(plan, warning="; ".join(filter(None, (plan.warning, restart_warning(tables)))))
         return plan
 
@@ -394,7 +394,7 @@ class Requests:
             snapshot = snapshot.with_instances(read)
         if listed is not None and snapshot.uuid_of(snapshot.known_as(listed.endpoint)) not in ("", listed.server_uuid):
             reason = f"another server has the address of the primary {listed.endpoint}"
-            return refused(situation, (), PlanRefusal.VETO, reason)
+            return refuse_plan(situation, (), PlanRefusal.VETO, reason)
         member = cluster.member_at(server)
         errant = member.record.errant if member is not None else None
         return self._dry_run(
@@ -471,7 +471,7 @@ class Requests:
 
         async def dry_run() -> Plan:
             situation = replace(await self._refresh(self._instance(failed)), target=target, any_target=True)
-            situation = replace(situation, kind=kind or kind_if_dead(situation))
+            situation = replace(situation, kind=kind or choose_kind_if_dead(situation))
             if situation.kind.attaches:
                 return await self._plan_attachment(situation, target)
             return self._dry_run(situation)
@@ -496,11 +496,11 @@ class Requests:
             if not (refusal := why_unattainable(situation)):
                 break
             if monotonic_s() > deadline_s or not self._overlaps_reconciliation(known):
-                return refused(situation, (), PlanRefusal.NOT_SUPPORTED, refusal)
+                return refuse_plan(situation, (), PlanRefusal.NOT_SUPPORTED, refusal)
             await asyncio.sleep(_READ_AGAIN_S)
         planned = replace(self._dry_run(situation), warning="; ".join(failover_warnings(situation)))
         if refusal := await self._why_not_permitted(planned, is_strict=policy.is_strict):
-            return refused(situation, (), PlanRefusal.PRIVILEGES_MISSING, refusal)
+            return refuse_plan(situation, (), PlanRefusal.PRIVILEGES_MISSING, refusal)
         hold = self._policies.why_not_reconciled(known.primary)
         if hold and any(step.statements for step in planned.steps):
             return replace(planned, refusal=PlanRefusal.NOT_ENABLED, refusal_reason=hold)
@@ -584,12 +584,12 @@ class Requests:
         target = None if request.target is None else self._instance(request.target).key
         request, snapshot = replace(request, instance=instance.key, target=target), self._policies.topology()
         context = ChangeContext(self._policies.cluster(instance.cluster_id, snapshot), request)
-        for group in affected(context):
+        for group in group_servers_to_read(context):
             read = await asyncio.gather(*(self._node.executor.read(member, settings=True) for member in group))
             context = replace(context, cluster=context.cluster.with_readings(read))
         if request.kind is ChangeKind.INJECT_EMPTY:
             try:
-                request = replace(request, gtid_set=str(transactions_to_inject(context)))
+                request = replace(request, gtid_set=str(find_transactions_to_inject(context)))
             except Refused:
                 return plan_change(context)
         if request.kind is ChangeKind.ENABLE_CLUSTER_GTID:

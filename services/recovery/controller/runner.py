@@ -22,7 +22,7 @@ from services.recovery.controller.node import RecoveryNode, await_valid_lease
 from services.recovery.controller.rebuild_hook import why_hook_would_fail
 from services.recovery.controller.with_agents import WITH_AGENT, complete_fence, write_option_file
 from services.recovery.core.decision.notes import notes_of_end, notes_of_publication, notes_of_steps, with_back_off
-from services.recovery.core.engine.lease import LeaseGuard, nanoseconds, outlasting_ns
+from services.recovery.core.engine.lease import LeaseGuard, add_clock_drift_ns, to_nanoseconds
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCancel
 from services.recovery.core.model.hooks import HookCall
@@ -39,7 +39,7 @@ from services.recovery.core.steps.fence import FenceCommand
 from services.recovery.core.steps.freeze import FreezeCommand
 from services.recovery.core.steps.hook import HookCommand
 from services.recovery.core.steps.publish import PublishResult
-from services.recovery.core.steps.rebuild import CopyByHookCommand, CopyCommand, not_begun
+from services.recovery.core.steps.rebuild import CopyByHookCommand, CopyCommand, build_skipped_copy_result
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
 from services.shared.registry.items import author
 from services.shared.runtime.clock import boottime_ns, monotonic_s, utc_now
@@ -94,14 +94,14 @@ class PendingCommands:
         former Raft leader may still be running on the same server.
         """
         proposed_ns, held = self._proposed_ns.get(step.number), self._held_until_ns
-        hold_until_ns = None if step.hold is None or proposed_ns is None else proposed_ns + nanoseconds(step.hold)
+        hold_until_ns = None if step.hold is None or proposed_ns is None else proposed_ns + to_nanoseconds(step.hold)
         return guard.for_step(hold_until_ns, None if step.instance is None else held.get(step.instance))
 
     def expect_older_executors(self, recovery: Recovery, now_ns: int) -> None:
         """Record on which servers the statements of a former leader may still be running, and until when."""
         for step in recovery.steps:
             if step.state is StepState.RUNNING and step.hold is not None and step.instance is not None:
-                self._held_until_ns[step.instance] = now_ns + outlasting_ns(step.hold)
+                self._held_until_ns[step.instance] = now_ns + add_clock_drift_ns(step.hold)
 
     @property
     def commands(self) -> tuple[Command, ...]:
@@ -140,7 +140,7 @@ async def fence_by_hooks(
     refusals = [failed.error or failed.outcome]
     for hook in hooks:
         try:
-            guard.wait_on()
+            guard.check_wait()
         except GivenUp as given_up:
             refusals.append(f"fencing hook {hook.hook.name} was not called: {given_up}")
             break
@@ -218,7 +218,7 @@ class RecoveryRunner:
             begins=True,
         )
         self._node.state.note_record(record)  # Before its fence: a gate stays closed only while a recovery is open.
-        self._machine.registered(utc_now())
+        self._machine.record_registration(utc_now())
         log.info("recovery.registered", extra=_facts(recovery))
         return Actions(commands=actions.commands, close=actions.close)
 
@@ -375,7 +375,7 @@ class RecoveryRunner:
                 self._end_needless_waits()
 
     def _end_needless_waits(self) -> None:
-        for step in self._machine.needless_waits(self._newest.snapshot(), utc_now()):
+        for step in self._machine.find_needless_waits(self._newest.snapshot(), utc_now()):
             if (wait := self._dispensable_waits.pop(step.number, None)) is not None:
                 wait.reschedule(0)
 
@@ -410,7 +410,7 @@ class RecoveryRunner:
             # While no server is writable, the readings for the guards overlap with the commit.
             enabling = (command.step for command in later if command.step.enables_writes)
             reading = tasks.create_task(
-                self._read([server for step in enabling for server in self._machine.to_read(step)])
+                self._read([server for step in enabling for server in self._machine.find_servers_to_read(step)])
             )
             await self._record(actions)
             await reading
@@ -509,12 +509,12 @@ class RecoveryRunner:
         executor, server = self._node.executor, command.instance
         assert server is not None
         if self._cancelled:
-            return not_begun(command.step.number, self._cancelled)
+            return build_skipped_copy_result(command.step.number, self._cancelled)
         executor.release([server.key])  # The hook restarts the server.
         before = await executor.data_fingerprint(server)
         result = await self._node.side_effects.by_kind[StepKind.HOOK](command, guard)
         if not result.done and before is not None and before == await executor.data_fingerprint(server):
-            return not_begun(result.number, result.error)
+            return build_skipped_copy_result(result.number, result.error)
         return result
 
     async def _copy_by_agents(self, command: CopyCommand, guard: LeaseGuard) -> StepResult:
@@ -544,14 +544,14 @@ class RecoveryRunner:
         """Run the safety checks of a step on new readings; return the refusal, or None if the step may run."""
         machine = self._machine
         machine.observe((), self._newest.snapshot(), utc_now())
-        await self._read(machine.to_read(step))
-        if machine.guard_refusal(step) is None:
+        await self._read(machine.find_servers_to_read(step))
+        if machine.check_guards(step) is None:
             return None
         # Readings of different moments can contradict each other. Only a refusal that survives new ones counts.
-        servers = machine.to_read(step, everything=True)
+        servers = machine.find_servers_to_read(step, everything=True)
         await self._read([server for server in servers if server.key == step.instance])
         await self._read([server for server in servers if server.key != step.instance])
-        return machine.guard_refusal(step)
+        return machine.check_guards(step)
 
     async def _read(self, servers: Sequence[Instance]) -> None:
         if servers:
@@ -602,16 +602,16 @@ class RecoveryRunner:
                 async with asyncio.timeout(_PROGRESS_S):
                     result = await self._results.get()
             except TimeoutError:
-                actions = None if self._guard.draining else self._machine.progressed(self._progress)
+                actions = None if self._guard.draining else self._machine.record_progress(self._progress)
                 continue
             await self._node.turns.next(self)
             if isinstance(result, Instance):
                 other = None if result.key == self._machine.recovery.failed else result
-                actions = self._machine.returned(self._newest.snapshot(), utc_now(), other)
+                actions = self._machine.fence_returned_primary(self._newest.snapshot(), utc_now(), other)
             elif isinstance(result, list):
                 actions = self._machine.resume(self._newest.snapshot(), utc_now(), result)
             else:
-                actions = self._machine.ended(result, self._newest.snapshot(), utc_now())
+                actions = self._machine.handle_result(result, self._newest.snapshot(), utc_now())
         return actions
 
     async def _record(self, actions: Actions) -> None:

@@ -66,7 +66,7 @@ class ApplierWatch:
         self._began_s = self._next_sample_s = monotonic_s()
         self._changed_rows, self._activity = 0, ""
         command = work.command
-        max_s = math.inf if command.longest is None else command.longest.total_seconds()
+        max_s = math.inf if command.max_wait is None else command.max_wait.total_seconds()
         self._deadline = ProgressDeadline(
             command.timeout.total_seconds(), monotonic_s(), resets_on_progress=command.resets_on_progress, max_s=max_s
         )
@@ -139,7 +139,7 @@ def await_applied(work: Work[ApplierCommand], state: Instance, target: GtidSet, 
     backlog = _count_missing(target, state) if work.command.reports_slowness else 0
     wait = _FIRST_SAMPLE if backlog >= MIN_LONG_BACKLOG else _WAIT_SLICE
     while True:
-        work.guard.wait_on()
+        work.guard.check_wait()
         if work.session.wait_for_gtids(awaited, min(wait, watch.left)):
             state = work.read()
             end = received_position(state, source) if work.command.step.kind is StepKind.APPLY else None
@@ -182,7 +182,7 @@ def await_file_position(
         if problem:
             return state, f"{problem}; it has changes left to apply up to {end.file}:{end.position} of {source}"
         next(rest)
-        work.guard.wait_on()
+        work.guard.check_wait()
         state, was_idle = work.read(), is_idle
     return state, ""
 
@@ -311,7 +311,7 @@ def await_position(
     """
     source, watch, rest = work.command.source, watch or ApplierWatch(work), pauses()
     while True:
-        work.guard.wait_on()
+        work.guard.check_wait()
         state = trim_relay_log(work, work.read(), source)
         state = with_checkpoint(work, state, source, is_there) if exact else state
         if is_there(state):

@@ -63,7 +63,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
         channel.source == source and channel.replicating for channel in state.channels
     ):
         matches = bool(work.command.step.operations_of(ChangeSourceByCommitTimes))
-        operations = planned if _fits(planned, state) else attach_operations(state, source, matches=matches)
+        operations = planned if _fits(planned, state) else attach_operations(state, source, needs_match=matches)
         *stop, change, start = operations
         assert isinstance(change, ChangeSource)
         try:
@@ -103,7 +103,7 @@ def _await_connection(work: Work[AttachCommand], source: InstanceKey) -> Replica
         has_result = channel is None or channel.io_errno or channel.io_state in (ThreadState.ON, ThreadState.OFF)
         if has_result or work.command.recovery.kind is not RecoveryKind.REBUILD:
             break
-        work.guard.wait_on()
+        work.guard.check_wait()
     return channel
 
 
@@ -198,7 +198,7 @@ def _why_not_applying(work: AnyWork, before: Instance, source: InstanceKey) -> s
         return f"{source} could not be read: {describe(error)}"
     state = before
     for _ in polls(_TRIAL):
-        work.guard.wait_on()
+        work.guard.check_wait()
         state = work.read()
         channel = channel_from(state, source)
         if channel is None or ThreadState.OFF in (channel.io_state, channel.sql_state):

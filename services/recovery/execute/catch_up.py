@@ -220,7 +220,7 @@ def _why_behind(work: AnyWork, source: Session, replica: Session, timeout: timed
     short = work.limits.lag_at_block
     deadline = monotonic_s() + timeout.total_seconds()
     while True:
-        work.guard.wait_on()
+        work.guard.check_wait()
         position = source.read_server(Instance(source.key)).executed_gtid_set
         state = replica.read_server(Instance(replica.key))
         if by_position(state, source.key):

@@ -68,7 +68,7 @@ def when_applied(
     """Return a replica that no longer receives, once it has applied all, or enough, or its applier has stopped."""
     state = work.instance
     for _ in polls(work.limits.freeze):
-        work.guard.wait_on()
+        work.guard.check_wait()
         state = work.read()
         channel = channel_from(state, source)
         applies = channel is not None and channel.sql_state is ThreadState.ON

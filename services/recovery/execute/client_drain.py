@@ -64,7 +64,7 @@ def find_last_old_session(work: AnyWork, lifetime: timedelta) -> int | None:
             if all(session.closes_itself for session in sessions if old_id < session.id <= last_id):
                 break
             sleep(_LIFETIME_POLL_S)
-            work.guard.wait_on()
+            work.guard.check_wait()
             sessions = work.session.application_activity()
     except (PrivilegeMissing, StatementFailed):
         return None  # The drain reports this.
@@ -92,7 +92,7 @@ def drain_clients(work: AnyWork, timeout: timedelta, last_old_id: int | None = N
 
     try:
         for number, quiet_s in enumerate(chain(_QUIET_S, repeat(_QUIET_S[-1]))):
-            work.guard.wait_on()
+            work.guard.check_wait()
             sessions = work.session.application_activity()
             if number < _ADMITTING_ROUNDS:
                 awaited.update(session.id for session in sessions)
@@ -146,7 +146,7 @@ def await_long_writes(work: AnyWork, wait: WaitForLongWrites) -> OpenWrite | Non
     """
     refusal = None
     for _ in polls(wait.timeout):
-        work.guard.wait_on()
+        work.guard.check_wait()
         writes = work.session.open_writes()
         old = (write for write in writes if write.age >= work.limits.long_transaction)
         if (refusal := costly_write(writes) or next(old, None)) is None:

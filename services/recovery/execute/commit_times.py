@@ -49,7 +49,7 @@ def _continuation(work: AnyWork, source_key: InstanceKey) -> BinlogPosition:
     deadline_s = monotonic_s() + _MAX_SEARCH_S
 
     def go_on() -> None:
-        work.guard.wait_on()
+        work.guard.check_wait()
         if monotonic_s() > deadline_s:
             raise NoMatch(f"the search of the binary logs took more than {_MAX_SEARCH_S} s")
 

@@ -557,17 +557,17 @@ def _retry_policy(command: Command, guard: LeaseGuard, limits: StepLimits) -> Re
         case FenceCommand():  # The failure timeout was its wait. It is repeated as a new step.
             return None
         case RescueCommand(timeout=timeout, resets_on_progress=True):
-            return RetryPolicy(timeout, check=guard.wait_on)
+            return RetryPolicy(timeout, check=guard.check_wait)
         case RescueCommand(timeout=timeout):
-            return RetryPolicy(timeout, now_s + timeout.total_seconds(), guard.wait_on)
+            return RetryPolicy(timeout, now_s + timeout.total_seconds(), guard.check_wait)
         case CatchUpCommand(keeps_up=False) if step.source == command.source:
             timeout = min(command.timeout, limits.write_block)
-            return RetryPolicy(timeout, now_s + timeout.total_seconds(), guard.wait_on)
+            return RetryPolicy(timeout, now_s + timeout.total_seconds(), guard.check_wait)
         case ApplierCommand(timeout=timeout):
-            return RetryPolicy(max(timeout, limits.replica), check=guard.wait_on)
+            return RetryPolicy(max(timeout, limits.replica), check=guard.check_wait)
         case ChangeCommand():
             timeouts = (operation.timeout for operation in step.operations if isinstance(operation, Wait))
-            return RetryPolicy(max((limits.replica, *timeouts)), check=guard.wait_on)
+            return RetryPolicy(max((limits.replica, *timeouts)), check=guard.check_wait)
         case _:
             return RetryPolicy(limits.replica, check=check_lease)
 

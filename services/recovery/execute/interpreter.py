@@ -214,7 +214,7 @@ def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
         return
     is_reached = _condition(work, wait, channel)
     for _ in polls(wait.timeout):
-        work.guard.wait_on()
+        work.guard.check_wait()
         state = work.read()
         if is_reached(state):
             return
@@ -260,7 +260,7 @@ def _await_source(work: AnyWork, wait: WaitForSource) -> None:
             received = old_source.read_server(Instance(old_source.key)).executed_gtid_set
     with work.reader(wait.source) as source:
         for _ in polls(wait.timeout):
-            work.guard.wait_on()
+            work.guard.check_wait()
             if has_executed(source.read_server(Instance(wait.source)), received):
                 return
     raise StepFailed(
@@ -270,7 +270,7 @@ def _await_source(work: AnyWork, wait: WaitForSource) -> None:
 
 def _observe_workload(work: AnyWork, wait: ObserveWorkload) -> None:
     for _ in polls(wait.timeout):
-        work.guard.wait_on()
+        work.guard.check_wait()
         if problem := work.session.gtid_readiness().why_unsafe:
             raise StepFailed(problem)
 
@@ -327,7 +327,7 @@ def await_replicating(
             break
         # A cancellation rolls a step back, or ends a change that has sent its statements; any other step is completed.
         if work.command.step.undo or work.command.step.kind is StepKind.CHANGE:
-            work.guard.wait_on()
+            work.guard.check_wait()
         if channel.io_errno == NO_PUBLIC_KEY and may_request_key:
             _change_receiver(work, channel.name, RequestPublicKey(channel.name))
             may_request_key = False

@@ -35,7 +35,7 @@ from services.recovery.core.steps.rebuild import (
     ExportCommand,
     InventoryResult,
     PrepareCommand,
-    not_begun,
+    build_skipped_copy_result,
 )
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.attach import channel_to_copy
@@ -71,7 +71,7 @@ def _inventory(work: AnyWork, session: Session) -> Inventory:
     has_rows: dict[Table, bool] = {}
     tables = [table for table, engine in engines.items() if stores_rows(engine)]
     for start in range(0, len(tables), _TABLES_AT_ONCE):
-        work.guard.wait_on()
+        work.guard.check_wait()
         work.session.progress = f"read {start} of {len(tables)} tables on {session.key}"
         has_rows |= session.have_rows(tables[start : start + _TABLES_AT_ONCE])
     return Inventory(engines, has_rows, before, session.read_server(Instance(session.key)))
@@ -92,7 +92,7 @@ def compare_copy(work: Work[CompareCommand]) -> StepResult:
     work.session.progress = f"reading the binary log of {command.successor}"
     for since, until, are_newer in ((donor.before, copy.after, True), (copy.before, donor.after, False)):
         try:
-            with closing(work.adapter.table_changes(command.successor, since, until, work.guard.wait_on)) as changes:
+            with closing(work.adapter.table_changes(command.successor, since, until, work.guard.check_wait)) as changes:
                 faults = unexplained(faults, changes, are_newer=are_newer)
         except ExportFailed as unread:
             doubt = f" (the transactions between the two could not be read: {unread})"
@@ -163,7 +163,7 @@ def export(work: Work[ExportCommand]) -> StepResult:
     """Write the errant transactions of a server to files on this node."""
 
     def show(progress: str) -> None:
-        work.guard.wait_on()
+        work.guard.check_wait()
         work.session.progress = progress
 
     try:
@@ -189,21 +189,23 @@ def clone(work: AnyWork) -> StepResult:
     step, state = work.command.step, work.read()
     assert step.source is not None
     if not state.read_only or state.executed_gtid_set != work.instance.executed_gtid_set:
-        return not_begun(work.number, "it has been writable since its export")
+        return build_skipped_copy_result(work.number, "it has been writable since its export")
     login = donor_account(work.settings)
     # CLONE accepts no IPv6 address (error 3869), but it accepts a name that has one.
     donor = next(
         (endpoint for endpoint in (work.endpoint_of(step.source), step.source) if ":" not in endpoint.host), None
     )
     if donor is None:
-        return not_begun(work.number, f"MySQL cannot clone from the IPv6 address {step.source}; use the rebuild hook")
+        return build_skipped_copy_result(
+            work.number, f"MySQL cannot clone from the IPv6 address {step.source}; use the rebuild hook"
+        )
     earlier = work.session.clone_history()
     try:
         for operation in step.operations:
             if not isinstance(operation, Clone):
                 work.send(AllowDonor(donor) if isinstance(operation, AllowDonor) else operation)
     except (StatementFailed, PrivilegeMissing) as refused:
-        return not_begun(work.number, describe(refused))
+        return build_skipped_copy_result(work.number, describe(refused))
 
     is_confirmed = True
     try:
@@ -217,7 +219,7 @@ def clone(work: AnyWork) -> StepResult:
             with suppress(MysqlError):
                 drops = work.session.clone_history().dropped
                 if drops is not None and drops <= (earlier.dropped or set()):
-                    return not_begun(work.number, describe(refused))
+                    return build_skipped_copy_result(work.number, describe(refused))
             return work.failed(describe(refused))
     finally:
         work.session.close()
@@ -226,7 +228,7 @@ def clone(work: AnyWork) -> StepResult:
     deadline_s = monotonic_s() + (MAX_RESTART_S if is_confirmed else _MAX_SILENCE_S)
     problem = "it has not stopped"
     while monotonic_s() < deadline_s:
-        work.guard.wait_on()
+        work.guard.check_wait()
         try:
             with work.adapter.session(state.key) as session:
                 copy = session.read_server(state)
@@ -260,7 +262,7 @@ def _copy(work: AnyWork, copy: Clone, password: str) -> None:
 def _show_progress(work: AnyWork, copying: Future[None]) -> None:
     began_s = seen_s = monotonic_s()
     while not work.adapter.wait(copying, _POLL_S):
-        work.guard.wait_on()
+        work.guard.check_wait()
         with suppress(MysqlError), work.adapter.session(work.session.key) as session:
             (copied_bytes, total_bytes), seen_s = session.clone_progress(), monotonic_s()
             if total_bytes:

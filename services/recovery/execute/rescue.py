@@ -49,7 +49,7 @@ def rescue(work: Work[RescueCommand]) -> StepResult:
     progress = ProgressDeadline(math.inf, monotonic_s(), resets_on_progress=True)
     deadline = ProgressDeadline(command.timeout.total_seconds(), monotonic_s(), resets_on_progress=True)
     while True:
-        work.guard.wait_on()
+        work.guard.check_wait()
         work.session.wait_for_gtids(str(target), _WAIT_SLICE)
         channel, state = work.session.rescue_channel(), work.read()
         left = without(target, executed(state))

@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Final, NamedTuple, Self, TypeVar
 
-from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
+from services.recovery.core.engine.lease import LeaseGuard, to_nanoseconds
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.operations import Kill, Operation
@@ -344,7 +344,7 @@ class Session(ABC):
     def leave(self, operation: Operation, guard: LeaseGuard, bound: timedelta) -> None:
         """Send an operation that does not end, without waiting; the session can only be closed afterwards."""
         self.take(guard)
-        guard.check(nanoseconds(bound))
+        guard.check(to_nanoseconds(bound))
         self._leave(operation)
 
     def await_answer(self, within: timedelta, server_id: int) -> bool:
@@ -383,7 +383,7 @@ class Session(ABC):
 
     def _begin(self, statement: str, guard: LeaseGuard, bound: timedelta) -> None:
         """Check the lease for a statement that changes the server; it must be sent right afterwards."""
-        guard.check(nanoseconds(bound))
+        guard.check(to_nanoseconds(bound))
         self.changed, self.running = True, statement
 
     # The lock of executors.
@@ -446,7 +446,7 @@ class Session(ABC):
         A statement that waits for a replication thread to stop is not interrupted by a kill; it may be one that an
         earlier step did not wait for.
         """
-        lock_timeout_ns = nanoseconds(_LOCK_TIMEOUT)
+        lock_timeout_ns = to_nanoseconds(_LOCK_TIMEOUT)
         # This much of the hold is left for the statement that needs the lock.
         latest_ns = min(guard.now_ns(), (guard.hold_until_ns or 0) - 2 * lock_timeout_ns) + lock_timeout_ns
         until_ns = max(guard.older_until_ns or 0, latest_ns)

@@ -41,7 +41,7 @@ def suspend(work: AnyWork) -> StepResult:
         deadline.note(state.executed_gtid_set, monotonic_s())
         if not deadline.left_s(monotonic_s()):
             return work.failed(f"it has imported less than {member}, and {deadline.over}", reading=state)
-        work.guard.wait_on()
+        work.guard.check_wait()
         next(waits)
     return work.done(f"it has imported as much as {member}", reading=state)
 

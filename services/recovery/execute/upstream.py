@@ -14,7 +14,7 @@ from services.recovery.core.model.operations import (
     SetFilters,
     StopReplica,
 )
-from services.recovery.core.procedures.upstream import spent_channels
+from services.recovery.core.procedures.upstream import find_spent_channels
 from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.accounts import Credentials, PasswordMissing
 from services.recovery.execute.session import Session
@@ -41,7 +41,7 @@ def remove_upstreams(work: AnyWork, state: Instance) -> Instance:
 def _send(work: AnyWork, state: Instance, operations: Operations) -> None:
     present, in_use = ({channel.name for channel in channels} for channels in (state.upstreams, state.channels))
     applying = {channel.name for channel in state.upstreams if channel.sql_state is ThreadState.ON}
-    removable = {*present, *spent_channels(state)}
+    removable = {*present, *find_spent_channels(state)}
     for index, operation in enumerate(operations):
         remaining, password = operations[index:], None
         match operation:

@@ -11,7 +11,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.core.model.operations import dialect_of
-from services.recovery.core.procedures.rebuild import is_cloned, may_use_agents
+from services.recovery.core.procedures.rebuild import may_use_agents, uses_clone_plugin
 from services.recovery.core.servers.agents import verification_of, why_cannot_fetch
 from services.recovery.core.servers.copies import (
     CopyHosts,
@@ -129,7 +129,7 @@ def why_no_copy(
         return next(filter(None, (why_agents_cannot_copy(member, primary, hosts) for member in running)), "")
     rewinds = policy.rewind and primary.key in reports and reports[primary.key].asks_for_rewinds
     may_be_rebuilt = policy.rebuild_automatically or (policy.rebuild_unacknowledged and not rewinds)
-    if not may_be_rebuilt or primary.flavor is None or is_cloned(dialect_of(primary), policy):
+    if not may_be_rebuilt or primary.flavor is None or uses_clone_plugin(dialect_of(primary), policy):
         return ""
     agents = " or agents that allow copies" if may_use_agents(primary, policy) else ""
     return f"{primary.key} may need a copy after a crash; configure a `rebuild` hook{agents}"

@@ -30,7 +30,7 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.plan import Loss, LossState, Plan
 from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.planning import kind_if_dead
+from services.recovery.core.procedures.planning import choose_kind_if_dead
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.core.safety.startup_options import STARTS_WRITABLE, is_ended_by_restart
@@ -123,7 +123,7 @@ def dry_run_failover(situation: Situation, side_effects: SideEffects, earlier: D
     situation = levelled(situation)
     reading, primary = situation.primary.reading, situation.failed
     now = reading.last_seen_time if reading.last_check_valid and reading.last_seen_time else situation.now
-    situation = replace(situation, kind=kind_if_dead(situation), now=now, automatic=True)
+    situation = replace(situation, kind=choose_kind_if_dead(situation), now=now, automatic=True)
 
     crash = plan(situation, side_effects)
     if crash.successor is None:

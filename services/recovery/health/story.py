@@ -24,7 +24,7 @@ from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.procedures.rebuild import is_cloned
+from services.recovery.core.procedures.rebuild import uses_clone_plugin
 from services.recovery.core.safety.loss import with_actual_loss
 from services.recovery.health.apply_time import NOTABLE
 from services.recovery.health.readiness import RECOVERY_BLOCKED
@@ -460,7 +460,11 @@ def _will_rejoin(endpoint: str, facts: ClusterFacts) -> bool:
 def _would_be_cloned(endpoint: str, facts: ClusterFacts) -> bool:
     """Return whether a rebuild can be promised, too. A hook has no dry run, and its restart ends the fence."""
     server = facts.down(endpoint)
-    return facts.policy.rebuild_automatically and server is not None and is_cloned(dialect_of(server), facts.policy)
+    return (
+        facts.policy.rebuild_automatically
+        and server is not None
+        and uses_clone_plugin(dialect_of(server), facts.policy)
+    )
 
 
 def _of_hold(cause: Condition, facts: ClusterFacts) -> _Problem:

@@ -48,7 +48,7 @@ from services.recovery.core.model.recovery import (
 )
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.model.verification import Verification
-from services.recovery.core.procedures.changes.procedure import has_no_effect, last_attempt
+from services.recovery.core.procedures.changes.procedure import find_last_attempt, has_no_effect
 from services.recovery.core.servers.record import (
     MAX_POSITION,
     Closure,
@@ -60,7 +60,7 @@ from services.recovery.core.servers.record import (
     ServerEffect,
     StopCause,
 )
-from services.recovery.core.steps.catalogue import command_class
+from services.recovery.core.steps.catalogue import get_command_class
 from services.shared.advice.convert import advice_from_proto
 from services.shared.mapping import (
     Pair,
@@ -274,7 +274,7 @@ def recovery_from_proto(
 def change_to_proto(recovery: Recovery) -> pb.TopologyChange:
     plan, steps = recovery.change, recovery.steps
     assert plan is not None
-    latest = (replace(last_attempt(steps, step) or step, number=step.number) for step in plan.steps)
+    latest = (replace(find_last_attempt(steps, step) or step, number=step.number) for step in plan.steps)
     message = change_plan_to_proto(replace(plan, steps=tuple(latest)))
     message.recovery_id = recovery.recovery_id
     unsuccessful = message.STATE_UNDONE if has_no_effect(plan.steps, steps) else message.STATE_FAILED
@@ -348,7 +348,7 @@ def step_record_to_proto(step: Step) -> journal_pb2.StepRecord:
         hold=duration_to_proto(step.hold),
         data=step_to_proto(step, journal=True).SerializeToString(),
         instance="" if step.instance is None else str(step.instance),
-        effects=list(map(_effect_number, command_class(step).effects(step))),
+        effects=list(map(_effect_number, get_command_class(step).list_effects(step))),
     )
 
 

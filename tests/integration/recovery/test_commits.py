@@ -21,7 +21,7 @@ from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.servers.positions import executed
 from services.recovery.core.steps.block import block_step
-from services.recovery.core.steps.catalogue import command_class
+from services.recovery.core.steps.catalogue import get_command_class
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.fence import fence_step, lock_out_step
 from services.recovery.core.steps.suspend import import_step
@@ -62,7 +62,7 @@ async def run_on_primary(world: LabWorld, step: Step) -> StepResult:
     primary = known(world, world.fleet["p"])
     # As its own successor it always keeps up, which a block checks first.
     recovery = replace(new_recovery(primary.key, 7), successor=primary.key)
-    return await world.executor.execute(command_class(step)(step, recovery, primary), FakeLease(7).guard())
+    return await world.executor.execute(get_command_class(step)(step, recovery, primary), FakeLease(7).guard())
 
 
 async def has_uptime(server: LabInstance) -> bool:

@@ -167,7 +167,7 @@ async def test_frozen_replica_keeps_its_applier_and_its_settings(lab: Lab) -> No
             result = await executor.execute(command, FakeLease(7).guard())
             assert result.done, result
             assert (await shown(replica), await replica.query(appliers)) == before
-            assert not command.ended(result, utc_now()).operations_of(StopReplica)
+            assert not command.finish_step(result, utc_now()).operations_of(StopReplica)
     finally:
         executor.stop()
 

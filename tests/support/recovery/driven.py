@@ -72,13 +72,13 @@ def drive(
             must_be_journaled = command.hold is not None
             assert not must_be_journaled or (command.step.number, command.step.kind) in journal.intents
             machine.observe(
-                map(fleet.probe, machine.to_read(command.step, everything=command.step.enables_writes)),
+                map(fleet.probe, machine.find_servers_to_read(command.step, everything=command.step.enables_writes)),
                 fleet.snapshot(),
                 now,
             )
-            pending.append(machine.guard_refusal(command.step) or fleet.execute(command))
+            pending.append(machine.check_guards(command.step) or fleet.execute(command))
         following = None
         while following is None:
             now += timedelta(milliseconds=5)
-            following = machine.ended(pending.popleft(), fleet.snapshot(), now)
+            following = machine.handle_result(pending.popleft(), fleet.snapshot(), now)
         actions = following

@@ -15,12 +15,12 @@ from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.rebuild import (
-    agent_obstacle,
     commits_prevent_copy,
-    is_cloned,
     may_use_agents,
     needs_backup,
     needs_hook,
+    uses_clone_plugin,
+    why_no_agent_copy,
 )
 from services.recovery.core.procedures.rejoin import why_data_differs, why_not_attach
 from services.recovery.core.procedures.upstream import why_upstream_stays
@@ -166,7 +166,7 @@ def _preparations(
     if plan.successor is None:
         steps = [*_start(server), *_upgrade(known, server), *_against_refusal(known, server, primary)]
         if plan.kind is RecoveryKind.REBUILD and _lacks_hook(known, server):
-            if (obstacle := agent_obstacle(server, primary, known.situation(server.key))) is None:
+            if (obstacle := why_no_agent_copy(server, primary, known.situation(server.key))) is None:
                 return None
             steps += [ByHand(f"enable the copy: {obstacle}")] if obstacle and not _is_down(server) else []
         is_serving = known.cluster.is_serving(primary)
@@ -185,7 +185,7 @@ def _is_in_use(server: Instance, plan: Plan) -> bool:
 
 
 def _lacks_hook(known: DecisionInput, server: Instance) -> bool:
-    return not (known.has_rebuild_hook or is_cloned(dialect_of(server), known.cluster.policy))
+    return not (known.has_rebuild_hook or uses_clone_plugin(dialect_of(server), known.cluster.policy))
 
 
 def _instead(known: DecisionInput, server: Instance, primary: Instance, plan: Plan) -> Advice:
@@ -202,7 +202,7 @@ def _instead(known: DecisionInput, server: Instance, primary: Instance, plan: Pl
     restore = ByHand(f"restore a backup of {primary.key} on {key}, and start its replication by SQL", cost=Cost.TIME)
     wait = [] if known.cluster.is_serving(primary) else [WORKING_PRIMARY]
     advice = Advice.of(*_start(server), *wait, back_up(key), restore)
-    if not _lacks_hook(known, server) or agent_obstacle(server, primary, known.situation(key)) is not None:
+    if not _lacks_hook(known, server) or why_no_agent_copy(server, primary, known.situation(key)) is not None:
         return advice
     agents = " or agents that allow copies" if may_use_agents(server, known.cluster.policy) else ""
     setup = ByHand(f"configure a `rebuild` hook{agents}, with which primacy can copy it", cost=Cost.TIME)

@@ -31,13 +31,13 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
-from services.recovery.core.procedures.discarded_gtids import discarded_by_copy
+from services.recovery.core.procedures.discarded_gtids import get_gtids_discarded_by_copy
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.safety.loss import unacknowledged_at
 from services.recovery.core.servers.commit_times import why_cannot_match
 from services.recovery.core.servers.positions import executed, own_transactions
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, StopCause
-from services.recovery.core.steps.catalogue import command_class
+from services.recovery.core.steps.catalogue import get_command_class
 from services.recovery.core.steps.restore import restore_steps
 from services.shared.mysql.extra_transactions import (
     Same,
@@ -129,7 +129,7 @@ def _with_changed_data(subject: MemberRecord, recovery: Recovery) -> MemberRecor
             subject = subject.with_drift(Drift(Cause.REWOUND, recovery.rewound))
             subject = replace(subject, rewind_id=recovery.recovery_id, discarded=recovery.rewound)
         elif step.kind is StepKind.COPY:
-            subject = replace(subject, discarded=discarded_by_copy(recovery) or subject.discarded)
+            subject = replace(subject, discarded=get_gtids_discarded_by_copy(recovery) or subject.discarded)
         elif change is ChangeKind.SKIP_TRANSACTION and (gtid_set or step.operations_of(SkipEventGroup)):
             subject = subject.without_conflict().with_drift(Drift(Cause.SKIPPED, gtid_set))
         elif change is ChangeKind.INJECT_EMPTY and step.source is not None:
@@ -158,7 +158,7 @@ def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
             notes.append(member)
         elif member.server_uuid and member.role is not Role.PRIMARY:
             changed = _with_changed_data(member, run.recovery) if key == run.recovery.failed else member
-            if (role := command_class(step).role_after(step, member.role, run.recovery)) is not None:
+            if (role := get_command_class(step).get_role_after(step, member.role, run.recovery)) is not None:
                 notes.append(replace(changed, role=role))
             elif step.kind in _CAUSING_DRIFT and (changed != member or member.drift):
                 notes.append(changed)

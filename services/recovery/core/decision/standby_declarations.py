@@ -16,7 +16,7 @@ from services.recovery.core.decision.notes import renewed
 from services.recovery.core.decision.standbys import tops_of
 from services.recovery.core.model import advised
 from services.recovery.core.model.errors import DeclarationRefused
-from services.recovery.core.procedures.rebuild import rebuild_order
+from services.recovery.core.procedures.rebuild import get_rebuild_sort_key
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.core.servers.replicate_from import why_not_replicate_from
 from services.shared.advice.advice import Advice, by_hand
@@ -232,7 +232,7 @@ def next_to_rebuild(record: ClusterRecord, snapshot: TopologySnapshot, name: str
     Replicas come before their sources.
     """
     keys = [snapshot.known_as(member.endpoint) for member in needing_copy(record, name)]
-    return min(keys, key=lambda key: (*rebuild_order(snapshot, key), key), default=None)
+    return min(keys, key=lambda key: (*get_rebuild_sort_key(snapshot, key), key), default=None)
 
 
 def primary_to_release(record: ClusterRecord, servers: Sequence[Instance], name: str) -> Instance:

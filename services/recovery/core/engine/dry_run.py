@@ -1,6 +1,6 @@
 """The dry run: drives the procedure of a recovery, guards included, against a model of the servers. Pure.
 
-In the model, every step on a server that responds succeeds, and has the effect that its operations declare: see
+In the model, every step succeeds if its server responds, and has the effect that its operations declare. See
 `Command.assume`.
 """
 
@@ -18,7 +18,7 @@ from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, StepState, numbered
 from services.recovery.core.procedures.planning import plan_recovery
-from services.recovery.core.procedures.refusals import refused
+from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.side_effects import NO_SIDE_EFFECTS, SideEffects
 from services.recovery.core.safety.no_avoidable_loss import abandoned
 from services.recovery.core.servers.positions import executed, missing, received, union, without
@@ -36,29 +36,31 @@ def plan(
     """Return what a recovery would do now, or why it would be refused.
 
     Args:
-        until_writable: Return the decision as soon as a promotion has passed the guards; nothing later can refuse it.
-        hangs: A primary that is alive is assumed to hang or to be cut off, instead of having crashed.
+        until_writable: Return as soon as a promotion has passed the guards, because no later step can refuse it.
+        hangs: Assume that a live primary hangs or is cut off. By default, it is assumed to have crashed.
     """
     if situation.kind is RecoveryKind.TOPOLOGY_CHANGE:
         reason = "topology changes are planned by TopologyService"
-        return refused(situation, (), PlanRefusal.NOTHING_TO_DO, reason)
-    model = _Model(situation, hangs=hangs)
+        return refuse_plan(situation, (), PlanRefusal.NOTHING_TO_DO, reason)
+    model = _ServerModel(situation, hangs=hangs)
     snapshot, now = situation.snapshot.with_instances(model.changed.values()), situation.now
     machine = RecoveryMachine(
-        _recovery(situation),
+        _build_recovery(situation),
         situation.catch_up_timeout,
         situation.cluster,
         side_effects,
-        has_agent=situation.has_agent and not model.crashes,  # An assumed crash may be that of the whole host.
+        has_agent=situation.has_agent and not model.crashes,  # The whole host may crash, with its agent.
     )
     commands = deque(machine.start(snapshot, now).commands)
     while commands:
         command = commands.popleft()
-        machine.observe([model.server(server.key) for server in machine.to_read(command.step)], snapshot, now)
-        result = machine.guard_refusal(command.step) or command.assume(model)
+        machine.observe(
+            [model.server(server.key) for server in machine.find_servers_to_read(command.step)], snapshot, now
+        )
+        result = machine.check_guards(command.step) or command.assume(model)
         if until_writable and command.promotes and result.done and machine.run.plan is not None:
             return machine.run.plan
-        actions = machine.ended(result, snapshot, now)
+        actions = machine.handle_result(result, snapshot, now)
         commands.extend(actions.commands if actions else ())
 
     run, recovery = machine.run, machine.recovery
@@ -67,7 +69,7 @@ def plan(
             plan_recovery(situation).candidates if situation.kind.concerns_replicas else ()
         )
         reason = str(run.abort or recovery.error)
-        return refused(situation, candidates, (run.abort and run.abort.refusal) or PlanRefusal.VETO, reason)
+        return refuse_plan(situation, candidates, (run.abort and run.abort.refusal) or PlanRefusal.VETO, reason)
     steps = numbered(
         replace(step, state=StepState.PLANNED, start_time=None, elapsed=None, hold=None, error="")
         for step in recovery.steps
@@ -80,8 +82,8 @@ def plan(
     return replace(decision, steps=steps)
 
 
-def _recovery(situation: Situation) -> Recovery:
-    is_former = situation.kind.attaches or situation.kind is RecoveryKind.FENCE
+def _build_recovery(situation: Situation) -> Recovery:
+    target_is_primary = situation.kind.attaches or situation.kind is RecoveryKind.FENCE
     return Recovery(
         str(UUID(int=0)),
         situation.kind,
@@ -90,7 +92,7 @@ def _recovery(situation: Situation) -> Recovery:
         failed_server_uuid=situation.failed_uuid,
         started_by=AUTOMATIC if situation.automatic else "dry run",
         start_time=situation.now,
-        successor=situation.target if is_former else None,
+        successor=situation.target if target_is_primary else None,
         extra=situation.extra,
         options=RecoveryOptions(
             situation.target,
@@ -103,17 +105,17 @@ def _recovery(situation: Situation) -> Recovery:
     )
 
 
-class _Model:
-    """The `DryRun`: the servers as values."""
+class _ServerModel:
+    """The servers of a dry run, as values. Implements `DryRun`."""
 
     def __init__(self, situation: Situation, *, hangs: bool) -> None:
         self._hangs = hangs
         self._situation = situation
         cluster, primary = situation.cluster, situation.primary
-        # Beside a contender, a closed primary is really replaced while it runs.
+        # If another server contends for the role, a failover does replace a running primary whose writes are closed.
         is_alive = primary.takes_writes or (cluster.is_serving(primary) and not cluster.contenders)
         self.crashes = situation.kind.counts_as_promotion and is_alive and not primary.stalled
-        self.changed = {server.key: server for server in _at_one_moment(situation, crashes=self.crashes)}
+        self.changed = {server.key: server for server in _align_readings(situation, crashes=self.crashes)}
 
     def server(self, key: InstanceKey) -> Instance:
         return self.changed.get(key) or instance_of(self._situation.snapshot, key)
@@ -130,28 +132,36 @@ class _Model:
         return self._situation.policy.fence_required
 
 
-def _at_one_moment(situation: Situation, *, crashes: bool) -> Iterator[Instance]:
-    """Yield corrected readings of a cluster that is written to: its servers were read at different moments.
+def _align_readings(situation: Situation, *, crashes: bool) -> Iterator[Instance]:
+    """Yield readings that are corrected as if all servers of a busy cluster had been read at the same moment.
+
+    Example: db1, the primary, is read at GTID 100. Its replica db2 is read a moment later, at 102. Without a
+    correction, db2 would seem to have two errant transactions.
 
     Args:
-        crashes: The question is what a crash of the primary would lead to now.
+        crashes: The dry run assumes that the primary crashes now.
     """
-    primary, has = situation.primary, executed(situation.primary)
+    primary, primary_gtids = situation.primary, executed(situation.primary)
     is_replaced = situation.kind.begins_with_freeze or situation.kind is RecoveryKind.SWITCHOVER
-    if not is_replaced or not (crashes or primary.takes_writes) or has is None:
+    if not is_replaced or not (crashes or primary.takes_writes) or primary_gtids is None:
         return
     if not crashes:
         yield replace(
             primary,
-            executed_gtid_set=str(reduce(union, abandoned(situation, primary, with_imports=True).values(), has)),
+            executed_gtid_set=str(
+                reduce(union, abandoned(situation, primary, with_imports=True).values(), primary_gtids)
+            ),
         )
         return
-    # What no replica had received when it was read was not acknowledged by one, or has arrived since.
-    in_flight = has
+    # If no replica had received a transaction when it was read, that transaction was either not acknowledged, or has
+    # arrived since. So it does not count as lost.
+    in_flight = primary_gtids
     for member in situation.servers:
         if primary.key in member.sources:
             in_flight = without(in_flight, received(member, primary.key))
-        elif member.sources and member.key != primary.key:  # It cannot be ahead of its source.
+        elif member.sources and member.key != primary.key:  # An indirect replica cannot be ahead of its source.
             channels = tuple(replace(channel, received_gtid_set="") for channel in member.channels)
             yield replace(member, executed_gtid_set="", channels=channels)
-    yield unreadable(replace(primary, executed_gtid_set=str(missing(has, in_flight))), "it is assumed to have crashed")
+    yield unreadable(
+        replace(primary, executed_gtid_set=str(missing(primary_gtids, in_flight))), "it is assumed to have crashed"
+    )

@@ -1,7 +1,10 @@
-"""Uses up the GTIDs that a rewind or a rebuild has removed, with empty transactions on the primary. Pure.
+"""Injects empty transactions on the primary for the GTIDs that a rewind or a rebuild has discarded. Pure.
 
-Their server would assign them again once it is the primary. A client that has read the originals from its binary log,
-such as one for change data capture, would then skip the new transactions without an error.
+Example:
+1. db1 logs db1:101, and crashes before a replica receives it. A change data capture client has already read it.
+2. db2 is promoted, and db1 is rebuilt without db1:101.
+3. Later db1 becomes the primary again, and would assign db1:101 to a new transaction.
+4. The client would skip that transaction without an error. An empty db1:101 prevents the reuse.
 """
 
 from __future__ import annotations
@@ -19,43 +22,51 @@ from services.shared.mysql.gtid import GtidSet, MysqlGtidSet, abbreviated
 from services.shared.topology.instance import Instance
 
 
-def discarded_by_copy(recovery: Recovery) -> str:
-    """Return the errant transactions that the server of a rebuild had before its copy."""
+def get_gtids_discarded_by_copy(recovery: Recovery) -> str:
+    """Return the errant transactions that a rebuilt server had before its copy."""
     return abbreviated(recovery.loss.gtid_set) if recovery.begun_copy and recovery.loss else ""
 
 
-def use_up_discarded_gtids(run: Run) -> Procedure[None]:
-    """Run after a server is attached, since commits may wait for it. What is left is due after the next attachment."""
+def inject_discarded_gtids(run: Run) -> Procedure[None]:
+    """Inject the empty transactions, or record why they are postponed until the next server is attached.
+
+    Call this after a server is attached, because commits may wait for that server.
+    """
     cluster, primary = replace(run.situation().cluster, changed_times={}), run.successor
-    if not (gtids := _reusable(run.recovery, cluster, primary)):
+    if not (gtids := _find_reusable_gtids(run.recovery, cluster, primary)):
         return
     step = step_on(
         primary,
         StepKind.CONFIGURE,
         purpose=f"inject empty transactions for the discarded GTIDs {abbreviated(str(gtids))}",
     )
-    if reason := _why_left(gtids, cluster, primary):
+    if reason := _why_not_inject(gtids, cluster, primary):
         outcome = f"the GTIDs {gtids} may be assigned again: {reason}"
         run.record(replace(step, state=StepState.SKIPPED, start_time=run.now, outcome=outcome))
     else:
-        yield from execute(replace(step, operations=_empty_transactions(gtids)))
+        yield from execute(replace(step, operations=_inject_operations(gtids)))
 
 
-def _reusable(recovery: Recovery, cluster: Cluster, primary: Instance) -> GtidSet | None:
-    """Return the discarded GTIDs that a member could assign again. Those of an upstream may still be imported."""
-    has = executed(primary)
-    if has is None or primary.flavor is None:
+def _find_reusable_gtids(recovery: Recovery, cluster: Cluster, primary: Instance) -> GtidSet | None:
+    """Return the discarded GTIDs that a member could assign again. An upstream's GTIDs may still be imported."""
+    primary_gtids = executed(primary)
+    if primary_gtids is None or primary.flavor is None:
         return None
-    texts = (discarded_by_copy(recovery), *(member.record.discarded for member in cluster.others))
-    gtids = without(union_all(primary.flavor, filter(None, (parsed(primary.flavor, text) for text in texts))), has)
+    gtid_texts = (get_gtids_discarded_by_copy(recovery), *(member.record.discarded for member in cluster.others))
+    gtids = without(
+        union_all(primary.flavor, filter(None, (parsed(primary.flavor, text) for text in gtid_texts))), primary_gtids
+    )
     if isinstance(gtids, MysqlGtidSet):
         return gtids.only_uuids(member.record.server_uuid for member in cluster.others)
     domain = primary.settings.gtid_domain_id if primary.settings is not None else None
     return gtids.without_domains(gtids.domains() - {domain})
 
 
-def _why_left(gtids: GtidSet, cluster: Cluster, primary: Instance) -> str:
-    """An empty transaction would hide the rows of a member that still has the original."""
+def _why_not_inject(gtids: GtidSet, cluster: Cluster, primary: Instance) -> str:
+    """Return why the GTIDs cannot be injected now, or "" if they can.
+
+    An empty transaction would hide the extra rows of a member that still has the original transaction.
+    """
     if not primary.writable:
         return f"{primary.key} takes no writes"
     if gtids.count() > MAX_INJECTED:
@@ -63,20 +74,20 @@ def _why_left(gtids: GtidSet, cluster: Cluster, primary: Instance) -> str:
     return next(filter(None, (why_may_have(member, primary.key, str(gtids)) for member in cluster.others)), "")
 
 
-def _empty_transactions(gtids: GtidSet) -> Operations:
-    """All MariaDB servers share the sequence numbers of a domain, so any transaction uses up one."""
+def _inject_operations(gtids: GtidSet) -> Operations:
+    """Return one empty transaction per GTID. On MariaDB, any commit uses up the next sequence number of the domain."""
     if isinstance(gtids, MysqlGtidSet):
         return tuple(map(InjectEmpty, gtids.each()))
     return (ReleaseCommits(),) * gtids.count()
 
 
 def record_log_readers(run: Run) -> None:
-    """Record the clients of the binary log of a server, unless its replicas account for all of them."""
+    """Record the clients that read a server's binary log, unless they all are replicas of the cluster."""
     readers = run.subject.log_readers
     if not readers or run.recovery.log_readers:
         return
     members = run.snapshot.members(run.recovery.cluster_id)
-    users = {channel.settings.user for member in members for channel in member.channels if channel.settings}
-    others = tuple(reader for reader in readers if reader.rpartition("@")[0] not in users)
-    shares_account = len(readers) - len(others) >= len(members)
-    run.update(log_readers=readers if shares_account else others)
+    replication_users = {channel.settings.user for member in members for channel in member.channels if channel.settings}
+    other_readers = tuple(reader for reader in readers if reader.rpartition("@")[0] not in replication_users)
+    shares_account = len(readers) - len(other_readers) >= len(members)
+    run.update(log_readers=readers if shares_account else other_readers)

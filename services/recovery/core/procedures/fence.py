@@ -1,4 +1,4 @@
-"""Makes a server read-only that must not take writes, and records the transactions that only it has. Pure."""
+"""Fences a server that must not take writes, and records its errant transactions. Pure."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import replace
 from services.recovery.core.cluster.situation import unreadable
 from services.recovery.core.model.operations import SetReadOnly, dialect_of
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
-from services.recovery.core.procedures.rewind import check_rows, kill_for_rewind
+from services.recovery.core.procedures.rewind import check_rewound_rows, kill_for_rewind
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.safety.loss import actual_loss
 from services.recovery.core.steps.catalogue import as_command
@@ -18,17 +18,17 @@ from services.shared.topology.role import Role
 
 
 def fence_former_primary(run: Run) -> Procedure[None]:
-    """Make a server read-only, and record the transactions that only it has if a primary can be compared with it."""
-    if not (yield from kill_for_rewind(run)) and not (yield from _set_read_only(run)):
-        yield from fence(run) if run.recovery.successor is None else fence_and_compare(run)
+    """Make a server read-only. If there is a primary to compare it with, also record its errant transactions."""
+    if not (yield from kill_for_rewind(run)) and not (yield from _try_read_only_alone(run)):
+        yield from fence_subject(run) if run.recovery.successor is None else fence_and_compare(run)
     run.end(RecoveryState.SUCCEEDED)
 
 
-def _set_read_only(run: Run) -> Procedure[bool]:
-    """Set only `read_only` on a writable MariaDB replica or closed primary; return whether that was enough.
+def _try_read_only_alone(run: Run) -> Procedure[bool]:
+    """Set only `read_only` on a writable MariaDB replica or closed primary. Return whether that was enough.
 
-    These servers stay in service. A fence of MariaDB would refuse even the temporary tables of readers, and one of
-    MySQL disables semi-sync.
+    These servers stay in service, so a full fence would do harm. On MariaDB it refuses even the temporary tables of
+    readers, and on MySQL it disables semi-sync.
     """
     server = run.subject
     is_primary = run.cluster.role_of(server.key) is Role.PRIMARY  # A power cut may have restored its channel.
@@ -39,29 +39,34 @@ def _set_read_only(run: Run) -> Procedure[bool]:
     return (yield from execute(step_on(server, StepKind.MAKE_READ_ONLY, [SetReadOnly(True)]))).done
 
 
-def fence(run: Run) -> Procedure[FenceResult]:
+def fence_subject(run: Run) -> Procedure[FenceResult]:
+    """Fence the server that the recovery is about, or raise `Abort`."""
     server = run.subject
     has_tried = run.recovery.last_step(StepKind.MAKE_READ_ONLY) is not None
-    fenced = yield from execute(fence_step(server, is_held_up=has_tried and is_held_up_by_own_commits(server)))
-    if not isinstance(fenced, FenceResult) or not fenced.done:
-        raise Abort(f"it was not made read-only: {fenced.error or fenced.outcome}")
-    return fenced
+    fence_result = yield from execute(
+        fence_step(server, read_only_has_failed=has_tried and is_held_up_by_own_commits(server))
+    )
+    if not isinstance(fence_result, FenceResult) or not fence_result.done:
+        raise Abort(f"it was not made read-only: {fence_result.error or fence_result.outcome}")
+    return fence_result
 
 
 def fence_and_compare(run: Run) -> Procedure[None]:
-    fenced = yield from fence(run)
-    verified = yield from execute(verify_step(run.recovery.successor))
-    if verified.reading is None:  # Otherwise its older reading would count as a comparison, which is not repeated.
-        run.observe(unreadable(run.successor, verified.error))
+    """Fence the recovery's server, compare it with the primary, and record its errant transactions."""
+    fence_result = yield from fence_subject(run)
+    verify_result = yield from execute(verify_step(run.recovery.successor))
+    # Discard the primary's older reading. It would count as a comparison, which is never repeated.
+    if verify_result.reading is None:
+        run.observe(unreadable(run.successor, verify_result.error))
     situation = run.situation()
-    fenced = replace(fenced, reading=fenced.reading and situation.as_writer(fenced.reading))
-    primary = verified.reading and situation.with_waiting_commits(verified.reading, run.subject)
-    loss, extra = actual_loss(run.recovery, fenced, primary, run.cluster)
+    fence_result = replace(fence_result, reading=fence_result.reading and situation.as_writer(fence_result.reading))
+    primary = verify_result.reading and situation.with_waiting_commits(verify_result.reading, run.subject)
+    loss, extra = actual_loss(run.recovery, fence_result, primary, run.cluster)
     run.update(loss=loss, extra=extra)
-    yield from check_rows(run)
+    yield from check_rewound_rows(run)
 
 
-def require(step: Step | Command) -> Procedure[StepResult]:
+def execute_or_abort(step: Step | Command) -> Procedure[StepResult]:
     """Run a step like `execute`, and raise `Abort` unless it succeeds."""
     command = as_command(step)
     result = yield from execute(command)

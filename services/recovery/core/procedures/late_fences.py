@@ -1,6 +1,6 @@
 """Fences former primaries that return, and members that restart writable, while a recovery is open. Pure.
 
-No other recovery of a cluster can be registered meanwhile, so the open one must do it.
+A cluster has only one open recovery at a time, so the open recovery must do this itself.
 """
 
 from __future__ import annotations
@@ -23,9 +23,10 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 
 _MAX_FENCES: Final = 5
-"""Maximum number of attempts of one recovery to fence a server; later ones are separate recoveries."""
+"""How often one recovery tries to fence a server. Later attempts are separate recoveries."""
 _FENCE_PAUSE: Final = timedelta(seconds=1)
-"""After a server disappears again, its last reading is up to one poll interval old."""
+"""Minimum time between fences of a server. If it disappears again, its last reading shows it as writable for up to one
+poll interval."""
 
 
 class LateFences:
@@ -35,19 +36,21 @@ class LateFences:
         self._run = run
         self._start_times: dict[InstanceKey, datetime] = {}
 
-    def take_due(self, former: Instance | None, *, awaits_readings: bool) -> Command | None:
-        """Return the fence for a former primary that admits writes again, and count it as begun; None: none is due.
+    def take_due(self, former_primary: Instance | None, *, awaits_readings: bool) -> Command | None:
+        """Return the fence for a former primary that is writable again, and count it as begun.
+
+        Return None if none is due.
 
         Args:
-            former: The server as last read. None: the primary that this recovery replaces; the procedure waits for
-                this fence, and a rollback undoes it.
-            awaits_readings: A new leader has not read the servers yet. They may show that a failover can be rolled
-                back, so a primary that has not been replaced is left alone.
+            former_primary: The server as last read. None means the primary that this recovery replaces. The
+                procedure waits for the fence of that primary, and a rollback undoes it.
+            awaits_readings: A new leader has not read the servers yet. The readings may show that the failover can be
+                rolled back, so a primary that has not been replaced is not fenced.
         """
         run, recovery = self._run, self._run.recovery
-        if awaits_readings and former is None and not run.is_done(StepKind.PROMOTE):
+        if awaits_readings and former_primary is None and not run.is_done(StepKind.PROMOTE):
             return None
-        server = former or run.old_primary
+        server = former_primary or run.old_primary
         fences = [step for step in recovery.steps if (step.kind, step.instance) == (StepKind.FENCE, server.key)]
         is_settled = bool(fences) and self._is_in_force(fences[-1], server.key)
         is_too_soon = server.key in self._start_times and run.now < self._start_times[server.key] + _FENCE_PAUSE
@@ -55,7 +58,7 @@ class LateFences:
             return None
         self._start_times[server.key] = run.now
         is_busy = any(step.instance == server.key and step.state is StepState.RUNNING for step in recovery.steps)
-        if former is None:
+        if former_primary is None:
             return FenceCommand(
                 fence_step(server), instance=server, urgent=recovery.successor is None, interrupts=is_busy
             )
@@ -64,21 +67,30 @@ class LateFences:
     def _is_in_force(self, fence: Step, server: InstanceKey) -> bool:
         """Return whether a fence is running, or is done and no later reading shows that a restart has ended it."""
         run = self._run
-        discovered = instance_of(run.snapshot, server)
-        seen_time = discovered.reading.last_seen_time
+        discovered_server = instance_of(run.snapshot, server)
+        seen_time = discovered_server.reading.last_seen_time
         if fence.state is not StepState.DONE or fence.end_time is None or seen_time is None:
             return fence.state in (StepState.RUNNING, StepState.DONE)
         if server == run.recovery.failed and run.situation().is_fenced_from_outside:
             return seen_time < fence.end_time  # Any answer comes from a new process.
-        return not discovered.writable or seen_time - (discovered.reading.latency or timedelta()) < fence.end_time
+        return (
+            not discovered_server.writable
+            or seen_time - (discovered_server.reading.latency or timedelta()) < fence.end_time
+        )
 
     def _must_fence(self, server: Instance, fences: Sequence[Step]) -> bool:
+        """Return whether a writable server must be fenced, because no step of this recovery explains its writes."""
         recovery, is_promoted = self._run.recovery, self._run.is_done(StepKind.PROMOTE)
         if server.key == recovery.failed and recovery.kind is RecoveryKind.SWITCHOVER and is_promoted:
             # It was rightly writable when the switchover began, and discovery may not have read it since.
-            promote, discovered = recovery.last_step(StepKind.PROMOTE), instance_of(self._run.snapshot, server.key)
-            promote_time, seen_time = promote.end_time if promote else None, discovered.reading.last_seen_time
-            return discovered.takes_writes and (promote_time is None or seen_time is None or seen_time > promote_time)
+            promote, discovered_server = (
+                recovery.last_step(StepKind.PROMOTE),
+                instance_of(self._run.snapshot, server.key),
+            )
+            promote_time, seen_time = promote.end_time if promote else None, discovered_server.reading.last_seen_time
+            return discovered_server.takes_writes and (
+                promote_time is None or seen_time is None or seen_time > promote_time
+            )
         if server.key == recovery.failed:
             return is_promoted or (bool(fences) and recovery.kind.begins_with_freeze and not recovery.error)
         own_steps = [step for step in recovery.steps if step.instance == server.key and step not in fences]
@@ -90,20 +102,24 @@ class LateFences:
         may_be_chosen = recovery.failed in server.sources and not is_promoted
         return not (own_steps or may_be_chosen or server.key in (recovery.successor, recovery.requested_successor))
 
-    def correct_loss(self, ended: Step, results: Mapping[int, StepResult]) -> None:
-        """Replace the expected loss by the actual one, once the old primary is fenced and the new one verified.
+    def correct_loss(self, ended_step: Step, results: Mapping[int, StepResult]) -> None:
+        """Replace the expected loss by the actual loss, once the old primary is fenced and the new primary is verified.
 
         Args:
-            results: Those of the steps that this leader has run, by number.
+            results: The results of the steps that this leader has run, by step number.
         """
         run, recovery = self._run, self._run.recovery
         fence, verify = run.fence, recovery.last_step(StepKind.VERIFY)
-        if ended.kind not in (StepKind.FENCE, StepKind.VERIFY) or recovery.failed not in self._start_times:
+        if ended_step.kind not in (StepKind.FENCE, StepKind.VERIFY) or recovery.failed not in self._start_times:
             return
         if isinstance(fence, FenceResult) and fence.done and verify is not None and verify.number in results:
             fence = replace(fence, reading=fence.reading and run.situation().as_writer(fence.reading))
             primary = results[verify.number].reading
             loss, extra = actual_loss(recovery, fence, primary, run.cluster)
-            if primary is not None and run.is_done(StepKind.PROMOTE) and (has := executed(primary)) is not None:
-                loss = with_other_losses(loss, run.situation(), primary, has)
+            if (
+                primary is not None
+                and run.is_done(StepKind.PROMOTE)
+                and (primary_gtids := executed(primary)) is not None
+            ):
+                loss = with_other_losses(loss, run.situation(), primary, primary_gtids)
             run.update(loss=corrected(recovery.loss, loss), extra=extra)

@@ -1,15 +1,15 @@
 """The logins of a switchover: servers connect to the target before any write is blocked. Pure.
 
-One real login covers accounts, plugins, host patterns, certificates and firewalls, which no list of checks does.
+One real login tests accounts, plugins, host patterns, certificates and firewalls. No list of checks covers them all.
 
 | server | what it does |
 |---|---|
-| the old primary | starts and stops the IO thread of its new channel |
-| a replica that the commits of the old primary can spare | moves below the target, and stays there |
+| the old primary | a trial: starts and stops the IO thread of its new channel |
+| a replica whose acknowledgements the old primary does not need | a move: replicates from the target from then on |
 | another replica on which strict durability would depend | a visit: connects and returns, while commits wait |
 
-A replica that has moved also needs no login while applications wait. It leaves its source only when the target has all
-that it has received, so a failover loses nothing by the move.
+A replica that has moved needs no further login while applications wait. It leaves the old primary only when the target
+has every transaction that the replica has received. So a failover loses nothing because of the move.
 """
 
 from __future__ import annotations
@@ -20,43 +20,57 @@ from dataclasses import replace
 from services.recovery.core.model.operations import ReleaseCommits, dialect_of
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
-from services.recovery.core.procedures.promotion import direct_followers, will_acknowledge
+from services.recovery.core.procedures.promotion import list_direct_followers, will_acknowledge
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.safety.durability import acknowledges, before_writes
 from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.servers.replicate_from import configured_delay, has_filters, why_not_replicate_from
-from services.recovery.core.steps.configure import waits_for
-from services.recovery.core.steps.log_in import is_move, is_visit, move_step, trial_step, visit_step
+from services.recovery.core.steps.configure import get_semi_sync_wait
+from services.recovery.core.steps.log_in import is_move, is_visit, move_step, trial_login_step, visit_step
 from services.shared.topology.instance import Instance
 
 
 def try_logins(run: Run) -> Procedure[None]:
     """Let the future replicas of the target log in there, or raise `Abort`."""
-    recorded = {step.instance: step for step in run.recovery.steps if step.kind is StepKind.LOG_IN}
-    # A former leader has planned from the servers as they were, so only its steps have the right undo.
-    repeated = (step for step in recorded.values() if step.state is not StepState.DONE)
-    steps = [replace(step, error="", outcome="") for step in repeated] if recorded else list(_login_steps(run))
+    recorded_steps = {step.instance: step for step in run.recovery.steps if step.kind is StepKind.LOG_IN}
+    # Repeat a former leader's steps instead of planning again. It saw the servers before any change, so only its steps
+    # have the right undo.
+    unfinished_steps = (step for step in recorded_steps.values() if step.state is not StepState.DONE)
+    steps = (
+        [replace(step, error="", outcome="") for step in unfinished_steps]
+        if recorded_steps
+        else list(_plan_logins(run))
+    )
     results = yield Together(steps)
     for step, result in zip(steps, results, strict=True):
         if result.state not in (StepState.DONE, StepState.SKIPPED):
-            way_out = ", or use `--no-start`" if step.instance == run.recovery.failed else ""
-            way_out = ", or put it in downtime" if is_move(step, run.successor.key) else way_out
+            remedy = ", or use `--no-start`" if step.instance == run.recovery.failed else ""
+            remedy = ", or put it in downtime" if is_move(step, run.successor.key) else remedy
             problem = f"{step.instance} could not replicate from {run.successor.key}: {result.error}"
             effect = (
                 "commits have waited for a moment" if is_visit(step, run.recovery.failed) else "nothing was blocked"
             )
-            raise Abort(f"{effect}: {problem}; correct this{way_out}")
-    yield from release_commits(run)
+            raise Abort(f"{effect}: {problem}; correct this{remedy}")
+    yield from release_commits_after_visit(run)
     logins = [
-        run.recovery.last_step(StepKind.LOG_IN, key) for key in direct_followers(run) if will_acknowledge(run, key)
+        run.recovery.last_step(StepKind.LOG_IN, key) for key in list_direct_followers(run) if will_acknowledge(run, key)
     ]
-    if _wait_count(run) and any(logins) and not any(login and login.state is StepState.DONE for login in logins):
-        skipped = next(filter(None, logins))
-        raise Abort(f"nothing was blocked: commits would wait for {skipped.instance}, and {skipped.outcome}")
+    if (
+        _get_target_wait_count(run)
+        and any(logins)
+        and not any(login and login.state is StepState.DONE for login in logins)
+    ):
+        skipped_login = next(filter(None, logins))
+        raise Abort(
+            f"nothing was blocked: commits would wait for {skipped_login.instance}, and {skipped_login.outcome}"
+        )
 
 
-def release_commits(run: Run) -> Procedure[None]:
-    """End the commits that waited during a visit. The replica has them from the target, and acknowledges none."""
+def release_commits_after_visit(run: Run) -> Procedure[None]:
+    """Complete the commits that waited during a visit.
+
+    The visiting replica has received them from the target, so it never acknowledges them to the old primary.
+    """
     primary, visits = run.old_primary, [step for step in run.recovery.steps if is_visit(step, run.recovery.failed)]
     if visits and primary.writable and not run.recovery.cancelled_by.startswith(PREEMPTED_BY):
         yield from execute(step_on(primary, StepKind.CONFIGURE, [ReleaseCommits()], purpose="release waiting commits"))
@@ -67,43 +81,48 @@ def has_moved(run: Run, login: Step) -> bool:
     return login.state is StepState.DONE and is_move(login, run.successor.key)
 
 
-def _wait_count(run: Run) -> int:
+def _get_target_wait_count(run: Run) -> int:
     """Return how many replicas the first commit on the target waits for, without a timeout."""
     return sum(wait.replica_count or 1 for wait in before_writes(run.situation(), run.successor))
 
 
-def _login_steps(run: Run) -> Iterator[Step]:
+def _plan_logins(run: Run) -> Iterator[Step]:
     primary, target = run.old_primary, run.successor
-    followers = [run.server(key) for key in direct_followers(run)]
-    siblings = [replica for replica in followers if replica.key != primary.key and _can_leave(replica, primary)]
-    tried = [follower for follower in followers if follower.key == primary.key]
-    if tried and run.recovery.last_step(StepKind.DEMOTE) is not None:  # A co-primary is logged in already.
-        yield trial_step(primary, target.key)
+    followers = [run.server(key) for key in list_direct_followers(run)]
+    siblings = [replica for replica in followers if replica.key != primary.key and _can_change_source(replica, primary)]
+    tried_servers = [follower for follower in followers if follower.key == primary.key]
+    if tried_servers and run.recovery.last_step(StepKind.DEMOTE) is not None:  # A co-primary is logged in already.
+        yield trial_login_step(primary, target.key)
 
-    spare_count = _spare_count(run)
+    spare_count = _count_spare_acknowledgers(run)
     for replica in sorted(siblings, key=lambda replica: not will_acknowledge(run, replica.key)):
         is_needed = acknowledges(replica) and spare_count is not None and spare_count <= 0
         misses_changes = why_not_replicate_from(replica, target, run.policy) or has_filters(target) is not False
         if not (is_needed or misses_changes or replica.downtime):
             spare_count = spare_count and spare_count - acknowledges(replica)
-            tried.append(replica)
+            tried_servers.append(replica)
             yield move_step(replica, primary.key, target.key, acknowledges=will_acknowledge(run, replica.key))
 
-    lacking_count = _wait_count(run) - sum(will_acknowledge(run, server.key) for server in tried)
-    untried = [replica for replica in siblings if replica not in tried and will_acknowledge(run, replica.key)]
-    for replica in untried[: max(lacking_count, 0)]:
+    lacking_count = _get_target_wait_count(run) - sum(will_acknowledge(run, server.key) for server in tried_servers)
+    untried_replicas = [
+        replica for replica in siblings if replica not in tried_servers and will_acknowledge(run, replica.key)
+    ]
+    for replica in untried_replicas[: max(lacking_count, 0)]:
         yield visit_step(replica, primary.key, target.key)
 
 
-def _can_leave(replica: Instance, primary: Instance) -> bool:
-    """Return whether a replica can change its source at any moment; on MariaDB, that deletes the relay log."""
+def _can_change_source(replica: Instance, primary: Instance) -> bool:
+    """Return whether a replica can change its source at any moment. On MariaDB, that deletes the relay log."""
     channel = channel_from(replica, primary.key)
     if channel is None or channel.runs_until or not (channel.gtid_positioning and channel.replicating):
         return False
     return not (dialect_of(replica).mariadb and configured_delay(replica))
 
 
-def _spare_count(run: Run) -> int | None:
-    """Return how many acknowledging replicas the commits of the old primary can do without; None: all."""
-    waits, count = waits_for(run.old_primary), sum(map(acknowledges, run.situation().direct_replicas))
-    return None if waits is None else count - waits.wait_for_replica_count
+def _count_spare_acknowledgers(run: Run) -> int | None:
+    """Return how many acknowledging replicas the old primary can do without, or None if it does not wait for any."""
+    wait, acknowledger_count = (
+        get_semi_sync_wait(run.old_primary),
+        sum(map(acknowledges, run.situation().direct_replicas)),
+    )
+    return None if wait is None else acknowledger_count - wait.wait_for_replica_count

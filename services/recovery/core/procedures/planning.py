@@ -9,7 +9,12 @@ from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.degrade import plan_degrade
-from services.recovery.core.procedures.failover import other_of_pair, plan_co_primary, plan_failover, plan_forced
+from services.recovery.core.procedures.failover import (
+    find_co_primary,
+    plan_co_primary_failover,
+    plan_failover,
+    plan_forced_failover,
+)
 from services.recovery.core.procedures.rebuild import plan_rebuild
 from services.recovery.core.procedures.reconcile import plan_reconcile
 from services.recovery.core.procedures.reconnect import plan_reconnect
@@ -23,7 +28,7 @@ from services.recovery.core.procedures.upstream import plan_upstreams
 
 _PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], Plan]]] = {
     RecoveryKind.DEAD_PRIMARY: plan_failover,
-    RecoveryKind.DEAD_CO_PRIMARY: plan_co_primary,
+    RecoveryKind.DEAD_CO_PRIMARY: plan_co_primary_failover,
     RecoveryKind.DEAD_INTERMEDIATE: plan_intermediate,
     RecoveryKind.DEAD_GROUP_MEMBER: plan_group_member,
     RecoveryKind.RECONCILE: plan_reconcile,
@@ -36,23 +41,23 @@ _PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], Plan]]] = {
     RecoveryKind.REJOIN: plan_rejoin,
     RecoveryKind.REBUILD: plan_rebuild,
     RecoveryKind.RECONNECT: plan_reconnect,
-    RecoveryKind.FORCED_FAILOVER: plan_forced,
-    RecoveryKind.FORCED_TAKEOVER: plan_forced,
+    RecoveryKind.FORCED_FAILOVER: plan_forced_failover,
+    RecoveryKind.FORCED_TAKEOVER: plan_forced_failover,
     RecoveryKind.SWITCHOVER: plan_switchover,
 }
 
 
 def plan_recovery(situation: Situation) -> Plan:
-    """Return the decision that a procedure needs: what is chosen and why. `dry_run.plan` adds the procedure's steps."""
+    """Return what a recovery chooses, and why. `dry_run.plan` adds the steps of its procedure."""
     return _PLANNERS[situation.kind](situation)
 
 
-def kind_if_dead(situation: Situation) -> RecoveryKind:
+def choose_kind_if_dead(situation: Situation) -> RecoveryKind:
     """Return the kind of recovery for the death of an instance, from its role in the topology."""
     if is_group_member(situation.primary):
         return RecoveryKind.DEAD_GROUP_MEMBER
-    if (other := other_of_pair(situation)) is not None:
-        is_passive = situation.primary.read_only and other.leads and len(situation.replicas) > 1
+    if (partner := find_co_primary(situation)) is not None:
+        is_passive = situation.primary.read_only and partner.leads and len(situation.replicas) > 1
         return RecoveryKind.DEAD_INTERMEDIATE if is_passive else RecoveryKind.DEAD_CO_PRIMARY
     if situation.primary.co_primary:  # The writer of a longer ring.
         return RecoveryKind.DEAD_CO_PRIMARY

@@ -14,15 +14,18 @@ RefusedPlan = tuple[PlanRefusal, str]
 _WITHOUT_PROMOTION = Loss(LossState.UNKNOWN, "", "no replica may be promoted")
 
 
-def refused(situation: Situation, candidates: Sequence[PromotionCandidate], refusal: PlanRefusal, reason: str) -> Plan:
-    none_chosen = [
+def refuse_plan(
+    situation: Situation, candidates: Sequence[PromotionCandidate], refusal: PlanRefusal, reason: str
+) -> Plan:
+    """Return a plan without steps that states a refusal. No candidate stays marked as chosen."""
+    unchosen_candidates = [
         replace(candidate, verdict=CandidateVerdict.ELIGIBLE)
         if candidate.verdict is CandidateVerdict.CHOSEN
         else candidate
         for candidate in candidates
     ]
     return situation.plan(
-        None, (), _WITHOUT_PROMOTION, candidates=ranked(none_chosen), refusal=refusal, refusal_reason=reason
+        None, (), _WITHOUT_PROMOTION, candidates=ranked(unchosen_candidates), refusal=refusal, refusal_reason=reason
     )
 
 

@@ -3,17 +3,18 @@
 Promotions, the relocation of a dead source's replicas and requested changes all take their re-points from here. A check
 raises `Refused`. The replicas of a new primary are not checked here, but with its choice: see `candidates/outcome.py`.
 
-With GTID any source is possible. The replica is checked for errant transactions first: after the re-point they could
-spread. Its relay log must not have the only copy of a transaction, because a change of source deletes it.
+With GTID, any source is possible. The replica must have no errant transactions, because they could spread after the
+re-point. Its relay log must not have the only copy of a transaction, because a change of source deletes that log.
 
-Without GTID, a replica can move up beside its source, or below a sibling. Positions in one binary log are not valid in
-another, but the server in between knows both: its position in its source's binary log, and the end of its own. While
-its replication is stopped, both describe the same state. This requires that it is read-only: with other writes, its
-binary log has more than its source's. Any other move needs a match by commit times: see `servers/commit_times.py`.
+Without GTID, a replica can move up beside its source, or below a sibling. A position in one binary log is not valid in
+another. But the server in between knows both its position in its source's log and the end of its own log. While its
+replication is stopped, both positions describe the same data. That server must be read-only, or its log could have more
+than its source's log. Any other move needs a match by commit times (see `servers/commit_times.py`).
 
-    up      stop the source, let the replica apply all of it, continue at the source's position in its own source's log
-    below   stop both at the same position of their source's log, the sibling by `START ... UNTIL`; continue at the end
-            of the sibling's log
+- Up, for db3 in db1 -> db2 -> db3: stop db2, and let db3 apply the whole log of db2. db3 then continues at the position
+  that db2 has reached in the log of db1.
+- Below, for db3 and its sibling db2: stop both at the same position in the log of db1, db2 with `START ... UNTIL`. db3
+  then continues at the end of the log of db2.
 """
 
 from __future__ import annotations
@@ -63,32 +64,32 @@ from services.shared.topology.server import Flavor, GroupMemberRole
 from services.shared.topology.snapshot import TopologySnapshot
 
 
-def steps_by_gtid(
+def plan_move_by_gtid(
     replica: Instance, channel: ReplicationChannel, target: Instance, kept_stopped: Threads
 ) -> tuple[Step, ...]:
     """Return the steps of a requested re-point by GTID.
 
-    A MariaDB replica is refused by a source that lacks transactions of the replica: so replication is stopped first,
-    until the source has caught up with it.
+    A MariaDB source refuses a replica that is ahead of it. So the replica is stopped first, until the new source has
+    caught up with it.
     """
-    repoint = _repointed(replica, channel, target.key, kept_stopped=kept_stopped)
+    repoint = _move_step(replica, channel, target.key, kept_stopped=kept_stopped)
     if replica.flavor is not Flavor.MARIADB:
         return (repoint,)
     wait = change_step(target, f"catch up with {replica.key}", WaitForTransactions(replica.key))
     return stop_step(replica, channel), wait, repoint
 
 
-def steps_by_position(
+def plan_move_by_position(
     snapshot: TopologySnapshot, replica: Instance, channel: ReplicationChannel, target: Instance, timeout: timedelta
 ) -> tuple[Step, ...]:
     """Return the steps that move a replica by file and offset."""
     source = snapshot.instances.get(channel.source)
     if source is not None and target.key in source.sources:
-        _check_between(replica, channel, source)
-        return _up(replica, channel, source, target, timeout)
+        _check_server_in_between(replica, channel, source)
+        return _move_up_steps(replica, channel, source, target, timeout)
     if channel.source in target.sources:
-        _check_between(replica, channel, target)
-        return _below(replica, channel, target, timeout)
+        _check_server_in_between(replica, channel, target)
+        return _move_below_steps(replica, channel, target, timeout)
     raise Refused(
         ChangeRefusal.NO_GTID,
         f"{replica.key} uses file and offset, which are not valid on {target.key}, so it can be moved "
@@ -96,67 +97,77 @@ def steps_by_position(
     )
 
 
-def can_match(cluster: Cluster, replica: Instance, channel: ReplicationChannel, target: Instance) -> bool:
+def can_match_commit_times(cluster: Cluster, replica: Instance, channel: ReplicationChannel, target: Instance) -> bool:
     """Return whether a channel uses file and offset, and may get its position at another source by commit times."""
     return not channel.gtid_positioning and not why_cannot_match(replica, target, cluster.group_version)
 
 
-def steps_by_commit_times(
+def plan_move_by_commit_times(
     replica: Instance, channel: ReplicationChannel, target: Instance, kept_stopped: Threads
 ) -> tuple[Step, ...]:
     """Return the step that moves a replica without GTID below any server."""
-    check_settings(replica, channel)
+    check_channel_settings(replica, channel)
     if replica.read_only is not True:
         raise Refused(ChangeRefusal.WRITABLE, f"{replica.key} is not read-only: make it read-only first")
     change = sequences.by_commit_times(ChangeSource.of(channel, target.key))
     purpose = f"replicate from {target.key} instead of {channel.source}, by a match of commit times (experimental)"
-    return (source_step(replica, channel, change, purpose, kept_stopped),)
+    return (change_source_step(replica, channel, change, purpose, kept_stopped),)
 
 
-def _check_between(replica: Instance, channel: ReplicationChannel, between: Instance) -> None:
+def _check_server_in_between(replica: Instance, channel: ReplicationChannel, middle_server: Instance) -> None:
     """Check that the server in between knows both positions while its replication is stopped."""
-    if silent := silence(between):
-        raise Refused(ChangeRefusal.UNREACHABLE, f"{between.key} {silent}")
-    if between.read_only is not True:
+    if silence_reason := silence(middle_server):
+        raise Refused(ChangeRefusal.UNREACHABLE, f"{middle_server.key} {silence_reason}")
+    if middle_server.read_only is not True:
         raise Refused(
             ChangeRefusal.WRITABLE,
-            f"{between.key} is not read-only: its own writes are missing from the servers above it",
+            f"{middle_server.key} is not read-only: its own writes are missing from the servers above it",
         )
-    if len(between.channels) != 1 or len(replica.channels) != 1:
-        raise Refused(ChangeRefusal.CHANNEL_NOT_NAMED, f"{between.key} or {replica.key} has several channels")
-    if any(one.runs_until or not one.replicating for one in (between.channels[0], channel)):
-        raise Refused(ChangeRefusal.NOT_A_REPLICA, f"{between.key} or {replica.key} does not replicate at the moment")
-    check_settings(replica, channel)
+    if len(middle_server.channels) != 1 or len(replica.channels) != 1:
+        raise Refused(ChangeRefusal.CHANNEL_NOT_NAMED, f"{middle_server.key} or {replica.key} has several channels")
+    if any(
+        checked_channel.runs_until or not checked_channel.replicating
+        for checked_channel in (middle_server.channels[0], channel)
+    ):
+        raise Refused(
+            ChangeRefusal.NOT_A_REPLICA, f"{middle_server.key} or {replica.key} does not replicate at the moment"
+        )
+    check_channel_settings(replica, channel)
 
 
-def _up(
+def _move_up_steps(
     replica: Instance, channel: ReplicationChannel, source: Instance, target: Instance, timeout: timedelta
 ) -> tuple[Step, ...]:
-    above = source.channels[0]
+    source_channel = source.channels[0]
     wait = WaitForPosition(PositionOf(source.key, own_log=True), timeout=timeout)
     return (
-        stop_step(source, above),
+        stop_step(source, source_channel),
         change_step(replica, f"apply the whole binary log of {source.key}", wait),
-        _repointed(replica, channel, target.key, PositionOf(source.key)),
-        start_step(source, above, timeout),
+        _move_step(replica, channel, target.key, PositionOf(source.key)),
+        start_step(source, source_channel, timeout),
     )
 
 
-def _below(replica: Instance, channel: ReplicationChannel, sibling: Instance, timeout: timedelta) -> tuple[Step, ...]:
-    beside, meeting = sibling.channels[0], PositionOf(replica.key)
-    reach = WaitForPosition(PositionOf(sibling.key), timeout=timeout)
-    until = StartReplicaUntil(position_of=meeting), WaitForPosition(meeting, exact=True, timeout=timeout)
+def _move_below_steps(
+    replica: Instance, channel: ReplicationChannel, sibling: Instance, timeout: timedelta
+) -> tuple[Step, ...]:
+    sibling_channel, meeting_position = sibling.channels[0], PositionOf(replica.key)
+    await_sibling_position = WaitForPosition(PositionOf(sibling.key), timeout=timeout)
+    run_until_meeting = (
+        StartReplicaUntil(position_of=meeting_position),
+        WaitForPosition(meeting_position, exact=True, timeout=timeout),
+    )
     return (
-        stop_step(sibling, beside),
-        change_step(replica, f"reach the position of {sibling.key}", reach),
+        stop_step(sibling, sibling_channel),
+        change_step(replica, f"reach the position of {sibling.key}", await_sibling_position),
         stop_step(replica, channel),
-        change_step(StopReplica().apply(sibling), f"stop exactly at the position of {replica.key}", *until),
-        _repointed(replica, channel, sibling.key, PositionOf(sibling.key, own_log=True)),
-        start_step(sibling, beside, timeout),
+        change_step(StopReplica().apply(sibling), f"stop exactly at the position of {replica.key}", *run_until_meeting),
+        _move_step(replica, channel, sibling.key, PositionOf(sibling.key, own_log=True)),
+        start_step(sibling, sibling_channel, timeout),
     )
 
 
-def _repointed(
+def _move_step(
     replica: Instance,
     channel: ReplicationChannel,
     target: InstanceKey,
@@ -164,46 +175,48 @@ def _repointed(
     kept_stopped: Threads = NO_THREADS,
 ) -> Step:
     change = ChangeSource.of(channel, target, position)
-    return source_step(replica, channel, change, f"replicate from {target} instead of {channel.source}", kept_stopped)
+    return change_source_step(
+        replica, channel, change, f"replicate from {target} instead of {channel.source}", kept_stopped
+    )
 
 
-def source_step(
+def change_source_step(
     replica: Instance,
     channel: ReplicationChannel,
     change: ChangeSource,
     purpose: str,
     kept_stopped: Threads = NO_THREADS,
 ) -> Step:
-    """Return the step that changes the source of a channel or its positioning, and then starts the other threads."""
+    """Return the step that changes a channel's source or positioning, and starts all threads except `kept_stopped`."""
     stop, start = sequences.stop_and_start(replica, channel)
     source = channel.source if change.config.source == channel.endpoint else change.config.source
-    then = (
+    start_operations = (
         leaving_stopped(kept_stopped, start)
         if kept_stopped
         else (start, WaitForReplication(source, channel=channel.name))
     )
-    step = change_step(replica, purpose, ExpectSource(channel.name, channel.source), stop, change, *then)
+    step = change_step(replica, purpose, ExpectSource(channel.name, channel.source), stop, change, *start_operations)
     return replace(step, source=source)
 
 
 def why_orphan_cannot_move(situation: Situation, orphan: Instance, target: Instance) -> str:
-    """Return why a replica of the failed server cannot be re-pointed to another source at once; empty if it can."""
+    """Return why a replica of the failed server cannot be re-pointed to another source now, or "" if it can."""
     channel = channel_from(orphan, situation.failed)
     assert channel is not None
     try:
-        check_place(situation.cluster, orphan, target)
-        if can_match(situation.cluster, orphan, channel, target):
+        check_new_source(situation.cluster, orphan, target)
+        if can_match_commit_times(situation.cluster, orphan, channel, target):
             check_relay_log(situation.snapshot, orphan, channel)
         else:
             _check_positioning(orphan, target, channel)
-        check_sets(situation.snapshot, orphan, target, situation.failed, is_orphan=True)
+        check_gtid_sets(situation.snapshot, orphan, target, situation.failed, is_orphan=True)
     except Refused as refused:
         return refused.reason
     return ""
 
 
-def check_place(cluster: Cluster, replica: Instance, target: Instance) -> None:
-    """Check that an instance may replicate from another; `check_sets` compares their transactions."""
+def check_new_source(cluster: Cluster, replica: Instance, target: Instance) -> None:
+    """Check that the topology and the settings let a replica use a source. `check_gtid_sets` compares transactions."""
     if replica.key == target.key:
         raise Refused(ChangeRefusal.SAME_INSTANCE, f"{replica.key} cannot replicate from itself")
     if replica.key in sources_above(cluster.snapshot, target.key):
@@ -212,12 +225,12 @@ def check_place(cluster: Cluster, replica: Instance, target: Instance) -> None:
             f"{target.key} replicates from {replica.key}: this would create a replication loop",
         )
     _check_group(replica, target)
-    check_source(replica, target, cluster.policy)
+    check_can_replicate_from(replica, target, cluster.policy)
     if reason := why_out_of_order(replica, target, cluster.snapshot, cluster.inherited):
         raise Refused(ChangeRefusal.CANNOT_REPLICATE_FROM, reason)
 
 
-def check_source(replica: Instance, target: Instance, policy: Policy) -> None:
+def check_can_replicate_from(replica: Instance, target: Instance, policy: Policy) -> None:
     refusal = why_not_replicate_from(replica, target, policy)
     if refusal:
         raise Refused(
@@ -244,16 +257,18 @@ def _check_group(replica: Instance, target: Instance) -> None:
 def check_relay_log(snapshot: TopologySnapshot, replica: Instance, channel: ReplicationChannel) -> None:
     """Check that another server has the unapplied changes of a replica, so that its relay log may be deleted."""
     servers = (*snapshot.members(replica.cluster_id), instance_of(snapshot, channel.source))
-    if only_copy := why_only_copy(replica, channel.source, servers):
-        raise Refused(ChangeRefusal.RELAY_LOG_NEEDED, only_copy)
+    if reason := why_only_copy(replica, channel.source, servers):
+        raise Refused(ChangeRefusal.RELAY_LOG_NEEDED, reason)
 
 
-def check_gtid(snapshot: TopologySnapshot, replica: Instance, target: Instance, channel: ReplicationChannel) -> None:
+def check_move_by_gtid(
+    snapshot: TopologySnapshot, replica: Instance, target: Instance, channel: ReplicationChannel
+) -> None:
     """Check that a channel can continue at another source: by GTID, without a gap or errant transactions."""
     _check_positioning(replica, target, channel)
     check_gtid_mode(target)
-    check_settings(replica, channel)
-    check_sets(snapshot, replica, target, channel.source)
+    check_channel_settings(replica, channel)
+    check_gtid_sets(snapshot, replica, target, channel.source)
 
 
 def _check_positioning(replica: Instance, target: Instance, channel: ReplicationChannel) -> None:
@@ -273,18 +288,18 @@ def check_gtid_mode(instance: Instance) -> None:
         raise Refused(ChangeRefusal.NO_GTID, f"gtid_mode of {instance.key} is {mode}, not ON")
 
 
-def check_settings(replica: Instance, channel: ReplicationChannel) -> None:
-    """Check that all settings of a channel are known that a statement would reset without naming them."""
-    unread = unread_settings(channel)
-    if unread:
+def check_channel_settings(replica: Instance, channel: ReplicationChannel) -> None:
+    """Check that every channel setting was read which a change of the channel would otherwise reset."""
+    unread_names = unread_settings(channel)
+    if unread_names:
         raise Refused(
             ChangeRefusal.SETTING_LOST,
-            f"the {', '.join(unread)} of {replica.key} could not be read, and this change would reset it; "
+            f"the {', '.join(unread_names)} of {replica.key} could not be read, and this change would reset it; "
             "grant primacy's account SELECT on performance_schema",
         )
 
 
-def check_sets(
+def check_gtid_sets(
     snapshot: TopologySnapshot,
     replica: Instance,
     target: Instance,
@@ -295,61 +310,65 @@ def check_sets(
     """Check that an instance has no errant transactions, and lacks none that its new source has purged.
 
     Args:
-        source: Its current source; None: it has none. Transactions from its other sources do not count.
-        is_orphan: That source is dead. Its relay log then counts, since no server may send it again. Transactions that
-            were errant there do not: the replica would otherwise have no source at all.
+        source: The replica's current source, or None if it has none. Transactions from its other sources do not count.
+        is_orphan: The current source is dead. The replica's relay log then counts too, because no server may be able to
+            send it again. Transactions that were errant on the dead source do not count, or the replica would have no
+            source at all.
     """
-    has = received(replica, source) if is_orphan and source is not None else executed(replica)
+    replica_gtids = received(replica, source) if is_orphan and source is not None else executed(replica)
     # MariaDB refuses a replica that is ahead of it, and only a requested move waits for the new source.
     may_lag = not is_orphan or target.flavor is Flavor.MYSQL
-    gone, will_have = purged(target), _will_have(snapshot, target, may_lag=may_lag)
-    if has is None or gone is None or will_have is None:
-        unknown = replica.key if has is None else target.key
+    purged_gtids, target_gtids = purged(target), _predict_gtids(snapshot, target, may_lag=may_lag)
+    if replica_gtids is None or purged_gtids is None or target_gtids is None:
+        unread_key = replica.key if replica_gtids is None else target.key
         raise Refused(
-            ChangeRefusal.POSITION_UNKNOWN, f"the executed or purged transactions of {unknown} could not be read"
+            ChangeRefusal.POSITION_UNKNOWN, f"the executed or purged transactions of {unread_key} could not be read"
         )
-    lost = missing(gone, has)
-    if lost:
+    purged_and_missing = missing(purged_gtids, replica_gtids)
+    if purged_and_missing:
         raise Refused(
             ChangeRefusal.PURGED,
-            f"{target.key} has purged {lost}, which {replica.key} lacks, so it needs a rebuild",
+            f"{target.key} has purged {purged_and_missing}, which {replica.key} lacks, so it needs a rebuild",
         )
-    alone = missing(has, will_have)
-    if alone and source is not None:
-        above = snapshot.instances.get(source)
-        known = will_have, None if above is None else executed(above)
-        alone = without(alone, from_other_sources(replica, source, known))
+    errant_gtids = missing(replica_gtids, target_gtids)
+    if errant_gtids and source is not None:
+        current_source = snapshot.instances.get(source)
+        source_gtids = target_gtids, None if current_source is None else executed(current_source)
+        errant_gtids = without(errant_gtids, from_other_sources(replica, source, source_gtids))
         if (
             is_orphan
-            and (replicated := held(replica, Instance(source, flavor=replica.flavor), (), known).replicated) is not None
+            and (replicated := held(replica, Instance(source, flavor=replica.flavor), (), source_gtids).replicated)
+            is not None
         ):
-            alone = missing(replicated, will_have)
-    if alone:
+            errant_gtids = missing(replicated, target_gtids)
+    if errant_gtids:
         raise Refused(
             ChangeRefusal.ERRANT_GTID,
-            f"{replica.key} has {alone}, which neither {target.key} nor any server above it has; "
+            f"{replica.key} has {errant_gtids}, which neither {target.key} nor any server above it has; "
             f"a rebuild exports them and replaces its data",
         )
-    parted = (
-        has.parted_domains(will_have)
-        if isinstance(has, MariadbGtidSet) and isinstance(will_have, MariadbGtidSet)
+    diverged_domains = (
+        replica_gtids.parted_domains(target_gtids)
+        if isinstance(replica_gtids, MariadbGtidSet) and isinstance(target_gtids, MariadbGtidSet)
         else ()
     )
-    if parted:
-        problem = f"the history of {replica.key} has diverged from that of {target.key} in domain {min(parted)}"
+    if diverged_domains:
+        problem = (
+            f"the history of {replica.key} has diverged from that of {target.key} in domain {min(diverged_domains)}"
+        )
         raise Refused(ChangeRefusal.ERRANT_GTID, f"{problem}, so it needs a rebuild")
 
 
-def _will_have(snapshot: TopologySnapshot, target: Instance, *, may_lag: bool) -> GtidSet | None:
-    """Return the transactions that a server has received; if it may lag, also those of the servers above it."""
-    everything = executed(target)
+def _predict_gtids(snapshot: TopologySnapshot, target: Instance, *, may_lag: bool) -> GtidSet | None:
+    """Return the transactions that a server has received. With `may_lag`, add those of the servers above it."""
+    gtids = executed(target)
     for source in target.sources:
-        relayed = received(target, source)
-        everything = union(everything, relayed) if everything is not None and relayed is not None else everything
+        received_gtids = received(target, source)
+        gtids = union(gtids, received_gtids) if gtids is not None and received_gtids is not None else gtids
     for key in sources_above(snapshot, target.key) if may_lag else ():
-        upstream = snapshot.instances.get(key)
-        has = executed(upstream) if upstream is not None else None
-        if everything is not None and type(has) is type(everything):
-            assert has is not None
-            everything = union(everything, has)
-    return everything
+        ancestor = snapshot.instances.get(key)
+        ancestor_gtids = executed(ancestor) if ancestor is not None else None
+        if gtids is not None and type(ancestor_gtids) is type(gtids):
+            assert ancestor_gtids is not None
+            gtids = union(gtids, ancestor_gtids)
+    return gtids

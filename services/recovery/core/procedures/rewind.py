@@ -1,6 +1,6 @@
 """Cuts unacknowledged transactions from the log of a crashed former primary, before it starts. Pure.
 
-The server then rejoins like any other. `safety/rewind.py` has the conditions.
+The server then rejoins like any other former primary. `safety/rewind.py` has the conditions.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from services.recovery.core.steps.rewind import CheckRowsCommand, KillCommand, R
 from services.shared.topology.role import Role
 
 
-def rewind(run: Run) -> Procedure[None]:
+def rewind_server(run: Run) -> Procedure[None]:
     if not run.recovery.rewound:
         raise Abort(f"{run.recovery.failed} is rewound only at its start, when its agent asks for that")
     record_log_readers(run)
@@ -29,7 +29,7 @@ def rewind(run: Run) -> Procedure[None]:
 
 
 def kill_for_rewind(run: Run) -> Procedure[bool]:
-    """Kill a former primary whose waiting commits a rewind could remove; return whether its process has ended."""
+    """Kill a former primary if a rewind could remove its waiting commits. Return whether its process has ended."""
     cluster = replace(run.situation().cluster, changed_times={})  # The rewind itself waits for current readings.
     member = cluster.member_at(run.recovery.failed)
     if not run.asks_for_rewinds or member is None or run.recovery.last_step(StepKind.FENCE) is not None:
@@ -40,8 +40,10 @@ def kill_for_rewind(run: Run) -> Procedure[bool]:
     return run.is_done(StepKind.KILL) or (yield from execute(kill)).done
 
 
-def check_rows(run: Run) -> Procedure[None]:
-    """After a comparison that has found no errant transactions, count those of a rewind unless their rows are gone.
+def check_rewound_rows(run: Run) -> Procedure[None]:
+    """Count the rewound transactions as errant unless the server's rows prove that they were rolled back.
+
+    This matters only if the comparison of GTIDs has found no errant transactions.
 
     Raises:
         Abort: The server or its agent did not respond, so the check must be repeated.
@@ -58,10 +60,10 @@ def check_rows(run: Run) -> Procedure[None]:
     if not isinstance(result, RowsResult) and run.recovery.kind is not RecoveryKind.REBUILD:  # A copy needs no agent.
         raise Abort(f"its rows were not checked after its rewind: {result.error}")
     reason = f"a rewind has cut them from its binary log, but it may have their rows: {result.error}"
-    cut, is_committed = rewound(record), isinstance(result, RowsResult) and result.committed
-    if is_committed or (record.errant is not None and record.errant.possibly_acknowledged == cut):
-        extra = ExtraTransactions(possibly_acknowledged=cut, reason=reason)
+    rewound_gtids, is_committed = rewound(record), isinstance(result, RowsResult) and result.committed
+    if is_committed or (record.errant is not None and record.errant.possibly_acknowledged == rewound_gtids):
+        extra = ExtraTransactions(possibly_acknowledged=rewound_gtids, reason=reason)
     else:
-        extra = ExtraTransactions(never_acknowledged=cut, reason=reason)
+        extra = ExtraTransactions(never_acknowledged=rewound_gtids, reason=reason)
     proof = "the current primary lacks these transactions of the former one"
-    run.update(loss=replace(loss, state=LossState.BOUNDED, gtid_set=cut, proof=proof), extra=extra)
+    run.update(loss=replace(loss, state=LossState.BOUNDED, gtid_set=rewound_gtids, proof=proof), extra=extra)

@@ -12,33 +12,36 @@ from __future__ import annotations
 from services.recovery.core.model.operations import SetBinlogFormat, StartReplica, StopReplica, Threads
 from services.recovery.core.model.sequences import channel_name_from
 from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.procedures.promotion import direct_followers
+from services.recovery.core.procedures.promotion import list_direct_followers
 from services.recovery.core.procedures.run import Procedure, Run, Together, execute
 from services.recovery.core.servers.replicate_from import rejects_row_events
 from services.shared.topology.instance import Instance
 
 
 def accept_row_events(run: Run, donor: Instance) -> Procedure[bool]:
-    """Prepare the chosen replica and its followers for a donor's binary log; return whether it can fetch that now."""
+    """Prepare the chosen replica and its followers for a donor's row events. Return whether the replica can fetch."""
     successor = run.successor
     if donor.binlog_format.upper() == "STATEMENT" or donor.key in successor.sources:
         return True
-    if rejects_row_events(successor) and not (yield from execute(_format_step(run, successor, "MIXED"))).done:
+    if (
+        rejects_row_events(successor)
+        and not (yield from execute(_set_binlog_format_step(run, successor, "MIXED"))).done
+    ):
         return False
-    followers = filter(rejects_row_events, run.servers(direct_followers(run)))
-    if steps := [_format_step(run, follower, "MIXED") for follower in followers]:
+    followers = filter(rejects_row_events, run.servers(list_direct_followers(run)))
+    if steps := [_set_binlog_format_step(run, follower, "MIXED") for follower in followers]:
         yield Together(steps)
     return True
 
 
 def restore_binlog_format(run: Run) -> Procedure[None]:
-    """Undo `accept_row_events` on the chosen replica. A failure leaves it `MIXED`, which its followers are too."""
+    """Undo `accept_row_events` on the chosen replica. After a failure it stays `MIXED`, like its followers."""
     successor = run.successor
     if any(step.instance == successor.key and step.operations_of(SetBinlogFormat) for step in run.recovery.steps):
-        yield from execute(_format_step(run, successor, "STATEMENT"))
+        yield from execute(_set_binlog_format_step(run, successor, "STATEMENT"))
 
 
-def _format_step(run: Run, replica: Instance, binlog_format: str) -> Step:
+def _set_binlog_format_step(run: Run, replica: Instance, binlog_format: str) -> Step:
     channel = channel_name_from(replica, run.recovery.source_before(replica.key))
     stays_stopped = Threads.SQL in run.situation().kept_stopped(replica)
     start = () if stays_stopped else (StartReplica(Threads.SQL, channel),)

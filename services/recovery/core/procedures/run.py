@@ -1,7 +1,11 @@
-"""What a procedure works with: its record, what it knows of the servers, and the steps that it yields. Pure.
+"""The tools of a procedure: the recovery's record, the readings of its servers, and ways to run steps. Pure.
 
-A procedure is not replayed. A new leader reads the servers and calls it from the top; it skips what the record shows
-as done, and repeating any other step is harmless.
+A new leader does not replay a procedure. It reads the servers, and calls the procedure from the top. The procedure
+skips the steps that the record shows as done, and any other step is safe to repeat.
+
+A procedure can announce the steps that it expects to run next. Their intents are then written together with the current
+journal entry, which saves a commit while applications wait. If the procedure yields other steps instead, the announced
+steps are recorded as skipped.
 """
 
 from __future__ import annotations
@@ -24,7 +28,7 @@ from services.recovery.core.servers.copies import (
 )
 from services.recovery.core.servers.positions import as_applied
 from services.recovery.core.servers.record import SavedFlushing
-from services.recovery.core.steps.catalogue import command_class
+from services.recovery.core.steps.catalogue import get_command_class
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.steps.fence import FenceResult
 from services.recovery.core.steps.repoint import BacklogResult
@@ -44,8 +48,7 @@ class Together:
 
     Attributes:
         steps: A step that needs arguments is given as its command.
-        then: The steps that are expected next. Their intents share the journal entry, which saves a commit while
-            applications wait; they are skipped unless the procedure yields them next.
+        then: The steps to announce.
         can_do_without: Returns whether the procedure can go on without the servers that have failed meanwhile.
     """
 
@@ -58,13 +61,13 @@ Procedure = Generator[Together, Sequence[StepResult], T]
 
 
 def execute(step: Step | Command, then: Sequence[Step] = ()) -> Procedure[StepResult]:
-    """Run one step and return its result; `then` is as in `Together`."""
+    """Run one step and return its result. `then` has the steps to announce."""
     (result,) = yield Together([step], then)
     return result
 
 
 class Abort(Exception):
-    """A procedure cannot continue. A cancellation is raised in it as this, too. Uncaught, it fails the recovery."""
+    """Raised if a procedure cannot continue or is cancelled. If the procedure does not catch it, the recovery fails."""
 
     def __init__(self, reason: str, refusal: PlanRefusal | None = None) -> None:
         super().__init__(reason)
@@ -75,15 +78,17 @@ class Run:
     """The state of one recovery on one leader.
 
     Attributes:
-        cluster: As it was when this leader began the recovery. `situation` has the same record, with newer readings.
+        cluster: The cluster as it was when this leader began the recovery. `situation()` returns it with newer
+            readings.
         snapshot: The topology as discovery sees it now.
-        now: The time of the event that is handled.
+        now: The time of the event that is being handled.
         apply_timeout: Longest time without progress of an applier, or the limit of the request.
-        readings: Servers as this recovery has read them; they take precedence over the snapshot.
-        read_times: When each was read, unless a step has changed it since.
+        readings: The servers as this recovery has read them. They take precedence over the snapshot.
+        read_times: When each server was read. A server is missing if a step has changed it since.
         rebuild_hook, copy_hosts: See `Situation`.
-        has_agent: See `Situation`; as it was when this leader began.
-        asks_for_rewinds: The agent of the failed server has reported that each start does, and its policy agrees.
+        has_agent: See `Situation`. The value is from when this leader began the recovery.
+        asks_for_rewinds: The failed server's agent asks for a rewind before each start of mysqld, and the policy allows
+            rewinds.
         has_routers: See `SideEffects`.
         fence: The newest result of a fence of the failed server.
         first_fences: The first successful fence of each server.
@@ -93,7 +98,7 @@ class Run:
         served_times: The servers that could commit when this leader resumed the recovery, each with that time.
         plan: The newest decision of the procedure, or why it was refused.
         abort: Why the procedure gave up.
-        announced: The intents that were written for `Together.then`.
+        announced: The intents of the announced steps.
     """
 
     def __init__(self, recovery: Recovery, cluster: Cluster, apply_timeout: timedelta) -> None:
@@ -128,7 +133,7 @@ class Run:
     # The servers.
 
     def server(self, key: InstanceKey) -> Instance:
-        """Return a server as this recovery read it last, else as discovery saw it; empty if it was never seen."""
+        """Return this recovery's last reading of a server, else discovery's. An unknown server has empty fields."""
         return self.readings.get(key) or instance_of(self.snapshot, key)
 
     def servers(self, keys: Iterable[InstanceKey]) -> tuple[Instance, ...]:
@@ -150,9 +155,10 @@ class Run:
         return self.server(self.recovery.successor)
 
     def is_other_server(self, server: Instance) -> bool:
-        """Return whether a server has the address of the primary that a failover replaces, but not its data.
+        """Return whether a server has the address of the failed primary, but other data.
 
-        Its position proves nothing about the loss, and its transactions must not be fetched.
+        For example, the host was reinstalled. The position of such a server proves nothing about the loss, and its
+        transactions must not be fetched.
         """
         recovery = self.recovery
         if server.key != recovery.failed or not recovery.kind.begins_with_freeze:
@@ -162,16 +168,19 @@ class Run:
         return is_another or (has_other_history and recovery.kind.counts_as_promotion)
 
     def was_promoted(self, server: Instance) -> bool:
-        """Return whether a promotion without an answer has taken effect; a restart can make a server writable, too."""
+        """Return whether a promotion with an unknown result has taken effect.
+
+        A writable server is not enough proof, because a restart can make a server writable too.
+        """
         is_same_process = has_run_for(server, self.now - (self.recovery.start_time or self.now))
         return (
             server.writable and server.key in self.recovery.maybe_promoted and (is_same_process or not server.sources)
         )
 
-    def situation(self, **facts: Any) -> Situation:
-        """Return the input of plans and guards; `facts` are further fields."""
+    def situation(self, **overrides: Any) -> Situation:
+        """Return the input for planners and guards. Keyword arguments set further fields of `Situation`."""
         recovery, options = self.recovery, self.options
-        known: dict[str, Any] = {
+        defaults: dict[str, Any] = {
             "target": options.successor,
             "any_target": options.choose_successor,
             "start_replication": options.start_replication,
@@ -189,37 +198,45 @@ class Run:
             "registered_uuid": recovery.failed_server_uuid,
         }
         if self._merged is None or self._merged[0] is not self.snapshot:  # A merge copies the index of the fleet.
-            newest = self.snapshot.with_instances(self.readings.values()) if self.readings else self.snapshot
-            self._merged = self.snapshot, replace(self.cluster, snapshot=newest)
-        return Situation(self._merged[1], recovery.failed, self.now, recovery.kind, **(known | facts))
+            merged_snapshot = self.snapshot.with_instances(self.readings.values()) if self.readings else self.snapshot
+            self._merged = self.snapshot, replace(self.cluster, snapshot=merged_snapshot)
+        return Situation(self._merged[1], recovery.failed, self.now, recovery.kind, **(defaults | overrides))
 
     def add_drift(self, server: Instance, drifts: Drifts) -> None:
-        """Give a server drift; the intent of its catch-up or its promotion stores it."""
+        """Note that a server has drift. The intent of its catch-up or promotion stores that in the cluster record."""
         if drifts:
             self.cluster, self._merged = self.cluster.with_drift(server, drifts), None
 
     def save_flushing(self, key: InstanceKey, saved: SavedFlushing | None) -> None:
-        """Note the settings to restore on a member, None = it is not relaxed; the step that changes them stores it."""
+        """Note the flush settings to restore on a member, or None if it is not relaxed.
+
+        The step that changes the settings stores them in the cluster record.
+        """
         if self.cluster.record is None or (member := self.cluster.record_at(key)) is None:
             return
-        changed = replace(member.with_drift(*drift_by_restart(member, self.server(key))), saved_flushing=saved)
-        members = [changed if other is member else other for other in self.cluster.record.members]
+        changed_member = replace(member.with_drift(*drift_by_restart(member, self.server(key))), saved_flushing=saved)
+        members = [changed_member if other is member else other for other in self.cluster.record.members]
         self.cluster, self._merged = self.cluster.with_members(members), None
 
     def observe(self, server: Instance) -> None:
-        """Keep a new reading of a server."""
+        """Store a new reading of a server."""
         if self.is_other_server(server):
             server = absent(server, self.recovery.failed_server_uuid)
-        before, promote = self.server(server.key), self.recovery.last_step(StepKind.PROMOTE, server.key)
-        if before.read_only and server.read_only is False and promote is None and not has_restarted(before, server):
+        previous_reading, promote = self.server(server.key), self.recovery.last_step(StepKind.PROMOTE, server.key)
+        if (
+            previous_reading.read_only
+            and server.read_only is False
+            and promote is None
+            and not has_restarted(previous_reading, server)
+        ):
             self._made_writable.add(server.key)
         self.readings[server.key], self.read_times[server.key] = server, self.now
         self._merged = None
         if server.reading.last_check_valid:
             self._ended.discard(server.key)
 
-    def learn(self, step: Step, result: StepResult) -> None:
-        """Keep what the result of a step shows of its server."""
+    def note_result(self, step: Step, result: StepResult) -> None:
+        """Update what this recovery knows about a server from the result of a step."""
         if step.instance is not None and result.state is StepState.FAILED and step.operations_of(RelaxFlushing):
             self.save_flushing(step.instance, None)
             self.record(replace(step, undo=()))  # A refusal of the undo would end a rollback early.
@@ -229,7 +246,7 @@ class Run:
         if result.gone:
             self._ended.add(server.key)
         if step.kind in (StepKind.FENCE, StepKind.BLOCK) and server.key == self.recovery.failed:
-            self.fence, self.rescue = result, None  # It may have run again since its log was read.
+            self.fence, self.rescue = result, None  # The server may have run again since its log was rescued.
             if result.done and result.reading is not None and self.is_other_server(result.reading):
                 self.fence = StepResult(result.number, result.state, result.outcome, gone=True)
         if isinstance(result, FenceResult) and result.done:
@@ -241,7 +258,7 @@ class Run:
         # The steps after a promotion copy the channel that the new primary had before.
         if result.reading is not None and step.kind is not StepKind.PROMOTE:
             self.observe(result.reading)
-        elif command_class(step).probes or result.dead or result.state is StepState.UNKNOWN:
+        elif get_command_class(step).probes or result.dead or result.state is StepState.UNKNOWN:
             self.observe(unreadable(server, result.error or result.outcome))
         elif step.kind is StepKind.APPLY and result.done:
             self.readings[server.key], self._merged = as_applied(server), None  # No newer than the last reading.
@@ -254,14 +271,18 @@ class Run:
 
     # The record.
 
-    def update(self, **facts: Any) -> None:
-        self.recovery = replace(self.recovery, **facts)
+    def update(self, **changes: Any) -> None:
+        """Change fields of the recovery's record."""
+        self.recovery = replace(self.recovery, **changes)
 
     def record(self, step: Step) -> Step:
-        """Add a step without a number to the record, or replace one; the next journal entry includes it."""
+        """Append a step without a number, or replace the step with the same number.
+
+        The next journal entry includes it.
+        """
         steps = self.recovery.steps
         if step.number:
-            self.update(steps=tuple([step if known.number == step.number else known for known in steps]))
+            self.update(steps=tuple([step if recorded.number == step.number else recorded for recorded in steps]))
         else:
             step = replace(step, number=steps[-1].number + 1 if steps else 1)
             self.update(steps=(*steps, step))
@@ -281,15 +302,16 @@ class Run:
         return step.number not in self._unwritten
 
     def take_announced(self, steps: Sequence[Step]) -> list[Step]:
-        """Return the announced intents if they are those of the next steps, with enough hold left; else skip them."""
+        """Return the announced intents if they match the next steps. Otherwise record them as skipped."""
         announced, self.announced = self.announced, ()
         if [(step.kind, step.instance) for step in steps] == [(step.kind, step.instance) for step in announced]:
-            return [self._with_hold_left(step) for step in announced]
+            return [self._renew_hold(step) for step in announced]
         for step in announced:
             self.record(replace(step, state=StepState.SKIPPED, outcome="the step before it was not completed"))
         return []
 
-    def _with_hold_left(self, intent: Step) -> Step:
+    def _renew_hold(self, intent: Step) -> Step:
+        """Return an intent, recorded again with a new start time if more than half of its hold has passed."""
         assert intent.start_time is not None
         assert intent.hold is not None
         is_recent = self.now - intent.start_time <= intent.hold / 2
@@ -299,7 +321,7 @@ class Run:
         return self.recovery.is_done(kind, instance)
 
     def accept(self, plan: Plan) -> Plan:
-        """Keep a plan with its reasons, and return it.
+        """Store a plan with its candidates, and return it.
 
         Raises:
             Abort: The plan is a refusal.
@@ -319,11 +341,11 @@ class Run:
         self.end_phase("plan")
 
     def end_phase(self, phase: str) -> None:
-        """Record the duration of a phase; repeated phases are added up."""
-        spent = {timing.phase: timing.elapsed for timing in self.recovery.phases}
-        spent[phase] = spent.get(phase, timedelta()) + (self.now - self.phase_time)
+        """Record the duration of a phase. The durations of a repeated phase are added up."""
+        elapsed_by_phase = {timing.phase: timing.elapsed for timing in self.recovery.phases}
+        elapsed_by_phase[phase] = elapsed_by_phase.get(phase, timedelta()) + (self.now - self.phase_time)
         self.phase_time = self.now
-        self.update(phases=tuple(PhaseTiming(name, elapsed) for name, elapsed in spent.items()))
+        self.update(phases=tuple(PhaseTiming(name, elapsed) for name, elapsed in elapsed_by_phase.items()))
 
     def end(self, state: RecoveryState, error: str = "") -> None:
         self.update(state=state, end_time=self.now, error=error)

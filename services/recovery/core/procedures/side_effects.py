@@ -38,11 +38,11 @@ PRE_HOOK_FAILED: Final = "PRE_HOOK_FAILED"
 
 @dataclass(frozen=True, slots=True)
 class SideEffects:
-    """The hooks and key-value stores of a recovery; procedures do not know about them.
+    """The hooks and key-value stores of a recovery. Procedures do not know about them.
 
     Attributes:
         automatic: The cluster is recovered automatically.
-        description: The finding in one sentence; empty = not known.
+        description: The finding in one sentence, or "" if unknown.
         fence_required: Fencing hooks are called if the failed primary does not respond.
         has_routers: A promotion ends when the routers have the new primary.
         copy_hosts: See `Situation`.
@@ -62,10 +62,10 @@ NO_SIDE_EFFECTS: Final = SideEffects()
 
 
 class SideEffectSchedule:
-    """The side effects that are due in one recovery, by the steps that it has recorded.
+    """Determines from the recorded steps which side effects of a recovery are due.
 
     Attributes:
-        replicas: Replicas of the failed instance at the start: they will have another source later.
+        replicas: The failed server's replicas at the start of the recovery, before they get another source.
     """
 
     def __init__(self, run: Run, side_effects: SideEffects) -> None:
@@ -73,39 +73,45 @@ class SideEffectSchedule:
         self._side_effects = side_effects
         self.replicas: tuple[InstanceKey, ...] = ()
 
-    def before(self) -> Iterator[Command]:
-        """Yield the hooks before the procedure, each once the previous one has begun; none if it has begun itself.
+    def schedule_hooks_before(self) -> Iterator[Command]:
+        """Yield the hooks that precede the procedure, one at a time.
+
+        Yield nothing if the procedure has already begun.
 
         Raises:
             Abort: A hook has failed, and forbids the recovery.
         """
         if not self._has_begun:
-            yield from self._in_order(hooks_before(self._side_effects.hooks, self._run.recovery.kind), may_abort=True)
+            yield from self._schedule_in_order(
+                hooks_before(self._side_effects.hooks, self._run.recovery.kind), may_abort=True
+            )
 
-    def after(self) -> Iterator[Command]:
-        """Yield the hooks after the procedure in the same way."""
+    def schedule_hooks_after(self) -> Iterator[Command]:
+        """Yield the hooks that follow the procedure, one at a time."""
         recovery = self._run.recovery
         hooks = hooks_after(self._side_effects.hooks, recovery.kind, succeeded=recovery.state.succeeded)
-        return self._in_order(hooks, may_abort=False)
+        return self._schedule_in_order(hooks, may_abort=False)
 
-    def in_background(self) -> Iterator[Command]:
-        """Yield what is due in the background, including what a former leader has left without a result."""
+    def schedule_background_commands(self) -> Iterator[Command]:
+        """Yield the background commands that are due, including those that a former leader left without a result."""
         recovery, hooks = self._run.recovery, self._side_effects.hooks
-        early = [hook for hook in hooks_before(hooks, recovery.kind) if hook.background and self._has_begun]
-        late = parallel_hooks(hooks, recovery.kind) if recovery.is_published else ()
-        for call in due((*early, *late), recovery.steps):
-            yield self._command(call, background=True)
-        stores = (step for step in recovery.steps if step.kind is StepKind.STORE)
-        updated = {step.subject for step in stores if step.state not in (StepState.UNKNOWN, StepState.SKIPPED)}
+        early_hooks = [hook for hook in hooks_before(hooks, recovery.kind) if hook.background and self._has_begun]
+        late_hooks = parallel_hooks(hooks, recovery.kind) if recovery.is_published else ()
+        for call in due((*early_hooks, *late_hooks), recovery.steps):
+            yield self._build_command(call, background=True)
+        store_steps = (step for step in recovery.steps if step.kind is StepKind.STORE)
+        updated_stores = {
+            step.subject for step in store_steps if step.state not in (StepState.UNKNOWN, StepState.SKIPPED)
+        }
         for store in self._side_effects.stores if recovery.is_published else ():
-            if store not in updated:
+            if store not in updated_stores:
                 yield StoreCommand(Step(0, StepKind.STORE, subject=store), background=True)
 
-    def calls(self, point: HookPoint) -> tuple[HookCall, ...]:
-        """Return the calls of the hooks that are a part of another step."""
+    def list_hook_calls(self, point: HookPoint) -> tuple[HookCall, ...]:
+        """Return the calls of hooks that run inside another step, such as fencing hooks."""
         if point is HookPoint.FENCE and not self._side_effects.fence_required:
             return ()
-        return tuple(map(self._call, self._side_effects.hooks.at(point)))
+        return tuple(map(self._build_call, self._side_effects.hooks.at(point)))
 
     @property
     def _has_begun(self) -> bool:
@@ -116,25 +122,25 @@ class SideEffectSchedule:
             for step in recovery.steps
         )
 
-    def _in_order(self, hooks: Sequence[Hook], *, may_abort: bool) -> Iterator[Command]:
+    def _schedule_in_order(self, hooks: Sequence[Hook], *, may_abort: bool) -> Iterator[Command]:
         while True:
-            if may_abort and (failed := aborted_by(hooks, self._run.recovery.steps)):
-                error = f"{PRE_HOOK_FAILED}: hook {failed.subject}: {failed.error}"
+            if may_abort and (failed_step := aborted_by(hooks, self._run.recovery.steps)):
+                error = f"{PRE_HOOK_FAILED}: hook {failed_step.subject}: {failed_step.error}"
                 raise Abort(f"{error}; nothing was changed; `--skip-hooks` skips the hooks")
             if not (calls := due(hooks, self._run.recovery.steps)):
                 return
-            yield self._command(calls[0], background=calls[0].hook.background)
+            yield self._build_command(calls[0], background=calls[0].hook.background)
 
-    def _command(self, due_call: Due, *, background: bool) -> Command:
-        call = self._call(due_call.hook, due_call.attempt)
+    def _build_command(self, due_call: Due, *, background: bool) -> Command:
+        call = self._build_call(due_call.hook, due_call.attempt)
         return HookCommand(hook_step(call), call=call, background=background)
 
-    def _call(self, hook: Hook, attempt: int = 1) -> HookCall:
-        return HookCall(hook, self._facts(), hook.idempotency_key(self._run.recovery.recovery_id), attempt)
+    def _build_call(self, hook: Hook, attempt: int = 1) -> HookCall:
+        return HookCall(hook, self._collect_facts(), hook.idempotency_key(self._run.recovery.recovery_id), attempt)
 
-    def _facts(self) -> HookFacts:
-        recovery, known = self._run.recovery, self._run.snapshot
-        cluster = known.clusters.get(recovery.cluster_id)
+    def _collect_facts(self) -> HookFacts:
+        recovery, snapshot = self._run.recovery, self._run.snapshot
+        cluster = snapshot.clusters.get(recovery.cluster_id)
         has_successor = recovery.state is RecoveryState.RUNNING or recovery.state.succeeded
         successor = (recovery.successor or recovery.requested_successor) if has_successor else None
         primary = cluster.primary if cluster is not None and recovery.kind.about_replica else recovery.failed
@@ -144,8 +150,8 @@ class SideEffectSchedule:
             cluster_domain=cluster.domain if cluster is not None else "",
             description=self._side_effects.description,
             replicas=self.replicas or tuple(candidate.instance for candidate in recovery.candidates),
-            downtimed=instance_of(known, recovery.failed).downtime is not None,
+            downtimed=instance_of(snapshot, recovery.failed).downtime is not None,
             automatic=self._side_effects.automatic,
             repairs_intermediates=self._side_effects.repairs_intermediates,
-            successor_alias=instance_of(known, successor).alias if successor else "",
+            successor_alias=instance_of(snapshot, successor).alias if successor else "",
         )

@@ -8,8 +8,8 @@ from services.recovery.core.model.operations import StartReplica
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.sequences import channel_name
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
-from services.recovery.core.procedures.fence import require
-from services.recovery.core.procedures.refusals import refused
+from services.recovery.core.procedures.fence import execute_or_abort
+from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Procedure, Run
 from services.recovery.core.servers.record import TRANSIENT_CAUSES, MemberRecord
 from services.recovery.core.steps.change import change_step
@@ -21,34 +21,39 @@ from services.shared.topology.role import Role
 def start_stopped_replica(run: Run) -> Procedure[None]:
     """Read the replica again, because an operator may have stopped it since its last probe, and start its threads."""
     run.update(loss=NO_PROMOTION)
-    yield from require(Step(0, StepKind.PREFLIGHT, run.recovery.failed))
+    yield from execute_or_abort(Step(0, StepKind.PREFLIGHT, run.recovery.failed))
     plan = plan_stopped_replica(run.situation())
     if plan.refusal is not PlanRefusal.NOTHING_TO_DO:
         for step in run.accept(plan).steps:
-            yield from require(step)
+            yield from execute_or_abort(step)
     run.end(RecoveryState.SUCCEEDED)
 
 
 def plan_stopped_replica(situation: Situation) -> Plan:
-    """Plan the start of the situation's server. Nothing is undone: a further stop would look like an operator's."""
+    """Plan to start the situation's replica. The step has no undo, because a stop would look like an operator's."""
     replica = situation.subject
     record = situation.cluster.record_at(replica.key) or MemberRecord(replica.server_uuid, replica.key, Role.REPLICA)
-    if steps := reconnection(situation, replica):
+    if steps := reconnect_if_due_steps(situation, replica):
         return situation.plan(replica.sources[0], steps, NO_PROMOTION)
     cause = stop_cause(record, replica)
     if cause is None or not replica.channels:
-        return refused(situation, (), PlanRefusal.NOTHING_TO_DO, f"no replication thread of {replica.key} is stopped")
+        return refuse_plan(
+            situation, (), PlanRefusal.NOTHING_TO_DO, f"no replication thread of {replica.key} is stopped"
+        )
     if cause not in TRANSIENT_CAUSES:
         reason = f"the replication of {replica.key} was stopped by an operator, or by an error that does not pass"
-        return refused(situation, (), PlanRefusal.VETO, reason)
+        return refuse_plan(situation, (), PlanRefusal.VETO, reason)
     (channel,) = replica.channels
     start = StartReplica(channel=channel_name(replica, channel))
     step = change_step(replica, "start replication", start, reversible=False)
     return situation.plan(channel.source, [step], NO_PROMOTION)
 
 
-def reconnection(situation: Situation, replica: Instance) -> list[Step]:
-    """Return the step that reconnects a pausing IO thread to a restarted source, if any; `START REPLICA` does not."""
+def reconnect_if_due_steps(situation: Situation, replica: Instance) -> list[Step]:
+    """Return the step that reconnects an IO thread to its restarted source, if the thread is waiting to retry.
+
+    `START REPLICA` does not wake such a thread.
+    """
     if not replica.sources:
         return []
     source = instance_of(situation.snapshot, replica.sources[0])

@@ -2,9 +2,11 @@
 
     preflight -> choose -> demote + catch up -> log in -> block -> catch up -> promote -> publish -> re-point -> verify
 
-Everything before the promotion can be rolled back. While writes are blocked, there is one wait for the journal, before
-the promotion. The intent of the block announces a drain in the directory, so that clients wait for the new primary
-instead of failing.
+Everything before the promotion can be rolled back. While writes are blocked, the procedure waits for the journal only
+once, before the promotion. The intent of the block announces a client drain in the directory, so that clients wait for
+the new primary instead of failing.
+
+The target is the replica to promote. The planner is in the second half of this module.
 """
 
 from __future__ import annotations
@@ -26,22 +28,22 @@ from services.recovery.core.model.operations import WaitForClients
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.core.procedures.failover import why_no_primary
-from services.recovery.core.procedures.logins import release_commits, try_logins
+from services.recovery.core.procedures.failover import why_not_sole_primary
+from services.recovery.core.procedures.logins import release_commits_after_visit, try_logins
 from services.recovery.core.procedures.outage import record_outage, record_outage_of_rollback
 from services.recovery.core.procedures.promotion import (
+    accept_choice,
+    attempt_or_roll_back,
     complete_promotion,
     enlist_own_replicas,
     promotion_step,
     require_acknowledgers,
     require_single_writer,
     stop_other_writers,
-    take_choice,
-    with_rollback,
 )
-from services.recovery.core.procedures.refusals import RefusedPlan, refused, why_no_target
+from services.recovery.core.procedures.refusals import RefusedPlan, refuse_plan, why_no_target
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.procedures.upstream import release_steps, why_upstream_stays
+from services.recovery.core.procedures.upstream import release_upstreams_steps, why_upstream_stays
 from services.recovery.core.safety.loss import why_crash_may_lose
 from services.recovery.core.servers.positions import (
     applied_all,
@@ -62,7 +64,7 @@ from services.recovery.core.steps.block import (
     block_step,
     long_writes_step,
 )
-from services.recovery.core.steps.catch_up import CatchUpCommand, await_step
+from services.recovery.core.steps.catch_up import CatchUpCommand, await_catch_up_step
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.demote import demote_step
 from services.recovery.core.steps.preflight import PreflightResult, preflight_steps
@@ -81,31 +83,33 @@ NO_LOSS = Loss(
 _LIMITED_BY_POLICY: Final = frozenset({FailedCheck.LAGS, FailedCheck.DELAYED, FailedCheck.DRIFT})
 """The failed readiness checks that a target may have, as far as the policy or the request allows."""
 _HELD_AFTER_DRAIN: Final = timedelta(seconds=5)
-"""How much longer clients wait for the new primary. It covers an election, and the default of `write_block`."""
+"""How long clients keep waiting for the new primary after the drain. This covers an election, and the default of
+`write_block`."""
 _MAX_YOUNG_FOR: Final = timedelta(seconds=3)
-"""A switchover may wait this long to learn which sessions are old; the hold of AWAIT_WRITES has room for it."""
+"""How long a switchover may wait to learn which sessions are old. The hold of AWAIT_WRITES allows for this."""
 
 
-def switchover(run: Run) -> Procedure[None]:
+def run_switchover(run: Run) -> Procedure[None]:
     """Promote a replica and make all other servers replicate from it, or roll back."""
     try:
-        promoted = yield from with_rollback(run, _hand_over(run))
+        promote_result = yield from attempt_or_roll_back(run, _block_and_promote(run))
     except Abort:
         _record_write_block(run, None, run.now)
         record_outage_of_rollback(run)
         if run.recovery.last_step(StepKind.BLOCK) is None:
-            yield from release_commits(run)
+            yield from release_commits_after_visit(run)
         raise
     if doubt := why_crash_may_lose(run.recovery, run.old_primary):
         run.update(loss=Loss(LossState.UNKNOWN, "", doubt).with_doubt_of(run.recovery.loss))
-    record_outage(run, held_up=(yield from complete_promotion(run, promoted)))
+    record_outage(run, commit_delay=(yield from complete_promotion(run, promote_result)))
 
 
-def drain_length(recovery: Recovery, steps: Sequence[Step]) -> timedelta | None:
-    """Return for how long the journal entry with these steps asks clients to wait: zero = no longer, None = as before.
+def get_client_wait(recovery: Recovery, steps: Sequence[Step]) -> timedelta | None:
+    """Return how long the journal entry with these steps asks clients to wait.
 
-    The intent of the promotion renews the drain: on a busy machine, the block may have used most of it. A publication
-    ends it by itself. A rollback ends it here, because hooks can keep the record open for long.
+    Zero ends their wait, and None leaves it unchanged. The intent of the promotion renews the wait, because on a busy
+    machine the block may have used most of it. A publication ends the wait by itself. A rollback ends it here, because
+    hooks can keep the recovery open for a long time.
     """
     if recovery.kind is not RecoveryKind.SWITCHOVER:
         return None
@@ -118,7 +122,7 @@ def drain_length(recovery: Recovery, steps: Sequence[Step]) -> timedelta | None:
     return next((wait.timeout + _HELD_AFTER_DRAIN for wait in waits), None)
 
 
-def _hand_over(run: Run) -> Procedure[StepResult]:
+def _block_and_promote(run: Run) -> Procedure[StepResult]:
     # 1. Check that every later step can succeed, and choose the target. Applications notice nothing.
     if not run.is_done(StepKind.CHOOSE):
         yield from _preflight_and_choose(run)
@@ -126,19 +130,19 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
         yield from enlist_own_replicas(run)
         require_acknowledgers(run)
     primary, target = run.old_primary, run.successor
-    catch_up, block_time = await_step(target, primary.key), None
-    # Co-primaries keep their channels. The one that a demotion configures does not make two servers a pair.
+    catch_up, block_time = await_catch_up_step(target, primary.key), None
+    # Co-primaries keep their channels. The channel from DEMOTE does not make two servers a pair.
     is_pair = target.key in primary.sources and run.recovery.last_step(StepKind.DEMOTE) is None
 
-    # A former leader may have reached the promotion. It continues there, unless the primary has been reopened since.
+    # If a former leader has reached the promotion, continue there, unless the primary was reopened since.
     if target.key not in run.recovery.maybe_promoted or (primary.writable and not run.was_promoted(target)):
         last_old_id = None if run.recovery.last_step(StepKind.BLOCK) else (yield from _await_long_writes(run))
         yield from stop_other_writers(run)
         require_single_writer(run, primary.key)
         # An import continues while its server is read-only, and may use the channel that the primary needs next.
-        for release in release_steps(run.old_primary, run.cluster):
-            if not (released := (yield from execute(release))).done:
-                raise Abort(f"nothing was blocked: the upstreams of {primary.key} cannot move: {released.error}")
+        for release in release_upstreams_steps(run.old_primary, run.cluster):
+            if not (release_result := (yield from execute(release))).done:
+                raise Abort(f"nothing was blocked: the upstreams of {primary.key} cannot move: {release_result.error}")
 
         # 2. Do the slow work while the primary is writable. Its channel is configured now, because the promotion
         # deletes the target's copy of the replication account.
@@ -148,89 +152,102 @@ def _hand_over(run: Run) -> Procedure[StepResult]:
             demotion = () if is_pair else (demote_step(primary, target),)
             keep_up = CatchUpCommand(catch_up, target=primary.executed_gtid_set, keeps_up=True)
             results = yield Together((keep_up, *demotion))
-            for step, result in zip((catch_up, *demotion), results, strict=True):
-                if not result.done:
-                    raise Abort(f"nothing was blocked: {step.kind.value} at {step.instance} failed: {result.error}")
+            for step, step_result in zip((catch_up, *demotion), results, strict=True):
+                if not step_result.done:
+                    raise Abort(
+                        f"nothing was blocked: {step.kind.value} at {step.instance} failed: {step_result.error}"
+                    )
         if run.recovery.last_step(StepKind.BLOCK) is None and not run.options.force:
             yield from try_logins(run)
 
-        # 3. Drain the clients and block writes, if the target still keeps up. Only the first attempt saw the original
-        # state of the primary.
-        block, earlier = block_step(primary, run.policy.client_drain_timeout), run.recovery.last_step(StepKind.BLOCK)
-        block = replace(block, undo=earlier.undo) if earlier else block
-        blocked = yield from execute(BlockCommand(block, last_old_id=last_old_id), then=[catch_up])
-        if blocked.state is StepState.SKIPPED:
-            raise Abort(f"nothing was blocked: {blocked.outcome}")
-        if not isinstance(blocked, BlockResult):
-            raise Abort(f"{primary.key} could not be made read-only: {blocked.error}")
-        block_time = None if blocked.since is None else run.now - blocked.since
+        # 3. Drain the clients and block writes, if the target still keeps up. Keep the undo of the first attempt,
+        #    because only that attempt saw the primary's original state.
+        block, earlier_block = (
+            block_step(primary, run.policy.client_drain_timeout),
+            run.recovery.last_step(StepKind.BLOCK),
+        )
+        block = replace(block, undo=earlier_block.undo) if earlier_block else block
+        block_result = yield from execute(BlockCommand(block, last_old_id=last_old_id), then=[catch_up])
+        if block_result.state is StepState.SKIPPED:
+            raise Abort(f"nothing was blocked: {block_result.outcome}")
+        if not isinstance(block_result, BlockResult):
+            raise Abort(f"{primary.key} could not be made read-only: {block_result.error}")
+        block_time = None if block_result.since is None else run.now - block_result.since
 
         # 4. Wait until the target is exactly at the final position of the primary.
-        reached = yield from execute(CatchUpCommand(catch_up, target=blocked.gtid_set, end_of_log=blocked.end_of_log))
-        if problem := reached.error or _why_not_equal(run, blocked, reached):
+        catch_up_result = yield from execute(
+            CatchUpCommand(catch_up, target=block_result.gtid_set, end_of_log=block_result.end_of_log)
+        )
+        if problem := catch_up_result.error or _why_positions_differ(run, block_result, catch_up_result):
             raise Abort(f"{target.key} did not catch up with {primary.key}: {problem}")
-        assert isinstance(reached, ApplierResult)
-        run.update(promotion_position=reached.promotion_position)
+        assert isinstance(catch_up_result, ApplierResult)
+        run.update(promotion_position=catch_up_result.promotion_position)
 
     # 5. Promote.
-    promoted = yield from execute(promotion_step(run, primary if is_pair else replace(primary, channels=())))
-    if not promoted.done:
-        raise Abort(f"{target.key} could not be promoted: {promoted.error}")
-    writable_for = promoted.since if isinstance(promoted, PromoteResult) else None
+    promote_result = yield from execute(promotion_step(run, primary if is_pair else replace(primary, channels=())))
+    if not promote_result.done:
+        raise Abort(f"{target.key} could not be promoted: {promote_result.error}")
+    writable_for = promote_result.since if isinstance(promote_result, PromoteResult) else None
     _record_write_block(run, block_time, run.now - (writable_for or timedelta()))
-    return promoted
+    return promote_result
 
 
 def _preflight_and_choose(run: Run) -> Procedure[None]:
     primary = run.old_primary
     steps = preflight_steps(primary, run.snapshot.direct_replicas(primary.key))
-    checks = dict(zip([step.instance for step in steps], (yield Together(steps)), strict=True))
+    results_by_key = dict(zip([step.instance for step in steps], (yield Together(steps)), strict=True))
     plan = run.accept(plan_switchover(run.situation()))
-    of_target = checks.get(plan.successor)
-    if not checks[primary.key].done:
-        raise Abort(checks[primary.key].error)
-    if not isinstance(of_target, PreflightResult):
-        raise Abort(f"{plan.successor} cannot be promoted: {of_target.error if of_target else 'it was not checked'}")
-    if of_target.refused_logins and not run.options.force:
+    target_result = results_by_key.get(plan.successor)
+    if not results_by_key[primary.key].done:
+        raise Abort(results_by_key[primary.key].error)
+    if not isinstance(target_result, PreflightResult):
         raise Abort(
-            f"{plan.successor} cannot be promoted: {of_target.refused_logins};"
+            f"{plan.successor} cannot be promoted: {target_result.error if target_result else 'it was not checked'}"
+        )
+    if target_result.refused_logins and not run.options.force:
+        raise Abort(
+            f"{plan.successor} cannot be promoted: {target_result.refused_logins};"
             " --force promotes it without these accounts"
         )
-    if run.options.start_replication and plan.successor not in primary.sources and not of_target.has_account:
+    if run.options.start_replication and plan.successor not in primary.sources and not target_result.has_account:
         raise Abort(
             f"no replication account is known for {primary.key}: set mysql.replication_user and its"
             " password file, or leave it without replication: --no-start"
         )
-    take_choice(run, plan)
+    accept_choice(run, plan)
 
 
 def _await_long_writes(run: Run) -> Procedure[int | None]:
-    """Wait for a moment without a long write; return `BlockCommand.last_old_id`."""
-    options, began = run.options, run.now
+    """Wait until no long write is running. Return the value for `BlockCommand.last_old_id`."""
+    options, start_time = run.options, run.now
     young_for = min(run.policy.client_drain_timeout, _MAX_YOUNG_FOR)
-    waited = yield from execute(AwaitWritesCommand(long_writes_step(run.old_primary, options), young_for=young_for))
-    if not waited.done:
-        raise Abort(f"nothing was blocked: {waited.error}")
-    if options.wait_for_writes and not options.catch_up_timeout and run.now - began > timedelta(seconds=1):
+    wait_result = yield from execute(
+        AwaitWritesCommand(long_writes_step(run.old_primary, options), young_for=young_for)
+    )
+    if not wait_result.done:
+        raise Abort(f"nothing was blocked: {wait_result.error}")
+    if options.wait_for_writes and not options.catch_up_timeout and run.now - start_time > timedelta(seconds=1):
         run.apply_timeout = max(run.apply_timeout, options.wait_for_writes)  # The target must now apply such a write.
-    return waited.last_old_id if isinstance(waited, AwaitWritesResult) else None
+    return wait_result.last_old_id if isinstance(wait_result, AwaitWritesResult) else None
 
 
-def _why_not_equal(run: Run, blocked: BlockResult, reached: StepResult) -> str:
-    """Return why the target is not exactly at the position of the old primary; empty if it is."""
+def _why_positions_differ(run: Run, block_result: BlockResult, catch_up_result: StepResult) -> str:
+    """Return why the target is not exactly at the old primary's position, or "" if it is."""
     target, primary = run.successor, run.recovery.failed
-    if isinstance(reached, ApplierResult) and by_position(target, primary):
+    if isinstance(catch_up_result, ApplierResult) and by_position(target, primary):
         # A position is returned only for a replica that stopped where its source stopped.
         return (
-            "" if reached.promotion_position is not None else "its position in one of the two binary logs is not known"
+            ""
+            if catch_up_result.promotion_position is not None
+            else "its position in one of the two binary logs is not known"
         )
-    if not isinstance(reached, ApplierResult) or reached.gtid_set is None or target.flavor is None:
+    if not isinstance(catch_up_result, ApplierResult) or catch_up_result.gtid_set is None or target.flavor is None:
         return "its position could not be read"
-    final = parse_gtid_set(target.flavor, reached.source_gtid_set or blocked.gtid_set)
-    has = parse_gtid_set(target.flavor, reached.gtid_set)
-    if lacking := missing(final, has):
+    primary_gtids = parse_gtid_set(target.flavor, catch_up_result.source_gtid_set or block_result.gtid_set)
+    target_gtids = parse_gtid_set(target.flavor, catch_up_result.gtid_set)
+    if lacking := missing(primary_gtids, target_gtids):
         return f"it lacks {lacking}"
-    if surplus := missing(has, final):
+    if surplus := missing(target_gtids, primary_gtids):
         return (
             f"it has {surplus} beyond what {primary} had when it became read-only:"
             " a privileged account may still write there, or wrote here"
@@ -238,13 +255,13 @@ def _why_not_equal(run: Run, blocked: BlockResult, reached: StepResult) -> str:
     return ""
 
 
-def _record_write_block(run: Run, since: datetime | None, until: datetime) -> None:
-    """Record how long no server was writable; without an exact start, from the intent of the first block."""
+def _record_write_block(run: Run, start_time: datetime | None, end_time: datetime) -> None:
+    """Record how long no server was writable. If the exact start is unknown, count from the first block's intent."""
     blocks = (
         step for step in run.recovery.steps if step.kind is StepKind.BLOCK and step.state is not StepState.SKIPPED
     )
-    if since := since or next((step.start_time for step in blocks), None):
-        run.update(write_block=until - since)
+    if start_time := start_time or next((step.start_time for step in blocks), None):
+        run.update(write_block=end_time - start_time)
 
 
 def plan_switchover(situation: Situation) -> Plan:
@@ -253,25 +270,28 @@ def plan_switchover(situation: Situation) -> Plan:
     situation = situation.with_policy(replace(situation.policy, fail_promotion_if_applier_behind=False))
     choice = choose(replace(ReplicaSet.of(situation), indirect=(), is_switchover=True, in_backup=frozenset()))
     partner = next((replica for replica in situation.replicas if situation.primary.sources == (replica.key,)), None)
-    refusal = why_no_primary(situation, partner.key if partner else None) or _why_not_healthy(situation)
+    refusal = why_not_sole_primary(situation, partner.key if partner else None) or _why_primary_is_unfit(situation)
     if partner is not None:
-        refusal = refusal or _why_not_in_pair(situation, partner)
+        refusal = refusal or _why_pair_cannot_switch(situation, partner)
         situation = replace(situation, target=partner.key)
     if refusal is not None:
-        return refused(situation, explain(choice, choice.best), *refusal)
-    targets, refusal = _targets(situation, choice)
+        return refuse_plan(situation, explain(choice, choice.best), *refusal)
+    targets, refusal = _list_targets(situation, choice)
     for target in targets:
-        if (problem := _why_not_to(situation, choice, target)) is None:
-            result = _outcome(situation, choice, target)
-            if (problem := _why_siblings_stay(situation, result)) is None:
-                return _plan(situation, choice, result)
+        if (problem := _why_target_is_unfit(situation, choice, target)) is None:
+            target_outcome = _predict_outcome(situation, choice, target)
+            if (problem := _why_siblings_cannot_follow(situation, target_outcome)) is None:
+                return _build_plan(situation, choice, target_outcome)
         refusal = refusal or problem  # The reason for the best replica is the most useful one.
     assert refusal is not None
-    return refused(situation, explain(choice, choice.best), *refusal)
+    return refuse_plan(situation, explain(choice, choice.best), *refusal)
 
 
-def _why_not_in_pair(situation: Situation, partner: Instance) -> RefusedPlan | None:
-    """Return why two co-primaries cannot exchange their roles. Both keep their channels, so no other is promoted."""
+def _why_pair_cannot_switch(situation: Situation, partner: Instance) -> RefusedPlan | None:
+    """Return why two co-primaries cannot exchange roles.
+
+    Both keep their channels, so the partner must be the target.
+    """
     primary = situation.primary
     if situation.target not in (None, partner.key):
         remedy = "switch over to that one, or end the pair"
@@ -288,7 +308,7 @@ def _why_not_in_pair(situation: Situation, partner: Instance) -> RefusedPlan | N
     return None
 
 
-def _why_not_healthy(situation: Situation) -> RefusedPlan | None:
+def _why_primary_is_unfit(situation: Situation) -> RefusedPlan | None:
     primary = situation.primary
     if not primary.reading.last_check_valid:
         return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} does not respond; plan a failover instead"
@@ -297,52 +317,59 @@ def _why_not_healthy(situation: Situation) -> RefusedPlan | None:
     if primary.co_primary and not any(replica.key in primary.sources for replica in situation.replicas):
         remedy = "first remove its replication channel"
         return PlanRefusal.NOT_SUPPORTED, f"{primary.key} is in a ring of three or more servers: {remedy}"
-    if stays := why_upstream_stays(primary, situation):
-        return PlanRefusal.VETO, stays
+    if upstream_reason := why_upstream_stays(primary, situation):
+        return PlanRefusal.VETO, upstream_reason
     return None
 
 
-def _targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...], RefusedPlan | None]:
+def _list_targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance, ...], RefusedPlan | None]:
+    """Return the replicas to try as the target, best first, and the refusal if there are none."""
     replicas = situation.replicas
     if not replicas:
         return (), (PlanRefusal.NO_REPLICAS, f"{situation.failed} has no replicas")
     if situation.target is not None:
-        named = tuple(replica for replica in replicas if replica.key == situation.target)
+        named_replicas = tuple(replica for replica in replicas if replica.key == situation.target)
         reason = why_no_target(situation, situation.target)
-        return named, None if named else (PlanRefusal.SUCCESSOR_NOT_DIRECT_REPLICA, reason)
+        return named_replicas, None if named_replicas else (PlanRefusal.SUCCESSOR_NOT_DIRECT_REPLICA, reason)
     replicas = tuple(replica for replica in replicas if not situation.cluster.standby_of(replica.key)) or replicas
     if len(replicas) == 1:
         return replicas, None
     if not situation.any_target:
         reason = f"{situation.failed} has {len(replicas)} replicas: name one, or let primacy choose the best"
         return (), (PlanRefusal.SUCCESSOR_NOT_INDICATED, reason)
-    best = choice.best and choice.best.candidate.key
-    allowed = (
+    best_key = choice.best and choice.best.candidate.key
+    allowed_replicas = (
         replica
         for replica in choice.ordered
         if (replica.key not in choice.refusals or choice.refusals[replica.key][0].is_by_policy)
         and not why_no_source(replica)
     )
-    targets = tuple(sorted(allowed, key=lambda replica: replica.key != best))
+    targets = tuple(sorted(allowed_replicas, key=lambda replica: replica.key != best_key))
     reason = "no replica can be promoted without losing others"
     return targets, None if targets else (PlanRefusal.SUCCESSOR_NOT_DEDUCIBLE, reason)
 
 
-def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> RefusedPlan | None:
-    cluster, positions = situation.cluster, _all_by_position(choice, target)
+def _why_target_is_unfit(situation: Situation, choice: Choice, target: Instance) -> RefusedPlan | None:
+    cluster, is_by_position = situation.cluster, _are_all_by_position(choice, target)
     if standby := cluster.standby_of(target.key):
         return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} belongs to a standby: name it, with --to {standby}"
     if target.key in cluster.drained:
         return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} is drained"
-    errant = None if positions else _surplus(situation, choice, target)  # Discovery's comparison may be older.
-    as_read = replace(target, reading=replace(target.reading, outdated=False), errant_gtid_set=str(errant or ""))
-    readiness = cluster.readiness_of(as_read, situation.primary, by_gtid=not positions)
-    accepted = _LIMITED_BY_POLICY | (set() if positions or len(situation.replicas) > 1 else {FailedCheck.NO_LOG})
-    if failed_checks := [reason for reason in readiness.objections if reason.kind in set(FailedCheck) - accepted]:
+    errant = (
+        None if is_by_position else _find_errant_gtids(situation, choice, target)
+    )  # Discovery's comparison may be older.
+    fresh_target = replace(target, reading=replace(target.reading, outdated=False), errant_gtid_set=str(errant or ""))
+    readiness = cluster.readiness_of(fresh_target, situation.primary, by_gtid=not is_by_position)
+    accepted_checks = _LIMITED_BY_POLICY | (
+        set() if is_by_position or len(situation.replicas) > 1 else {FailedCheck.NO_LOG}
+    )
+    if failed_checks := [
+        reason for reason in readiness.objections if reason.kind in set(FailedCheck) - accepted_checks
+    ]:
         refusal = PlanRefusal.SUCCESSOR_BANNED if cluster.banned(target) else PlanRefusal.SUCCESSOR_NOT_PROMOTABLE
         reason = f"it {silence(target)}" if readiness.has(FailedCheck.UNREACHABLE) else text_of(failed_checks)
         return refusal, f"{target.key} cannot be promoted: {reason}"
-    if mismatch := _why_other_source(situation, target):
+    if mismatch := _why_source_differs(situation, target):
         return PlanRefusal.SUCCESSOR_SOURCE_MISMATCH, mismatch
     if reason := _why_drift_would_spread(situation, target):
         return PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, f"{target.key} cannot be promoted: {reason}"
@@ -351,43 +378,48 @@ def _why_not_to(situation: Situation, choice: Choice, target: Instance) -> Refus
             PlanRefusal.SUCCESSOR_NOT_PROMOTABLE,
             f"{target.key} is not ready, because {text_of(readiness.mismatches)}",
         )
-    policy, loss = situation.policy, _loss(situation, target)
-    if forbidden := policy_refusal(target, situation.primary, situation.failed, policy) or loss_refusal(loss, policy):
-        return PlanRefusal.VETO, f"{target.key} would be promoted, but {forbidden[1]}"
+    policy, loss = situation.policy, _assess_loss(situation, target)
+    if veto := policy_refusal(target, situation.primary, situation.failed, policy) or loss_refusal(loss, policy):
+        return PlanRefusal.VETO, f"{target.key} would be promoted, but {veto[1]}"
     return _why_lagging(situation, target, situation.policy.reasonable_maintenance_lag, "reasonable_maintenance_lag")
 
 
 def _why_drift_would_spread(situation: Situation, target: Instance) -> str:
-    """Return why drift forbids a target. Intended drift does unless all replicas have some; other, unless forced."""
+    """Return why the target's drift forbids the switchover, or "" if it does not.
+
+    Intended drift, such as a replication filter, forbids it if another member has all rows. Any other drift forbids it
+    unless the switchover is forced.
+    """
     cluster = situation.cluster
     drifts = cluster.drift_of(target)
     others = (server for server in situation.servers if server.key != situation.failed)
-    complete = (server.key for server in others if cluster.may_lack_rows(server) is False)
-    if any(not drift.handling.is_alarm for drift in drifts) and (better := next(complete, None)) is not None:
-        return f"{drift_text(drifts)}, but {better} has all rows"
+    complete_keys = (server.key for server in others if cluster.may_lack_rows(server) is False)
+    if any(not drift.handling.is_alarm for drift in drifts) and (complete_key := next(complete_keys, None)) is not None:
+        return f"{drift_text(drifts)}, but {complete_key} has all rows"
     if situation.force or not cluster.handling_of(target).is_alarm:
         return ""
-    may_force = not loss_refusal(_loss(situation, target), situation.policy)
+    may_force = not loss_refusal(_assess_loss(situation, target), situation.policy)
     return f"{drift_text(drifts)}; rebuild it first{', or add --force and rebuild the others' if may_force else ''}"
 
 
-def _surplus(situation: Situation, choice: Choice, target: Instance) -> GtidSet | None:
+def _find_errant_gtids(situation: Situation, choice: Choice, target: Instance) -> GtidSet | None:
     """Return the errant transactions that keep a replica from ever being exactly at the position of the primary.
 
     The check after the block would find them too, but by then the logins have passed them on to other replicas.
     """
     holding = choice.replica_set.holdings.get(target.key)
     errant = None if holding is None else holding.errant
-    if errant is None or target.key in situation.primary.sources:  # The primary receives those of its co-primary.
+    # The primary receives the transactions of its co-primary.
+    if errant is None or target.key in situation.primary.sources:
         return None
     return without(errant, executed(situation.primary))
 
 
-def _loss(situation: Situation, target: Instance) -> Loss:
+def _assess_loss(situation: Situation, target: Instance) -> Loss:
     return NO_LOSS.with_doubt(why_loss_hidden(situation.cluster.drift_of(target), target.key))
 
 
-def _all_by_position(choice: Choice, target: Instance) -> bool:
+def _are_all_by_position(choice: Choice, target: Instance) -> bool:
     """Return whether a replica and all its siblings replicate from the primary by file and offset.
 
     Then all of them can continue from the replica's position once it has everything that the primary has.
@@ -398,16 +430,19 @@ def _all_by_position(choice: Choice, target: Instance) -> bool:
     )
 
 
-def _why_other_source(situation: Situation, target: Instance) -> str:
-    """Return why the source of a replica is a different server than the primary, although the endpoint is equal."""
+def _why_source_differs(situation: Situation, target: Instance) -> str:
+    """Return why the target's source has the primary's endpoint but is a different server, or "" if it is the same."""
     channel, primary = channel_from(target, situation.failed), situation.primary
     if channel is None or channel.source_uuid in ("", primary.server_uuid) or not primary.server_uuid:
         return ""
     return f"{target.key} replicates from server {channel.source_uuid}, and {primary.key} is {primary.server_uuid}"
 
 
-def _why_lagging(situation: Situation, target: Instance, limit: timedelta, named: str) -> RefusedPlan | None:
-    """Return why a lag prevents the switchover; an unknown lag does, unless the relay log is applied."""
+def _why_lagging(situation: Situation, target: Instance, limit: timedelta, limit_name: str) -> RefusedPlan | None:
+    """Return why a replica's lag prevents the switchover.
+
+    An unknown lag prevents it unless the relay log is applied.
+    """
     channel = channel_from(target, situation.failed)
     assert channel is not None
     lag = lag_of(target, situation.failed)
@@ -416,24 +451,28 @@ def _why_lagging(situation: Situation, target: Instance, limit: timedelta, named
             PlanRefusal.SUCCESSOR_LAGGING,
             f"the lag of {target.key} is not known, and it has not applied its relay log",
         )
-    behind = abs((lag or timedelta()) - channel.sql_delay) if lag is not None else timedelta()
-    if behind > limit:
-        reason = f"{target.key} lags {behind.total_seconds():g} s, more than {named}"
+    excess_lag = abs((lag or timedelta()) - channel.sql_delay) if lag is not None else timedelta()
+    if excess_lag > limit:
+        reason = f"{target.key} lags {excess_lag.total_seconds():g} s, more than {limit_name}"
         return PlanRefusal.SUCCESSOR_LAGGING, f"{reason} ({limit.total_seconds():g} s)"
     return None
 
 
-def _outcome(situation: Situation, choice: Choice, target: Instance) -> Outcome:
+def _predict_outcome(situation: Situation, choice: Choice, target: Instance) -> Outcome:
     """Return the outcome of a switchover, in which siblings without GTID must also reach the final position."""
-    result = outcome(choice.replica_set, target)
-    followers = (replica for replica in situation.replicas if replica.key in result.sources)
-    late = {replica.key: why for replica in followers if (why := _why_not_there(situation, choice, replica))}
-    sources = {key: source for key, source in result.sources.items() if key not in late}
-    sources |= {key: situation.failed for key in sources if _stays_below(situation, choice, key, target)}
-    return replace(result, sources=sources, lost={**result.lost, **late})
+    target_outcome = outcome(choice.replica_set, target)
+    followers = (replica for replica in situation.replicas if replica.key in target_outcome.sources)
+    late_reasons = {
+        replica.key: reason
+        for replica in followers
+        if (reason := _why_final_position_unreachable(situation, choice, replica))
+    }
+    sources = {key: source for key, source in target_outcome.sources.items() if key not in late_reasons}
+    sources |= {key: situation.failed for key in sources if _stays_below_old_primary(situation, choice, key, target)}
+    return replace(target_outcome, sources=sources, lost={**target_outcome.lost, **late_reasons})
 
 
-def _stays_below(situation: Situation, choice: Choice, replica: InstanceKey, target: Instance) -> bool:
+def _stays_below_old_primary(situation: Situation, choice: Choice, replica: InstanceKey, target: Instance) -> bool:
     """Return whether a replica keeps its source, because the old primary becomes the primary of their standby."""
     primary, policy = situation.primary, situation.policy
     subcluster = situation.cluster.subclusters.get(primary.key)
@@ -442,15 +481,16 @@ def _stays_below(situation: Situation, choice: Choice, replica: InstanceKey, tar
         or situation.cluster.subclusters.get(target.key) == subcluster
     ):
         return False
-    follows = situation.start_replication and not why_not_replicate_from(primary, target, policy, promoted=True)
-    return follows and choice.replica_set.by_gtid and not why_no_source(primary)
+    old_primary_follows = situation.start_replication and not why_not_replicate_from(
+        primary, target, policy, promoted=True
+    )
+    return old_primary_follows and choice.replica_set.by_gtid and not why_no_source(primary)
 
 
-def _why_not_there(situation: Situation, choice: Choice, replica: Instance) -> str:
-    """Return why a sibling without GTID would not reach the old primary's final position; empty if it would.
+def _why_final_position_unreachable(situation: Situation, choice: Choice, replica: Instance) -> str:
+    """Return why a sibling without GTID would not reach the old primary's final position, or "" if it would.
 
-    It continues reading from the old primary while the target is already writable, but its wait has the same limit as
-    the target's.
+    The sibling keeps reading from the old primary after the target is writable, but has the same timeout as the target.
     """
     if choice.replica_set.by_gtid:
         return ""
@@ -462,28 +502,30 @@ def _why_not_there(situation: Situation, choice: Choice, replica: Instance) -> s
         (situation.policy.reasonable_maintenance_lag, "reasonable_maintenance_lag"),
         (situation.catch_up_timeout, "the catch-up timeout"),
     )
-    lagging = _why_lagging(situation, replica, *limit)
-    return lagging[1] if lagging is not None else ""
+    lag_refusal = _why_lagging(situation, replica, *limit)
+    return lag_refusal[1] if lag_refusal is not None else ""
 
 
-def _why_siblings_stay(situation: Situation, result: Outcome) -> RefusedPlan | None:
-    stay = [sibling.key for sibling in situation.replicas if sibling.key in result.lost and sibling.downtime is None]
-    if not stay:
+def _why_siblings_cannot_follow(situation: Situation, target_outcome: Outcome) -> RefusedPlan | None:
+    lost_keys = [
+        sibling.key for sibling in situation.replicas if sibling.key in target_outcome.lost and sibling.downtime is None
+    ]
+    if not lost_keys:
         return None
-    reasons = "; ".join(f"{key}: {result.lost[key]}" for key in stay)
-    reason = f"replicas could not replicate from {result.candidate.key} ({reasons})"
+    reasons = "; ".join(f"{key}: {target_outcome.lost[key]}" for key in lost_keys)
+    reason = f"replicas could not replicate from {target_outcome.candidate.key} ({reasons})"
     return PlanRefusal.SIBLINGS_NOT_RELOCATED, f"{reason}; correct this, or put them in downtime"
 
 
-def _plan(situation: Situation, choice: Choice, result: Outcome) -> Plan:
-    target, failed = result.candidate, situation.failed
-    back = why_not_replicate_from(situation.primary, target, situation.policy, promoted=True)
-    returns = situation.start_replication and not back
+def _build_plan(situation: Situation, choice: Choice, target_outcome: Outcome) -> Plan:
+    target, failed = target_outcome.candidate, situation.failed
+    follow_refusal = why_not_replicate_from(situation.primary, target, situation.policy, promoted=True)
+    old_primary_follows = situation.start_replication and not follow_refusal
     return situation.plan(
         target.key,
         (),
-        _loss(situation, target),
-        candidates=explain(choice, result, "the target of the switchover"),
-        lost_replicas=tuple(sorted([*result.lost, *([failed] if back else [])])),
-        followers=tuple(sorted([*result.sources, *([failed] if returns else [])])),
+        _assess_loss(situation, target),
+        candidates=explain(choice, target_outcome, "the target of the switchover"),
+        lost_replicas=tuple(sorted([*target_outcome.lost, *([failed] if follow_refusal else [])])),
+        followers=tuple(sorted([*target_outcome.sources, *([failed] if old_primary_follows else [])])),
     )

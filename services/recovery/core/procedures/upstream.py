@@ -1,7 +1,8 @@
 """Keeps the upstreams of a cluster on its primary, and on no other member. Pure.
 
-A channel continues on another server by GTID, so it has neither a gap nor a duplicate. Promotions move it themselves;
-this procedure does what they had to leave out, such as for a former primary that returns.
+An upstream is a channel from a source outside the cluster, and the primary imports through it. It continues on another
+server by GTID, without a gap or a duplicate. A promotion moves the upstreams itself. This procedure does what the
+promotion had to leave out, for example on a former primary that returns.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from services.recovery.core.model.operations import (
 )
 from services.recovery.core.model.plan import NO_PROMOTION, Plan
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
-from services.recovery.core.procedures.fence import require
+from services.recovery.core.procedures.fence import execute_or_abort
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.safety.durability import imports_asynchronously
 from services.recovery.core.servers.positions import applied_all
@@ -52,7 +53,7 @@ def reconcile_upstreams(run: Run) -> Procedure[None]:
     situation = run.situation(target=run.recovery.successor)
     for step in run.accept(plan_upstreams(situation)).steps:
         try:
-            yield from require(step)
+            yield from execute_or_abort(step)
         except Abort:
             for restart in _restart_steps(situation.subject, [step]):
                 yield from execute(restart)
@@ -61,7 +62,7 @@ def reconcile_upstreams(run: Run) -> Procedure[None]:
 
 
 def plan_upstreams(situation: Situation) -> Plan:
-    """Plan the upstreams of the situation's server; its target is the primary, by default the same server."""
+    """Plan the upstreams of the situation's server. The situation's target is the primary, by default that server."""
     primary = situation.target or situation.failed
     is_primary, is_resumed = primary == situation.failed, bool(situation.steps)
     steps = upstream_steps(situation.subject, situation.cluster, is_primary=is_primary, starts=is_resumed)
@@ -72,15 +73,15 @@ def plan_upstreams(situation: Situation) -> Plan:
     return situation.plan(primary, steps, NO_PROMOTION)
 
 
-def _restart_steps(server: Instance, interrupted: Sequence[Step]) -> list[Step]:
-    """Return the step that starts the IO threads which a failed step, or one of a former leader, may have stopped."""
-    starts = (start for step in interrupted for start in step.operations_of(StartReplica))
+def _restart_steps(server: Instance, interrupted_steps: Sequence[Step]) -> list[Step]:
+    """Return the step that restarts the IO threads which a failed or interrupted step may have left stopped."""
+    starts = (start for step in interrupted_steps for start in step.operations_of(StartReplica))
     restarts = list(dict.fromkeys(start for start in starts if start.threads is Threads.IO))
     return [step_on(server, StepKind.UPSTREAM, restarts, purpose="imports again")] if restarts else []
 
 
 def upstream_steps(server: Instance, cluster: Cluster, *, is_primary: bool, starts: bool = False) -> list[Step]:
-    """Return the step that gives a server the upstreams of its role; none if it has them.
+    """Return the step that gives a server the upstreams of its role, or nothing if it already has them.
 
     Args:
         starts: Also start existing channels, because a restart or a recovery may have stopped them.
@@ -88,23 +89,26 @@ def upstream_steps(server: Instance, cluster: Cluster, *, is_primary: bool, star
     operations = [
         operation
         for upstream in cluster.upstreams
-        for operation in _operations(server, upstream, is_primary=is_primary, starts=starts)
+        for operation in _upstream_operations(server, upstream, is_primary=is_primary, starts=starts)
     ]
     if is_primary and imports_asynchronously(cluster) and not server.co_primary:
-        operations[:0] = _stop_acknowledging(server, operations, persists=cluster.policy.durability is not None)
+        operations[:0] = _stop_acknowledging_operations(
+            server, operations, persists=cluster.policy.durability is not None
+        )
     purpose = "has the upstreams of the cluster" if is_primary else "no longer imports"
     return [step_on(server, StepKind.UPSTREAM, operations, purpose=purpose)] if operations else []
 
 
-def _stop_acknowledging(primary: Instance, changes: Sequence[Operation], *, persists: bool) -> Operations:
-    """Return what precedes changes of the upstreams of a primary, so that none of them acknowledges afterwards.
+def _stop_acknowledging_operations(primary: Instance, changes: Sequence[Operation], *, persists: bool) -> Operations:
+    """Return the operations that keep a primary from acknowledging to its upstreams. They precede other changes.
 
-    An IO thread adopts the setting when it starts. The threads share one status, so all stop before the first starts.
-    One that is connecting is left until it has connected, because its stop can take a minute. The setting itself is not
-    compared, because not every probe reads it.
+    An IO thread reads the setting when it starts. The threads share one status, so all of them stop before the first
+    starts again. A thread that is still connecting is left alone, because stopping it can take a minute. The setting is
+    sent regardless of its last value, because not every probe reads it.
 
     Args:
-        persists: Also for the next start, which starts the imports. As a replica, it has persisted the opposite.
+        persists: Also persist the setting, because a restart starts the imports. As a replica, the server persisted the
+            opposite.
     """
     channels = primary.upstreams if primary.semi_sync.replica_status else ()
     names = [channel.name for channel in channels if channel.io_state is ThreadState.ON]
@@ -120,62 +124,70 @@ def _stop_acknowledging(primary: Instance, changes: Sequence[Operation], *, pers
     )
 
 
-def release_steps(primary: Instance, cluster: Cluster) -> list[Step]:
-    """Return the step that takes the upstreams from a working primary, if this node could create them again."""
-    checks = password_checks(primary, cluster.upstreams)
+def release_upstreams_steps(primary: Instance, cluster: Cluster) -> list[Step]:
+    """Return the step that removes the upstreams from a working primary. It first checks that they can be recreated."""
+    checks = list_password_checks(primary, cluster.upstreams)
     steps = upstream_steps(primary, cluster, is_primary=False)
     return [replace(step, operations=(*checks, *step.operations)) for step in steps]
 
 
-def password_checks(server: Instance, upstreams: Sequence[Upstream]) -> list[ExpectPassword]:
-    """Return the checks which show that a node could create the upstreams of a server again.
+def list_password_checks(server: Instance, upstreams: Sequence[Upstream]) -> list[ExpectPassword]:
+    """Return the checks which prove that a node could recreate the upstreams of a server.
 
-    A channel that cannot connect is reported itself: a further login proves nothing, nor does a refused password.
+    If a channel cannot connect, no login is tried, because it would prove nothing. If the source refuses the channel's
+    password, that password is not compared. Such a channel is reported separately.
     """
     checks = []
     for upstream in upstreams:
         if upstream.state is UpstreamState.ACCEPTED:
             channel = channel_of(server, upstream)
-            stored_in = None if channel is None or channel.io_errno in ACCOUNT_ERRORS else channel.name
-            checks.append(ExpectPassword(upstream.password_name, stored_in, _login(upstream, channel)))
+            channel_with_password = None if channel is None or channel.io_errno in ACCOUNT_ERRORS else channel.name
+            checks.append(
+                ExpectPassword(upstream.password_name, channel_with_password, _get_login_to_try(upstream, channel))
+            )
     return checks
 
 
-def _login(upstream: Upstream, channel: ReplicationChannel | None) -> ChannelConfig | None:
-    return None if upstream.skip_login_check or channel is None or channel.io_errno else _config(upstream)
+def _get_login_to_try(upstream: Upstream, channel: ReplicationChannel | None) -> ChannelConfig | None:
+    return None if upstream.skip_login_check or channel is None or channel.io_errno else _build_channel_config(upstream)
 
 
-def password_renewal(server: Instance, channel: ReplicationChannel, upstreams: Sequence[Upstream]) -> Operations:
-    """Return the check of this node's password, and then the operations that stop an upstream and set it.
+def renew_password_operations(
+    server: Instance, channel: ReplicationChannel, upstreams: Sequence[Upstream]
+) -> Operations:
+    """Return the operations that check this node's password for an upstream, stop the channel, and set the password.
 
-    There are none for a channel with another source or account than the accepted one, and none while it has an error
-    that is not about its account: the password could not be tried.
+    Return nothing if the channel's source or account differs from the accepted upstream. Also return nothing while the
+    channel has an error that is not about its account, because the password could not be tried.
     """
     upstream = next((upstream for upstream in upstreams if channel_of(server, upstream) == channel), None)
     if upstream is None or upstream.state is not UpstreamState.ACCEPTED:
         return ()
-    if _account(channel) != _account(upstream.channel) or channel.io_errno not in {0, *ACCOUNT_ERRORS}:
+    if _get_account(channel) != _get_account(upstream.channel) or channel.io_errno not in {0, *ACCOUNT_ERRORS}:
         return ()
     keep_relay_log = () if dialect_of(server).mariadb else (StartReplica(Threads.SQL, channel.name),)
     return (
-        ExpectPassword(upstream.password_name, login=_login(upstream, channel)),
+        ExpectPassword(upstream.password_name, login=_get_login_to_try(upstream, channel)),
         StopReplica(channel=channel.name),
         *keep_relay_log,
         SetPassword(channel.name, upstream.password_name, channel.heartbeat_period),
     )
 
 
-def _account(channel: ReplicationChannel) -> object:
+def _get_account(channel: ReplicationChannel) -> object:
     return channel.endpoint, channel.settings and channel.settings.user
 
 
-def _operations(server: Instance, upstream: Upstream, *, is_primary: bool, starts: bool) -> Iterator[Operation]:
+def _upstream_operations(
+    server: Instance, upstream: Upstream, *, is_primary: bool, starts: bool
+) -> Iterator[Operation]:
+    """Yield the operations that create, start, stop or remove one upstream on a server, as its role requires."""
     channel, name = channel_of(server, upstream), upstream.channel.name
     if is_primary and upstream.state is UpstreamState.ACCEPTED:
         if channel is None:
-            if name in spent_channels(server):
+            if name in find_spent_channels(server):
                 yield from (StopReplica(channel=name), ResetReplica(name))
-            yield from _creation(upstream)
+            yield from _create_upstream_operations(upstream)
         if (channel is None or starts) and not upstream.stopped:
             yield StartReplica(channel=name)
     elif channel is not None and upstream.state is not UpstreamState.FOUND:
@@ -184,43 +196,43 @@ def _operations(server: Instance, upstream: Upstream, *, is_primary: bool, start
         yield StopReplica(channel=name)
 
 
-def spent_channels(primary: Instance) -> list[str]:
+def find_spent_channels(primary: Instance) -> list[str]:
     """Return the names of the channels that an interrupted promotion has left, and whose relay logs are applied."""
     left_over = primary.channels if primary.channels_left_over else ()
     return [channel.name for channel in left_over if applied_all(primary, channel.source)]
 
 
-def _config(upstream: Upstream) -> ChannelConfig:
-    like = upstream.channel
+def _build_channel_config(upstream: Upstream) -> ChannelConfig:
+    template_channel = upstream.channel
     return ChannelConfig(
-        like.source,
-        like.name,
+        template_channel.source,
+        template_channel.name,
         password="",
-        heartbeat_period=like.heartbeat_period,
-        sql_delay=like.sql_delay,
-        tls=like.tls,
-        settings=like.settings,
+        heartbeat_period=template_channel.heartbeat_period,
+        sql_delay=template_channel.sql_delay,
+        tls=template_channel.tls,
+        settings=template_channel.settings,
     )
 
 
-def _creation(upstream: Upstream) -> Iterator[Operation]:
-    like = upstream.channel
-    yield ConnectUpstream(_config(upstream), password_name=upstream.password_name)
+def _create_upstream_operations(upstream: Upstream) -> Iterator[Operation]:
+    template_channel = upstream.channel
+    yield ConnectUpstream(_build_channel_config(upstream), password_name=upstream.password_name)
     if (
-        like.settings is not None
-        and like.settings.filters is not None
-        and like.settings.filters != ReplicationFilters()
+        template_channel.settings is not None
+        and template_channel.settings.filters is not None
+        and template_channel.settings.filters != ReplicationFilters()
     ):
-        yield SetFilters(like.name, like.settings.filters)
+        yield SetFilters(template_channel.name, template_channel.settings.filters)
 
 
 def why_upstream_stays(server: Instance, situation: Situation) -> str:
-    """Return why a server must keep a channel from outside the cluster, with the remedy; empty if it has none such."""
-    decided = {
+    """Return why a server must keep an outside channel that no operator has decided on, or "" if it has none."""
+    decided_names = {
         upstream.channel.name for upstream in situation.cluster.upstreams if upstream.state is not UpstreamState.FOUND
     }
     for channel in server.upstreams:
-        if channel.name not in decided:
+        if channel.name not in decided_names:
             requests = advised.accept_upstream, advised.remove_upstream
             accept, remove = (request(str(server.key), channel.name).that().text for request in requests)
             return f"{server.key} has {described(channel)}, which is not accepted as an upstream: {accept}, or {remove}"

@@ -14,7 +14,7 @@ from services.recovery.core.decision.directory import importing_writer, sole_wri
 from services.recovery.core.decision.standbys import standby_calls
 from services.recovery.core.decision.upstreams import upstream_calls, upstreams_to_record
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.procedures.rebuild import rebuild_order
+from services.recovery.core.procedures.rebuild import get_rebuild_sort_key
 from services.recovery.core.rules.dispatch import choose
 from services.recovery.core.rules.drift import with_drift
 from services.recovery.core.rules.rules import NOTES, OF_PRIMARY, PUBLICATIONS, REPAIRS, WRITERS, Call, Table
@@ -120,7 +120,7 @@ def _calls(known: DecisionInput) -> Iterator[Action | Wait]:
     repairs = list(_calls_of(REPAIRS, cluster.others, known))
     copies = [call for call in repairs if isinstance(call, Wait) or call.kind is RecoveryKind.REBUILD]
     yield from (call for call in repairs if call not in copies)
-    yield from sorted(copies, key=lambda call: rebuild_order(cluster.snapshot, call.server))
+    yield from sorted(copies, key=lambda call: get_rebuild_sort_key(cluster.snapshot, call.server))
     if known.durability_differs:
         yield known.action(
             Row.RECONCILIATION, RecoveryKind.RECONCILE, primary.key, "its durability differs from policy"

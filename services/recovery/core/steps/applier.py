@@ -1,4 +1,4 @@
-"""What APPLY, CATCH_UP and REPOINT share: they wait for the applier of a replica. Pure."""
+"""The base of APPLY, CATCH_UP and REPOINT, which all wait for the applier (SQL thread) of a replica. Pure."""
 
 from __future__ import annotations
 
@@ -21,11 +21,12 @@ class ApplierCommand(Command):
     """A step that waits for an applier.
 
     Attributes:
-        target: The GTID set that it must have executed; empty: what the holder had received at the choice.
+        target: The GTID set that the replica must execute. If empty, it is the set that `holder` had received when the
+            candidate was chosen.
         keeps_up: The source is writable, and the replica must keep up with it.
         resets_on_progress: The timeout restarts whenever a change was applied.
-        longest: Longest time to wait in any case; None = no limit.
-        reports_slowness: The wait ends early, with a `SlowApplierResult`, if fewer flushes could shorten it.
+        max_wait: Upper limit of the wait, even while the applier makes progress. None means no limit.
+        reports_slowness: End the wait early with a `SlowApplierResult` if relaxed flush settings could shorten it.
     """
 
     shows_progress = True
@@ -34,7 +35,7 @@ class ApplierCommand(Command):
     keeps_up: bool = False
     timeout: timedelta = timedelta(seconds=10)
     resets_on_progress: bool = False
-    longest: timedelta | None = None
+    max_wait: timedelta | None = None
     reports_slowness: bool = False
 
     @property
@@ -44,14 +45,15 @@ class ApplierCommand(Command):
 
     def begin(self, context: Context) -> Command:
         recovery, options = self.recovery, self.recovery.options or RecoveryOptions()
-        received = (
+        received_sets = (
             candidate.received_gtid_set for candidate in recovery.candidates if candidate.instance == self.holder
         )
-        # A failover waits as long as the applier makes progress; a healthy primary can just continue.
+        # A failover waits as long as the applier makes progress. A switchover gives up at the timeout, because its
+        # primary can continue.
         resets_on_progress = options.catch_up_timeout is None and recovery.kind is not RecoveryKind.SWITCHOVER
         return replace(
             self,
-            target=self.target or next(received, ""),
+            target=self.target or next(received_sets, ""),
             timeout=context.apply_timeout,
             resets_on_progress=resets_on_progress,
         )
@@ -68,10 +70,12 @@ class ApplierResult(StepResult):
     """Result of APPLY and CATCH_UP.
 
     Attributes:
-        gtid_set: What the replica has executed; None = not known.
-        position: How far it has applied the binary log of the step's source; None = not known.
-        source_gtid_set: CATCH_UP from a blocked primary: its final executed set; None = it did not respond.
-        promotion_position: Without GTID: the position of the replica; None: not known, or it was already writable.
+        gtid_set: The GTID set that the replica has executed, or None if unknown.
+        position: How far the replica has applied the binary log of the step's source, or None if unknown.
+        source_gtid_set: The final executed set of the blocked primary, after a CATCH_UP from it. None if that primary
+            did not respond.
+        promotion_position: The binary log positions of a replica without GTID. None if they are unknown, or if the
+            replica was already writable.
     """
 
     gtid_set: str | None = None
@@ -82,6 +86,6 @@ class ApplierResult(StepResult):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SlowApplierResult(StepResult):
-    """Result of APPLY and CATCH_UP if the applier runs, and still has a long backlog; with its present settings."""
+    """Result of APPLY and CATCH_UP if the applier still has a long backlog. `flushing` has the server's settings."""
 
     flushing: SavedFlushing

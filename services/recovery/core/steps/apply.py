@@ -25,7 +25,7 @@ class ApplyCommand(ApplierCommand):
     def holder(self) -> InstanceKey | None:
         return self.step.instance
 
-    def ended_phase(self) -> str:
+    def get_ended_phase(self) -> str:
         """After the promotion, a relay log is applied only to prepare a re-point."""
         return RepointCommand.phase if self.recovery.is_done(StepKind.PROMOTE) else self.phase
 
@@ -34,20 +34,21 @@ class ApplyCommand(ApplierCommand):
 
 
 def apply_step(replica: Instance) -> Step:
-    step = step_on(replica, StepKind.APPLY, _start_applier(replica), reversible=True)
+    step = step_on(replica, StepKind.APPLY, _start_applier_operations(replica), reversible=True)
     if step.undo or all(channel.gtid_positioning for channel in replica.channels):
         return step
     return replace(step, undo=(StartReplica(Threads.SQL),))  # The applier may be stopped to get its exact position.
 
 
-def _start_applier(instance: Instance) -> Operations:
+def _start_applier_operations(instance: Instance) -> Operations:
     """Return the operations that start a replica's applier, and on MySQL remove its delay.
 
-    Changing the delay while both threads are stopped deletes the relay logs with all unapplied changes: so the IO
-    thread runs meanwhile. MariaDB's IO thread deletes them itself when it starts, so there the delay stays.
+    Changing the delay while both threads are stopped deletes the relay logs, with all unapplied changes. So on MySQL
+    the IO thread runs during the change. MariaDB deletes the relay logs when its IO thread starts, so there the delay
+    stays.
     """
-    delays = [SetDelay(channel.name, timedelta()) for channel in instance.channels if channel.sql_delay]
+    delay_resets = [SetDelay(channel.name, timedelta()) for channel in instance.channels if channel.sql_delay]
     start = StartReplica(Threads.SQL)
-    if not delays or dialect_of(instance).mariadb:
+    if not delay_resets or dialect_of(instance).mariadb:
         return (start,)
-    return StopReplica(Threads.SQL), StartReplica(Threads.IO), *delays, StopReplica(Threads.IO), start
+    return StopReplica(Threads.SQL), StartReplica(Threads.IO), *delay_resets, StopReplica(Threads.IO), start

@@ -18,11 +18,11 @@ from services.shared.topology.key import InstanceKey
 
 @dataclass(frozen=True, kw_only=True)
 class ChannelCommand(Command):
-    """A step that needs a channel to copy, since its server may have none.
+    """A step that may have to create a channel on its server, and copies the settings from another channel.
 
     Attributes:
         replicas: Replicas of the primary, whose channels may be copied.
-        remembered: The channel to copy without them.
+        remembered: The channel to copy if there are no such replicas.
     """
 
     replicas: tuple[Instance, ...] = ()
@@ -30,9 +30,11 @@ class ChannelCommand(Command):
 
     def begin(self, context: Context) -> Command:
         key, replicas = self.step.instance, context.snapshot.direct_replicas(self.successor)
-        others = tuple(other for other in replicas if other.key != key and other.reading.last_check_valid)
+        other_replicas = tuple(
+            replica for replica in replicas if replica.key != key and replica.reading.last_check_valid
+        )
         return replace(
-            self, was_primary=context.was_primary(key), replicas=others, remembered=context.remembered_channel
+            self, was_primary=context.was_primary(key), replicas=other_replicas, remembered=context.remembered_channel
         )
 
 
@@ -43,22 +45,22 @@ class AttachCommand(ChannelCommand):
     hold = timedelta(seconds=30)
 
     @classmethod
-    def effects(cls, step: Step) -> Iterator[EffectKind]:
-        yield from super().effects(step)
+    def list_effects(cls, step: Step) -> Iterator[EffectKind]:
+        yield from super().list_effects(step)
         if step.is_first_entry:
             yield EffectKind.REASSIGNED
 
 
-def attach_step(server: Instance, primary: InstanceKey, *, matches: bool = False) -> Step:
-    return step_on(server, StepKind.ATTACH, attach_operations(server, primary, matches=matches), source=primary)
+def attach_step(server: Instance, primary: InstanceKey, *, needs_match: bool = False) -> Step:
+    return step_on(server, StepKind.ATTACH, attach_operations(server, primary, needs_match=needs_match), source=primary)
 
 
-def attach_operations(instance: Instance, source: InstanceKey, *, matches: bool = False) -> Operations:
-    """Return the operations that make a server replicate, with the channel that it has or with a new one.
+def attach_operations(instance: Instance, source: InstanceKey, *, needs_match: bool = False) -> Operations:
+    """Return the operations that make a server replicate, through its existing channel or a new channel.
 
     Args:
-        matches: Its position is found by commit times, not by GTID.
+        needs_match: Find the start position by commit times, not by GTID.
     """
     change = ChangeSource.of(instance.channels[0], source) if instance.channels else new_channel(instance, source)
     stop = (StopReplica(),) if instance.channels else ()
-    return *stop, by_commit_times(change) if matches else change, StartReplica(channel=change.config.name)
+    return *stop, by_commit_times(change) if needs_match else change, StartReplica(channel=change.config.name)

@@ -1,4 +1,8 @@
-"""AWAIT_WRITES and BLOCK: a healthy primary stops taking writes, for a switchover. Pure."""
+"""AWAIT_WRITES and BLOCK: a healthy primary stops taking writes, for a switchover. Pure.
+
+Before the block, a client drain gives the sessions of applications time to end. A session is young if it connected
+recently: it probably serves one request, and ends by itself. An old session probably belongs to a connection pool.
+"""
 
 from __future__ import annotations
 
@@ -24,10 +28,10 @@ from services.shared.topology.instance import Instance
 
 @dataclass(frozen=True)
 class AwaitWritesCommand(Command):
-    """Wait until a primary has no long write, while all writes continue.
+    """Wait until no long write is running on a primary. Writes are not blocked meanwhile.
 
     Attributes:
-        young_for: How long a session counts as young in the drain that follows; zero: there is no drain.
+        young_for: The age up to which a session counts as young. Zero if no client drain follows.
     """
 
     kind = StepKind.AWAIT_WRITES
@@ -44,7 +48,7 @@ class AwaitWritesResult(StepResult):
 
 
 def long_writes_step(primary: Instance, options: RecoveryOptions) -> Step:
-    """Return the step that waits for long writes; by default only for one that is about to end."""
+    """Return the step that waits for long writes. By default it waits briefly, for a write that is about to end."""
     if options.kill_long_writes:  # A shutdown waits 30 s for its switchover.
         kill = WaitForLongWrites(kills=True, timeout=timedelta(seconds=20))
         return step_on(primary, StepKind.AWAIT_WRITES, (kill,), hold=timedelta(seconds=25))
@@ -57,7 +61,7 @@ class BlockCommand(Command):
     """Drain the clients of a primary, and make it read-only.
 
     Attributes:
-        last_old_id: Sessions with a higher connection ID are young, and may end by themselves; None: none is.
+        last_old_id: Sessions with a higher connection ID are young. None if no session is young.
     """
 
     kind = StepKind.BLOCK
@@ -75,9 +79,9 @@ class BlockResult(StepResult):
     """Result of BLOCK.
 
     Attributes:
-        gtid_set: What the primary had executed when it became read-only.
-        end_of_log: MariaDB: where its binary log ended then. None on MySQL, whose GTIDs are unique.
-        since: Time between that moment and the end of the step; None: it was read-only before.
+        gtid_set: The GTID set that the primary had executed when it became read-only.
+        end_of_log: The end of a MariaDB primary's binary log at that moment. None on MySQL, whose GTIDs are unique.
+        since: Time from that moment to the end of the step. None if the primary was already read-only.
     """
 
     gtid_set: str
@@ -86,11 +90,11 @@ class BlockResult(StepResult):
 
 
 def block_step(primary: Instance, client_drain_timeout: timedelta = timedelta()) -> Step:
-    """Return the step that blocks writes. If sessions obstruct it, it becomes a fence, so it has the undo of one."""
+    """Return the step that blocks writes. If sessions obstruct it, it turns into a fence, so it has a fence's undo."""
     fence = fence_operations(primary)
     undo = undo_of(fence, SetReadOnly(False).apply(primary))
     drain = (WaitForClients(timeout=client_drain_timeout),) if client_drain_timeout else ()
     if dialect_of(primary).mariadb:
         return step_on(primary, StepKind.BLOCK, (*drain, SetReadLock(True), fence[0]), undo=(SetReadLock(False), *undo))
-    close = (KillSessions(),) if drain else ()  # MariaDB's fence begins with that.
-    return step_on(primary, StepKind.BLOCK, (*drain, *close, SetReadOnly(True)), undo=undo)
+    kill_sessions = (KillSessions(),) if drain else ()  # On MariaDB, the fence kills them.
+    return step_on(primary, StepKind.BLOCK, (*drain, *kill_sessions, SetReadOnly(True)), undo=undo)

@@ -1,7 +1,7 @@
 """The class of each kind of step. Pure.
 
-A further kind needs a member of `StepKind` and of its enum in `recovery.proto`, a class that is listed here, and, if it
-runs on a server, a function that `execute/executor.py` lists.
+To add a kind of step, add a member to `StepKind` and to its enum in `recovery.proto`, and list its class here. If the
+step runs on a server, also list its function in `execute/executor.py`.
 """
 
 from __future__ import annotations
@@ -88,10 +88,10 @@ _CLASSES: Final[tuple[type[Command], ...]] = (
 COMMANDS: Final = {command.kind: command for command in _CLASSES}
 
 
-def command_class(step: Step) -> type[Command]:
+def get_command_class(step: Step) -> type[Command]:
     return COMMANDS[step.kind]
 
 
 def as_command(step: Step | Command) -> Command:
-    """Return a command as it is, and for a step the one without further arguments."""
-    return step if isinstance(step, Command) else command_class(step)(step)
+    """Wrap a step in its command class, with default arguments. A command is returned unchanged."""
+    return step if isinstance(step, Command) else get_command_class(step)(step)

@@ -1,4 +1,4 @@
-"""CATCH_UP: a replica fetches what another server has, before its promotion. Pure."""
+"""CATCH_UP: a replica fetches its missing transactions from another server, before its promotion. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class CatchUpCommand(ApplierCommand):
     """Wait until a replica has the transactions of the step's source: another replica, or the old primary.
 
     Attributes:
-        end_of_log: MariaDB: where the log of the blocked primary ended. It counts if that can no longer be read.
+        end_of_log: The end of a blocked MariaDB primary's binary log. It is used if that primary can no longer be read.
     """
 
     kind = StepKind.CATCH_UP
@@ -34,22 +34,23 @@ class CatchUpCommand(ApplierCommand):
         return self.assume_applied(server, dry_run)
 
 
-def await_step(target: Instance, primary: InstanceKey) -> Step:
-    """Return the step that waits until a target has caught up; without GTID it may stop the applier."""
+def await_catch_up_step(target: Instance, primary: InstanceKey) -> Step:
+    """Return the step that waits until a switchover's target has caught up. Without GTID, it may stop the applier."""
     undo = apply_received(target, primary) if by_position(target, primary) else ()
     return step_on(target, StepKind.CATCH_UP, source=primary, undo=undo)
 
 
-def catch_up_step(successor: Instance, failed: InstanceKey, interim: InstanceKey) -> Step:
-    operations = _fetch(successor, failed, interim)
-    return step_on(successor, StepKind.CATCH_UP, operations, source=interim, reversible=failed in successor.sources)
+def catch_up_step(successor: Instance, failed: InstanceKey, donor: InstanceKey) -> Step:
+    """Return the step in which the chosen replica fetches its missing transactions from a donor."""
+    operations = _fetch_operations(successor, failed, donor)
+    return step_on(successor, StepKind.CATCH_UP, operations, source=donor, reversible=failed in successor.sources)
 
 
-def _fetch(instance: Instance, old_source: InstanceKey, new_source: InstanceKey) -> Operations:
+def _fetch_operations(replica: Instance, old_source: InstanceKey, new_source: InstanceKey) -> Operations:
     """Return the operations that make a replica fetch everything another replica has, before its promotion.
 
-    Unapplied changes from the old source are deleted: the new source has them.
+    This deletes the unapplied changes from the old source, which is safe because the new source has them.
     """
-    if any(channel.source == new_source for channel in instance.channels):
-        return (StartReplica(channel=channel_name_from(instance, new_source)),)
-    return repoint(instance, old_source, new_source, delay=timedelta())
+    if any(channel.source == new_source for channel in replica.channels):
+        return (StartReplica(channel=channel_name_from(replica, new_source)),)
+    return repoint(replica, old_source, new_source, delay=timedelta())

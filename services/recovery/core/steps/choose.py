@@ -7,6 +7,6 @@ from services.recovery.core.steps.command import Command
 
 
 class ChooseCommand(Command):
-    """Never run: a procedure records its choice as a step that has ended."""
+    """This command never runs. A procedure records its choice as a step that has already ended."""
 
     kind = StepKind.CHOOSE

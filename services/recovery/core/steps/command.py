@@ -1,8 +1,12 @@
 """The base class of steps, and of their results. Pure.
 
-A `Step` is what plans show and the journal stores. A `Command` is a step to run: its class has the rules of that kind
-of step, and its fields have the arguments that are not stored. A procedure gives the arguments that are its choice,
-and `begin` adds those that follow from the state of the recovery.
+- A `Step` is what plans show and the journal stores.
+- A `Command` is a step that is about to run. Its class has the rules for that kind of step, and its fields have the
+  arguments that are not stored. The procedure passes some arguments, and `begin` adds the rest from the recovery.
+- The intent of a step is its journal entry in the state RUNNING. It is committed before the step changes a server, so
+  that a new leader knows what may have happened.
+- The hold of a step is how long its statements may run after the intent, even if the lease ends meanwhile.
+- The undo of a step is the list of operations that roll it back.
 """
 
 from __future__ import annotations
@@ -30,11 +34,13 @@ class StepResult:
     """The result of a command.
 
     Attributes:
-        state: DONE, SKIPPED, FAILED (the server was not changed, or is as `remaining` says) or UNKNOWN.
+        state: DONE, SKIPPED, FAILED or UNKNOWN. After FAILED, the server is unchanged, or `remaining` lists the
+            statements that were not run.
         reading: The server as it is now, if the step has read it.
         dead: The server did not respond before anything was sent to it.
-        gone: Its process has ended: connections to its endpoint are refused.
-        operations: Those that were sent because the server was not as the plan assumed; None: the planned ones.
+        gone: The server's process has ended: its port refuses connections.
+        operations: The operations that were sent instead, because the server differed from the plan. None if the
+            planned operations were sent.
     """
 
     number: int
@@ -72,7 +78,7 @@ class Context:
         was_primary: Returns False for a server that is known to be no former primary.
         has_agent: An agent responds on the host of the failed primary.
         apply_timeout: Longest time without progress of an applier, or the limit of the request.
-        remembered_channel: The channel that the replicas of the cluster last had.
+        remembered_channel: The channel that the cluster's replicas had most recently.
         hook_calls: Returns the calls of the hooks of a point, in order.
         writes_closed: An operator has closed the writes of the cluster.
     """
@@ -97,7 +103,7 @@ class DryRun(Protocol):
     def server(self, key: InstanceKey) -> Instance: ...
 
     def update(self, server: Instance) -> Instance:
-        """Keep a changed server, and return it."""
+        """Store a changed server in the model, and return it."""
 
     def has_crashed(self, key: InstanceKey) -> bool:
         """Return whether the process of a server is assumed to have ended."""
@@ -108,29 +114,30 @@ class Command:
     """A step with its arguments. Its operations define the change, and its class the checks and waits around them.
 
     Attributes:
-        started_in: The recovery when the step began; None: it has not begun.
-        instance: The server to change or read, as last read; None: the step has no server, or has not begun.
+        started_in: The recovery as it was when the step began. None before the step begins.
+        instance: The server to change or read, as last read. None if the step has no server, or has not begun.
         was_primary: False if the server is known to be no former primary.
-        background: Only the end of the recovery waits for it.
+        background: The procedure does not wait for this step, but the recovery ends only after it.
     """
 
     kind: ClassVar[StepKind]
     hold: ClassVar[timedelta | None] = None
-    """Longest time that its statements may run after its intent, at most 30 s. A step may have its own."""
+    """The default hold for this kind of step, at most 30 s. `Step.hold` overrides it."""
     phase: ClassVar[str] = ""
-    """The phase of a recovery that ends with it; empty: its time counts for the next one."""
+    """The timed phase of a recovery that ends with this step. If empty, the step's time counts for the next phase."""
     needs_intent: ClassVar[bool] = True
-    """Whether it waits until the journal has its intent."""
+    """Whether the step starts only after the journal has its intent."""
     is_guarded: ClassVar[bool] = True
-    """Whether the guards judge its operations."""
+    """Whether the guards check the step's operations."""
     promotes: ClassVar[bool] = False
-    """Whether it makes a new primary, after which nothing is rolled back."""
+    """Whether the step makes a new primary. After that, nothing is rolled back."""
     probes: ClassVar[bool] = False
-    """Whether the step also probes its server. An unreachable one counts as unreadable, with no pending statements."""
+    """Whether the step also reads its server. If it gets no reading, the server counts as unreadable, and the step's
+    statements are not listed as remaining."""
     shows_progress: ClassVar[bool] = False
-    """Whether it may take long, so that the journal shows how far it is."""
+    """Whether the step may take long, so that the journal shows its progress."""
     is_dispensable: ClassVar[bool] = False
-    """Whether a procedure may stop waiting for it once its server has failed."""
+    """Whether a procedure may stop waiting for the step once its server has failed."""
 
     step: Step
     started_in: Recovery | None = None
@@ -154,13 +161,13 @@ class Command:
         assert self.recovery.successor is not None
         return self.recovery.successor
 
-    # Its course.
+    # Start and end.
 
     def begin(self, context: Context) -> Command:
         """Return the command with the arguments that follow from the state of its recovery."""
         return self
 
-    def ended(self, result: StepResult, now: datetime) -> Step:
+    def finish_step(self, result: StepResult, now: datetime) -> Step:
         """Return the step as the journal stores it after a result."""
         assert result.state.ended
         step, nothing_sent = self.step, result.dead or isinstance(result, GuardResult)
@@ -177,13 +184,14 @@ class Command:
             remaining_statements=step.statements if nothing_sent and not self.probes else result.remaining,
         )
 
-    def ended_phase(self) -> str:
+    def get_ended_phase(self) -> str:
+        """Return the timed phase that ends with this command."""
         return self.phase
 
     # In a dry run.
 
     def assume(self, dry_run: DryRun) -> StepResult:
-        """Return the result in a dry run: on a server that responds, the operations have their declared effect."""
+        """Return the result in a dry run. If the server responds, the operations have their declared effect."""
         step = self.step
         if step.instance is None:
             return self.done()
@@ -195,22 +203,26 @@ class Command:
         return self.assume_success(dry_run.update(step.apply(server)), dry_run)
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
-        """Return the result in a dry run, for a server as the operations have left it."""
+        """Return the result in a dry run. `server` already shows the effect of the operations."""
         return self.done(self.step.outcome)
 
     def done(self, outcome: str = "", reading: Instance | None = None) -> StepResult:
         return StepResult(self.step.number, StepState.DONE, outcome, reading=reading)
 
-    # In the record of the cluster. These take a stored step, since a former leader may have run it.
+    # Effects on the cluster record. These methods take a stored step, because a former leader may have run it.
 
     @classmethod
-    def role_after(cls, step: Step, before: Role, recovery: Recovery) -> Role | None:
-        """Return the role that a step in its present state gives its server; None: it gives none."""
+    def get_role_after(cls, step: Step, before: Role, recovery: Recovery) -> Role | None:
+        """Return the role that the step gives its server in the step's present state, or None if the role stays."""
         return None
 
     @classmethod
-    def effects(cls, step: Step) -> Iterator[EffectKind]:
-        """Yield what the record must show of a step's server; its intent lists a server before it acknowledges."""
+    def list_effects(cls, step: Step) -> Iterator[EffectKind]:
+        """Yield the facts that the cluster record must store about the step's server.
+
+        The intent already stores that a replica acknowledges, or that the cluster is degraded. So the record never
+        promises more durability than the servers provide.
+        """
         if step.is_first_entry and any(switch.replica for switch in step.operations_of(SetSemiSync)):
             yield EffectKind.ACKNOWLEDGES
         if step.is_first_entry and step.operations_of(Degrade):

@@ -29,20 +29,23 @@ class ConfigureCommand(Command):
 
     kind = StepKind.CONFIGURE
     hold = timedelta(seconds=30)
-    is_guarded = False  # It stops an applier only after the whole relay log is applied.
+    is_guarded = False  # This step stops an applier only after the whole relay log is applied.
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
         return self.done(reading=server)
 
 
-def release_step(primary: Instance) -> Step:
+def release_commits_step(primary: Instance) -> Step:
     """Return the step that completes the waiting commits of a primary, once enough replicas acknowledge again."""
     purpose = "have any waiting commits acknowledged by a replica"
     return step_on(primary, StepKind.CONFIGURE, [ReleaseCommits()], purpose=purpose)
 
 
 def enlistment_step(replica: Instance, successor: InstanceKey) -> Step:
-    """Return the step after which a replica of a future primary acknowledges. A rollback only starts its IO thread."""
+    """Return the step that enlists a replica of the future primary: it makes that replica acknowledge commits.
+
+    A rollback keeps the setting, and only starts the IO thread again.
+    """
     operations, undo = acknowledge(replica, True), (StartReplica(Threads.IO),)
     return step_on(replica, StepKind.CONFIGURE, operations, purpose="acknowledge commits", undo=undo, source=successor)
 
@@ -72,42 +75,42 @@ def record_degradation_step(primary: Instance) -> Step:
 
 
 class SemiSyncCommand(Command):
-    """Switch the wait for acknowledgements after a promotion."""
+    """Enable or disable the semi-sync wait of a server after a promotion."""
 
     kind = StepKind.SEMI_SYNC
     hold = timedelta(seconds=20)
 
 
-def waits_for(primary: Instance) -> SemiSyncSource | None:
-    """Return how a primary waited for acknowledgements when last seen; None = it did not, or this is not known."""
+def get_semi_sync_wait(primary: Instance) -> SemiSyncSource | None:
+    """Return the semi-sync wait that a primary had when last read, or None if it was disabled or is unknown."""
     semi_sync = primary.semi_sync
     count = 1 if primary.flavor is Flavor.MARIADB else semi_sync.wait_for_replica_count or 1
     return SemiSyncSource(count, semi_sync.timeout) if semi_sync.source_enabled else None
 
 
-def why_unprotected(waits: SemiSyncSource, successor: Instance, ready: int) -> str:
-    """Return why a new primary does not wait for acknowledgements; empty if it can."""
+def why_cannot_enable_wait(old_wait: SemiSyncSource, successor: Instance, ready_count: int) -> str:
+    """Return why a new primary cannot wait for acknowledgements, or "" if it can."""
     if successor.semi_sync.source_enabled is None:
         return "the plugin of semi-synchronous replication is not installed there, or was not read"
-    if ready < waits.wait_for_replica_count:
-        return f"acknowledging replicas: {ready}; the old primary waited for {waits.wait_for_replica_count}"
+    if ready_count < old_wait.wait_for_replica_count:
+        return f"acknowledging replicas: {ready_count}; the old primary waited for {old_wait.wait_for_replica_count}"
     return ""
 
 
-def how_to_protect(waits: SemiSyncSource | None, successor: Instance, ready: int) -> Operations:
-    """Return the operations that make a new primary wait for acknowledgements as the old one did, if it can.
+def inherit_wait_operations(old_wait: SemiSyncSource | None, successor: Instance, ready_count: int) -> Operations:
+    """Return the operations that give a new primary the semi-sync wait of the old primary, if that is possible.
 
-    If the new primary is configured to wait but has too few acknowledging replicas, its wait is disabled: otherwise its
+    If the new primary is configured to wait but has too few acknowledging replicas, its wait is disabled, because its
     commits would hang.
 
     Args:
-        waits: The settings of the old primary; None = it did not wait.
-        ready: Number of its acknowledging replicas.
+        old_wait: The semi-sync wait of the old primary, or None if it did not wait.
+        ready_count: Number of replicas that will acknowledge the new primary's commits.
     """
-    own = waits_for(successor)
-    wanted = waits or own
-    if wanted is not None and why_unprotected(wanted, successor, ready):
-        return (SetSemiSync(source=False),) if own is not None else ()
-    if waits is None:
+    own_wait = get_semi_sync_wait(successor)
+    wanted_wait = old_wait or own_wait
+    if wanted_wait is not None and why_cannot_enable_wait(wanted_wait, successor, ready_count):
+        return (SetSemiSync(source=False),) if own_wait is not None else ()
+    if old_wait is None:
         return ()
-    return (SetSemiSync(source=True, replica_count=waits.wait_for_replica_count, timeout=waits.timeout),)
+    return (SetSemiSync(source=True, replica_count=old_wait.wait_for_replica_count, timeout=old_wait.timeout),)

@@ -1,4 +1,4 @@
-"""DEMOTE: the old primary of a switchover gets its channel from the new one. Pure."""
+"""DEMOTE: the old primary of a switchover gets a channel that replicates from the new primary. Pure."""
 
 from __future__ import annotations
 
@@ -23,23 +23,25 @@ class DemoteCommand(Command):
 
 
 def demote_step(primary: Instance, target: Instance) -> Step:
-    """Return the step that configures the old primary's channel from the new one, while it is still writable."""
-    like = channel_from(target, primary.key)
-    assert like is not None, "the candidate replicates from it"
-    operations = (*_drop_left_over(primary), _reverse_channel(primary, target.key, like))
+    """Return the step that configures the old primary's channel from the target, while the primary is writable."""
+    template_channel = channel_from(target, primary.key)
+    assert template_channel is not None, "the candidate replicates from it"
+    operations = (*_drop_left_over_operations(primary), _build_reverse_channel(primary, target.key, template_channel))
     undo = StopReplica(channel=""), ResetReplica()  # A restart of the server starts the channel.
     return step_on(primary, StepKind.DEMOTE, operations, undo=undo)
 
 
-def _reverse_channel(instance: Instance, target: InstanceKey, like: ReplicationChannel) -> ChangeSource:
-    """Return the operations that configure a primary's channel from its target, without starting it.
+def _build_reverse_channel(
+    primary: Instance, target: InstanceKey, template_channel: ReplicationChannel
+) -> ChangeSource:
+    """Return the operation that configures a primary's channel from its target, without starting it.
 
     Without GTID the start position is set later, when the target has reached the primary's final position.
     """
-    position = None if like.gtid_positioning else NOT_YET_KNOWN
-    return new_channel(instance, target, position).copying(like)
+    position = None if template_channel.gtid_positioning else NOT_YET_KNOWN
+    return new_channel(primary, target, position).copying(template_channel)
 
 
-def _drop_left_over(instance: Instance) -> Operations:
+def _drop_left_over_operations(primary: Instance) -> Operations:
     """Return the operations that remove channels left over from a primary's time as a replica."""
-    return remove_channels(instance) if instance.channels_left_over else ()
+    return remove_channels(primary) if primary.channels_left_over else ()

@@ -16,14 +16,14 @@ from services.shared.topology.role import Role
 
 
 class DetachCommand(Command):
-    """Keep a lost replica from its former source, or remove the channels of a new primary or of a server to copy."""
+    """Disconnect a lost replica from its former source, or remove the channels of a new primary or rebuilt server."""
 
     kind = StepKind.DETACH
     hold = timedelta(seconds=20)
 
     @classmethod
-    def role_after(cls, step: Step, before: Role, recovery: Recovery) -> Role | None:
-        """A replica leaves when it is detached for its copy. After that, the role follows from the copy."""
+    def get_role_after(cls, step: Step, before: Role, recovery: Recovery) -> Role | None:
+        """Return LEFT for a replica that is detached before its copy. Once the copy has begun, it decides the role."""
         if step.state is not StepState.RUNNING or not recovery.kind.attaches or before is not Role.REPLICA:
             return None
         copy = recovery.begun_copy
@@ -31,7 +31,10 @@ class DetachCommand(Command):
 
 
 def detach_step(replica: Instance, source: InstanceKey) -> Step:
-    """Return the step for a lost replica. One with an unapplied relay log only stops receiving: see `salvage`."""
+    """Return the step that detaches a lost replica.
+
+    If the replica has an unapplied relay log, it only stops receiving, so that the relay log is kept.
+    """
     outcome = kept(replica, source)
     operations = stop_receiving(replica, source) if outcome else detach_operations(replica, source)
     return step_on(replica, StepKind.DETACH, operations, outcome=outcome)

@@ -1,4 +1,12 @@
-"""FENCE and LOCK_OUT: a server that must not take writes is made read-only. Pure."""
+"""FENCE and LOCK_OUT: a server that must not take writes is made read-only. Pure.
+
+A fence makes a server read-only and disconnects its clients. The order of its statements matters. Example on MySQL:
+
+1. A client's commit on db1 waits for a semi-sync acknowledgement, but the replicas of db1 have left.
+2. `super_read_only` waits for that commit.
+3. Disabling semi-sync would complete the commit, and tell the client that a write succeeded which no replica has.
+4. So the fence first disconnects the clients with `offline_mode`, and disables semi-sync only afterwards.
+"""
 
 from __future__ import annotations
 
@@ -31,11 +39,11 @@ class FenceCommand(Command):
     """Make a former primary read-only.
 
     Attributes:
-        urgent: A failover waits for it: another server is not promoted yet.
-        by_agent: Its agent is asked if SQL is not enough.
-        kills: The agent may kill its process for that.
-        hooks: The fencing hooks to call, in order, if it is still not fenced.
-        interrupts: Another step is running on its server, and is ended instead of waited for.
+        urgent: A failover is waiting for this fence, and has not chosen a successor yet.
+        by_agent: Ask the server's agent to fence it if SQL is not enough.
+        kills: The agent may kill the server's process.
+        hooks: The fencing hooks to call, in order, if the server is still not fenced.
+        interrupts: Another step is running on the server. The fence ends that step instead of waiting for it.
     """
 
     kind = StepKind.FENCE
@@ -75,8 +83,8 @@ class FenceCommand(Command):
         return FenceResult(self.step.number, StepState.DONE, reading=server)
 
     @classmethod
-    def effects(cls, step: Step) -> Iterator[EffectKind]:
-        yield from super().effects(step)
+    def list_effects(cls, step: Step) -> Iterator[EffectKind]:
+        yield from super().list_effects(step)
         if may_have_ended_wait(step):
             yield EffectKind.WAIT_IN_DOUBT
 
@@ -86,13 +94,14 @@ class FenceResult(StepResult):
     """Result of FENCE.
 
     Attributes:
-        wrote: The server has written transactions of its own to its binary log since its start; None = not known.
-        was_shut_down: MySQL was shut down normally after its last own transaction; None = not known.
-        was_waiting: Its wait for replicas was enabled when the fence began; None = not read.
-        log_end: The end of its binary log, if it has not written since its start; None = not read.
+        wrote: Whether the server has logged transactions of its own since its start. None if unknown.
+        was_shut_down: Whether MySQL was shut down normally after its last own transaction. None if unknown.
+        was_waiting: Whether the semi-sync wait was enabled when the fence began. None if it was not read.
+        log_end: The end of the binary log, if the server has not written since its start. None if it was not read.
         still_written: Accounts with more privileges can still write there.
         refused: The server is alive, and has refused the connection or a statement.
-        locked_out: It is not read-only, because it cannot commit; but its clients are disconnected and locked out.
+        locked_out: The server is not read-only, because it cannot commit. But its clients are disconnected and locked
+            out.
     """
 
     wrote: bool | None = None
@@ -104,51 +113,55 @@ class FenceResult(StepResult):
     locked_out: bool = False
 
 
-def fence_step(failed: Instance, *, is_held_up: bool = False) -> Step:
-    """Return the fence of a server; `is_held_up`: setting only `read_only` has just failed there."""
-    operations = fence_operations(failed, is_held_up=is_held_up)
-    if failed.stalled:  # The rest is sent only if its disk works again, and must then be undone too.
-        operations = tuple(dict.fromkeys((*_lock_out_stalled(failed), *operations)))
-    return step_on(failed, StepKind.FENCE, operations, reversible=failed.read_only is False)
+def fence_step(server: Instance, *, read_only_has_failed: bool = False) -> Step:
+    """Return the step that fences a server.
+
+    Args:
+        read_only_has_failed: An attempt to set only `read_only` has just failed there.
+    """
+    operations = fence_operations(server, read_only_has_failed=read_only_has_failed)
+    if server.stalled:  # The full fence follows only if the disk works again. The undo must cover it too.
+        operations = tuple(dict.fromkeys((*_stalled_lock_out_operations(server), *operations)))
+    return step_on(server, StepKind.FENCE, operations, reversible=server.read_only is False)
 
 
-def final_fence_step(server: Instance, *, is_held_up: bool = False) -> Step:
+def final_fence_step(server: Instance, *, read_only_has_failed: bool = False) -> Step:
     """Return the fence of a server that must stay read-only, also if the recovery is rolled back."""
-    return replace(fence_step(server, is_held_up=is_held_up), undo=())
+    return replace(fence_step(server, read_only_has_failed=read_only_has_failed), undo=())
 
 
 def is_held_up_by_own_commits(server: Instance) -> bool:
-    """Return whether a server is writable, and its commits wait for replicas that it lacks; `read_only` waits too."""
-    waits = server.semi_sync.lacks_replicas and server.semi_sync.source_status is not False
-    return server.reading.last_check_valid and server.writable and waits
+    """Return whether a writable server has too few semi-sync replicas, so that commits and `read_only` would hang."""
+    commits_wait = server.semi_sync.lacks_replicas and server.semi_sync.source_status is not False
+    return server.reading.last_check_valid and server.writable and commits_wait
 
 
-def fence_operations(instance: Instance, *, is_held_up: bool = False) -> Operations:
+def fence_operations(instance: Instance, *, read_only_has_failed: bool = False) -> Operations:
     """Return the operations of a fence: no account can write, and no waiting commit is acknowledged to its client.
 
-    A semi-synchronous MySQL primary without replicas acknowledges its commits at its timeout, and `super_read_only`
-    waits for them. So applications are disconnected first, which needs no lock. See also `execute/fence.py`.
+    The module's docstring explains the order on MySQL. See also `execute/fence.py`.
 
-    MariaDB needs the global read lock for that, which also holds up the applier. So a replica gets it only once a
-    client has overridden `tx_read_only`.
+    MariaDB needs the global read lock to stop privileged accounts, and that lock also blocks the applier. So a replica
+    gets the lock only after a client has overridden `tx_read_only`.
     """
     if dialect_of(instance).mariadb:
         refusal = RefuseAllWrites(administrators=instance.super_read_only), KillSessions()
-        applies = any(channel.sql_state is ThreadState.ON for channel in instance.channels)
-        needs_lock = not instance.super_read_only and (instance.overrides_fence or not applies)
-        # An applier may wait for replicas that have left, and `read_only` for it. Once an attempt has failed, that
-        # wait is ended. The clients are locked out first, so it acknowledges nothing to them.
-        waits = (is_held_up or instance.is_partly_fenced) and instance.semi_sync.source_enabled
+        is_applying = any(channel.sql_state is ThreadState.ON for channel in instance.channels)
+        needs_lock = not instance.super_read_only and (instance.overrides_fence or not is_applying)
+        # The applier may be waiting for semi-sync replicas that have left, and `read_only` waits for the applier. So
+        # after a failed attempt, the fence disables semi-sync. It locks out the clients first, so that none of them
+        # sees a waiting commit succeed.
+        must_end_wait = (read_only_has_failed or instance.is_partly_fenced) and instance.semi_sync.source_enabled
         end_of_wait = RefuseWriteTransactions(), KillSessions(), SetSemiSync(source=False)
-        release = end_of_wait if waits and (applies or instance.upstreams) else ()
+        release = end_of_wait if must_end_wait and (is_applying or instance.upstreams) else ()
         return (*release, *refusal, *((KeepReadLock(),) if needs_lock else ()))
     if not instance.semi_sync.source_enabled:
         return SetReadOnly(True), KillSessions()
     return SetOfflineMode(True), SetReadOnly(True), KillSessions(), SetSemiSync(source=False), SetOfflineMode(False)
 
 
-def _lock_out_stalled(instance: Instance) -> Operations:
-    """Return the part of a fence that takes effect while commits wait for the disk, and `read_only` for them."""
+def _stalled_lock_out_operations(instance: Instance) -> Operations:
+    """Return the part of a fence that works while commits wait for the disk. `read_only` would hang behind them."""
     if dialect_of(instance).mariadb:
         # Not `RefuseAllWrites`, which needs a temporary file.
         return RefuseWriteTransactions(), KillSessions(), refuse_writes(instance)
@@ -158,7 +171,7 @@ def _lock_out_stalled(instance: Instance) -> Operations:
 def may_have_ended_wait(step: Step) -> bool:
     """Return whether a step is a fence that switches semi-sync off, and lost its connection after a change.
 
-    The lock-out of a stalled primary leaves the wait as it is.
+    The lock-out of a stalled primary does not count, because it leaves semi-sync unchanged.
     """
     if (step.kind, step.state) != (StepKind.FENCE, StepState.UNKNOWN) or step.end_time is None:
         return False
@@ -166,7 +179,7 @@ def may_have_ended_wait(step: Step) -> bool:
 
 
 class LockOutCommand(Command):
-    """Stays planned in its recovery. The watcher of deposed primaries sends it: see `Executor.await_answer`."""
+    """A step that stays planned in its recovery. `Executor.await_answer` sends it when the old primary responds."""
 
     kind = StepKind.LOCK_OUT
 
@@ -174,7 +187,7 @@ class LockOutCommand(Command):
 def lock_out_step(failed: Instance) -> Step:
     """Return the planned step for a failed primary that was not fenced: the first statement of its fence.
 
-    It waits for nothing, so it can be sent as soon as that server responds again.
+    That statement waits for no lock, so it can be sent as soon as the server responds again.
     """
     outcome = "sent as soon as this server responds again"
     return step_on(failed, StepKind.LOCK_OUT, fence_step(failed).operations[:1], outcome=outcome)

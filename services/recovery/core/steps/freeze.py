@@ -15,7 +15,7 @@ from services.recovery.core.steps.command import Command, Context, DryRun, StepR
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
-_FRESH: Final = timedelta(seconds=1)
+_MAX_READING_AGE: Final = timedelta(seconds=1)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -23,7 +23,7 @@ class FreezeCommand(Command):
     """Stop the IO thread of a replica, and read what it has received.
 
     Attributes:
-        current: The instance is known to replicate from the failed server: see `is_current`.
+        current: The last reading proves that the replica replicates from the failed server. See `is_reading_current`.
     """
 
     kind = StepKind.FREEZE
@@ -36,11 +36,11 @@ class FreezeCommand(Command):
     def begin(self, context: Context) -> Command:
         assert self.instance is not None
         failed = context.snapshot.instances.get(self.recovery.failed)
-        return replace(self, current=is_current(self.instance, failed, context.now))
+        return replace(self, current=is_reading_current(self.instance, failed, context.now))
 
-    def ended(self, result: StepResult, now: datetime) -> Step:
-        """Return the step, whose undo starts the channel that was stopped: it may have had another name in the plan."""
-        step = super().ended(result, now)
+    def finish_step(self, result: StepResult, now: datetime) -> Step:
+        """Return the step with an undo for the channel that was really stopped. Its name may differ from the plan."""
+        step = super().finish_step(result, now)
         if result.operations is None or not step.undo:
             return step
         starts = (StartReplica(stop.threads, stop.channel) for stop in step.operations_of(StopReplica))
@@ -58,7 +58,7 @@ class FreezeCommand(Command):
 def freeze_steps(replicas: Sequence[Instance], failed: InstanceKey) -> tuple[Step, ...]:
     """Return the steps that stop reachable replicas from receiving, so that their positions no longer change.
 
-    For a surviving descendant the statements name its dead source: see `descendants`.
+    If a replica was below a dead intermediate primary, its statements name that source. See `descendants_below`.
     """
     return tuple(_freeze_step(replica, failed) for replica in replicas if replica.reading.last_check_valid)
 
@@ -69,11 +69,15 @@ def _freeze_step(replica: Instance, failed: InstanceKey) -> Step:
     return step_on(replica, StepKind.FREEZE, operations, reversible=True, source=None if source == failed else source)
 
 
-def is_current(instance: Instance, failed: Instance | None, now: datetime) -> bool:
-    """Return whether the last reading of an instance certainly shows its present source, so it need not be repeated.
+def is_reading_current(instance: Instance, failed: Instance | None, now: datetime) -> bool:
+    """Return whether the last reading of a replica certainly shows its present source, and need not be repeated.
 
-    It does if it was made in the last second, and after the failed server became suspect, because no replica is
-    re-pointed to a dead server. Discovery reads the whole cluster at that moment.
+    The reading must be at most a second old, and later than the moment when the failed server became suspect. Discovery
+    reads the whole cluster at that moment, and no replica is re-pointed to a dead server afterwards.
     """
-    seen, suspicion = instance.reading.last_seen_time, failed.suspicion if failed is not None else None
-    return seen is not None and suspicion is not None and seen >= max(suspicion.begin_time, now - _FRESH)
+    seen_time, suspicion = instance.reading.last_seen_time, failed.suspicion if failed is not None else None
+    return (
+        seen_time is not None
+        and suspicion is not None
+        and seen_time >= max(suspicion.begin_time, now - _MAX_READING_AGE)
+    )

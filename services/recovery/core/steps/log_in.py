@@ -1,6 +1,7 @@
 """LOG_IN: a server connects to the target of a switchover before any write is blocked. Pure.
 
-The old primary makes a trial. A replica moves below the target, or visits it and returns: see `procedures/logins.py`.
+The old primary only tries the login. A replica either moves below the target, or visits it and returns. See
+`procedures/logins.py`.
 """
 
 from __future__ import annotations
@@ -29,8 +30,8 @@ from services.recovery.core.steps.command import Command
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
-_TIMEOUT: Final = timedelta(seconds=5)
-"""For each wait of a login; three of them leave its statements enough of the step's hold."""
+_WAIT_TIMEOUT: Final = timedelta(seconds=5)
+"""The timeout of each wait in a login. Three such waits leave enough of the step's hold for its statements."""
 
 
 class LogInCommand(Command):
@@ -41,51 +42,56 @@ class LogInCommand(Command):
     phase = "prepare"
 
 
-def trial_step(primary: Instance, target: InstanceKey) -> Step:
+def trial_login_step(primary: Instance, target: InstanceKey) -> Step:
     """Return the step in which the old primary starts and stops the IO thread of its new channel."""
     start, stop = StartReplica(Threads.IO, ""), StopReplica(Threads.IO, "")
-    return step_on(primary, StepKind.LOG_IN, (start, WaitForLogin(target, timeout=_TIMEOUT), stop))
+    return step_on(primary, StepKind.LOG_IN, (start, WaitForLogin(target, timeout=_WAIT_TIMEOUT), stop))
 
 
 def move_step(replica: Instance, primary: InstanceKey, target: InstanceKey, *, acknowledges: bool) -> Step:
     """Return the step in which a replica moves below the target, and stays there."""
     switch = () if replica.semi_sync.replica_enabled in (None, acknowledges) else (SetSemiSync(replica=acknowledges),)
-    operations = (*_connect(replica, primary, target, switch), WaitForReplication(target, timeout=_TIMEOUT))
+    operations = (
+        *_connect_operations(replica, primary, target, switch),
+        WaitForReplication(target, timeout=_WAIT_TIMEOUT),
+    )
     return step_on(replica, StepKind.LOG_IN, operations, reversible=True, source=target)
 
 
 def visit_step(replica: Instance, primary: InstanceKey, target: InstanceKey) -> Step:
     """Return the step in which a replica connects to the target, and returns to the primary."""
-    connect = _connect(replica, primary, target)
-    back = undo_of(connect, replica)
-    operations = (*connect, *back, WaitForReplication(primary, timeout=_TIMEOUT))
-    return step_on(replica, StepKind.LOG_IN, operations, undo=back, source=target)
+    connect = _connect_operations(replica, primary, target)
+    return_operations = undo_of(connect, replica)
+    operations = (*connect, *return_operations, WaitForReplication(primary, timeout=_WAIT_TIMEOUT))
+    return step_on(replica, StepKind.LOG_IN, operations, undo=return_operations, source=target)
 
 
 def is_move(step: Step, target: InstanceKey) -> bool:
-    return _ends_below(step, target)
+    return _is_login_ending_below(step, target)
 
 
 def is_visit(step: Step, primary: InstanceKey) -> bool:
-    return _ends_below(step, primary)
+    return _is_login_ending_below(step, primary)
 
 
-def _ends_below(step: Step, source: InstanceKey) -> bool:
-    """Return whether a step is a login after which its server replicates from a source."""
+def _is_login_ending_below(step: Step, source: InstanceKey) -> bool:
+    """Return whether a step is a login after which its server replicates from the given source."""
     return step.kind is StepKind.LOG_IN and any(
         wait.source == source for wait in step.operations_of(WaitForReplication)
     )
 
 
-def _connect(replica: Instance, primary: InstanceKey, target: InstanceKey, settings: Operations = ()) -> Operations:
-    """Return the operations that connect a replica to the target; its IO thread adopts the settings."""
+def _connect_operations(
+    replica: Instance, primary: InstanceKey, target: InstanceKey, settings: Operations = ()
+) -> Operations:
+    """Return the operations that connect a replica to the target. Its IO thread restarts with `settings`."""
     channel = channel_from(replica, primary)
     assert channel is not None
     name, change = channel_name(replica, channel), ChangeSource.of(channel, target)
-    leave = StopReplica(Threads.IO, name), WaitForSource(target, channel=channel.name, timeout=_TIMEOUT), *settings
-    login = WaitForLogin(target, channel=channel.name, timeout=_TIMEOUT)
+    leave = StopReplica(Threads.IO, name), WaitForSource(target, channel=channel.name, timeout=_WAIT_TIMEOUT), *settings
+    login = WaitForLogin(target, channel=channel.name, timeout=_WAIT_TIMEOUT)
     if not dialect_of(replica).mariadb:
         return *leave, change.of_receiver(), StartReplica(Threads.IO, name), login
-    # MariaDB must stop the applier too, which fails while that waits for a lock.
-    is_applying = WaitForTransactions(primary, channel=channel.name, timeout=timedelta(seconds=1))
-    return is_applying, *leave, StopReplica(channel=name), change, StartReplica(channel=name), login
+    # MariaDB must stop the applier too, which fails while the applier waits for a lock.
+    await_applier = WaitForTransactions(primary, channel=channel.name, timeout=timedelta(seconds=1))
+    return await_applier, *leave, StopReplica(channel=name), change, StartReplica(channel=name), login

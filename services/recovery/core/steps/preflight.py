@@ -26,7 +26,8 @@ class PreflightResult(StepResult):
 
     Attributes:
         has_account: A replication account for the old primary is known.
-        refused_logins: Which accounts of the old primary could not log in there, with the remedy; empty = none.
+        refused_logins: Names the accounts of the old primary that could not log in on this replica, and the remedy.
+            Empty if all could.
     """
 
     has_account: bool = False

@@ -1,4 +1,8 @@
-"""PROMOTE: a replica becomes the primary. Pure."""
+"""PROMOTE: a replica becomes the primary. Pure.
+
+Scheduled events move with the promotion. Replication disables every event on a replica, whatever its state on the
+source. So the new primary enables only the events that were running on the old primary.
+"""
 
 from __future__ import annotations
 
@@ -36,16 +40,16 @@ class PromoteCommand(Command):
         return PromoteResult(self.step.number, StepState.DONE, reading=server)
 
     @classmethod
-    def role_after(cls, step: Step, before: Role, recovery: Recovery) -> Role | None:
-        """The intent claims the server, until it is certain that no promotion has taken effect there."""
+    def get_role_after(cls, step: Step, before: Role, recovery: Recovery) -> Role | None:
+        """Return CLAIMED from the intent on, and LEFT once it is certain that no promotion has taken effect."""
         if step.state is StepState.RUNNING:
             return Role.CLAIMED
         has_failed = step.state in (StepState.FAILED, StepState.SKIPPED)
         return Role.LEFT if has_failed and step.instance not in recovery.maybe_promoted else None
 
     @classmethod
-    def effects(cls, step: Step) -> Iterator[EffectKind]:
-        yield from super().effects(step)
+    def list_effects(cls, step: Step) -> Iterator[EffectKind]:
+        yield from super().list_effects(step)
         if step.is_first_entry:
             yield EffectKind.REASSIGNED
 
@@ -55,107 +59,110 @@ class PromoteResult(StepResult):
     """Result of PROMOTE.
 
     Attributes:
-        since: Time from when the server became writable to the end of the step; None: it was writable before.
-        events_left: A later step is to enable the other scheduled events, with more time or a new session.
+        since: Time from when the server became writable to the end of the step. None if it was already writable.
+        events_left: Some scheduled events are still disabled. A later step enables them, with more time or a new
+            session.
     """
 
     since: timedelta | None = None
     events_left: bool = False
 
 
-def promote_step(chosen: Instance, failed: Instance, interim: InstanceKey | None = None) -> Step:
-    """Return the step that promotes a replica; a co-primary keeps replicating from the other one."""
+def promote_step(chosen: Instance, failed: Instance, donor: InstanceKey | None = None) -> Step:
+    """Return the step that promotes a replica. A co-primary keeps replicating from its partner."""
     if chosen.key not in failed.sources:
-        return step_on(chosen, StepKind.PROMOTE, _promotion(chosen), undo=_undo_of_promotion(chosen))
-    if interim is not None:
+        return step_on(chosen, StepKind.PROMOTE, _promotion_operations(chosen), undo=_undo_promotion_operations(chosen))
+    if donor is not None:
         channels = (
-            channel.from_source(interim) if channel.source == failed.key else channel for channel in chosen.channels
+            channel.from_source(donor) if channel.source == failed.key else channel for channel in chosen.channels
         )
         chosen = replace(chosen, channels=tuple(channels))
     writable = () if chosen.read_only is False and not chosen.super_read_only else (SetReadOnly(False),)
-    operations = (*writable, *_restore_pair(chosen, failed.key))
+    operations = (*writable, *_restore_pair_operations(chosen, failed.key))
     return step_on(chosen, StepKind.PROMOTE, operations, source=failed.key)
 
 
-def _promotion(instance: Instance) -> Operations:
+def _promotion_operations(server: Instance) -> Operations:
     """Return the operations that make a replica writable and remove its replication.
 
-    They have this order because applications are waiting. The replica receives nothing more and has applied everything,
-    so its threads are harmless, and stopping them may take long: while they connect to a vanished host, or while a
-    backup locks the server (`FLUSH TABLES WITH READ LOCK`, `LOCK INSTANCE FOR BACKUP`). Neither blocks a change of
-    `read_only`.
+    The server becomes writable first, because applications are waiting. Its threads are harmless by then: it receives
+    nothing more, and has applied everything. Stopping them may take long, while they connect to a vanished host, or
+    while a backup locks the server (`FLUSH TABLES WITH READ LOCK`, `LOCK INSTANCE FOR BACKUP`). Neither case blocks a
+    change of `read_only`.
     """
-    return (SetReadOnly(False), *remove_channels(instance))
+    return (SetReadOnly(False), *remove_channels(server))
 
 
-def _undo_of_promotion(instance: Instance) -> Operations:
+def _undo_promotion_operations(server: Instance) -> Operations:
     """Return the operations that undo a failed promotion: the server is read-only and replicates again, if it can.
 
     It may have become writable before the promotion failed, and the old primary will be writable again.
     """
-    if not instance.channels:
+    if not server.channels:
         return ()
-    read_only = () if instance.read_only is False else (refuse_writes(instance),)
+    read_only = () if server.read_only is False else (refuse_writes(server),)
     return (*read_only, StartReplica())
 
 
-def _restore_pair(instance: Instance, other: InstanceKey) -> Operations:
-    """Return the operations that keep a promoted co-primary a replica of the other one, for when that one returns."""
-    sources = [channel.source for channel in instance.channels]
+def _restore_pair_operations(server: Instance, partner: InstanceKey) -> Operations:
+    """Return the operations that keep a promoted co-primary a replica of its partner, for when the partner returns."""
+    sources = [channel.source for channel in server.channels]
     return (
-        repoint(instance, sources[0], other)
-        if sources and other not in sources
-        else resume_replication(instance, other)
+        repoint(server, sources[0], partner)
+        if sources and partner not in sources
+        else resume_replication(server, partner)
     )
 
 
-def enable_events(instance: Instance, old_primary: Instance, members: Collection[Instance]) -> tuple[EnableEvent, ...]:
-    """Return the operations that enable the old primary's scheduled events on the new one.
-
-    Replication disables every event on a replica, whatever its state on the source. So an event is enabled only if it
-    was running on the old primary.
-    """
-    return _enabling(instance, old_primary, members, _idle_events(old_primary))
+def move_events_operations(
+    server: Instance, old_primary: Instance, members: Collection[Instance]
+) -> tuple[EnableEvent, ...]:
+    """Return the operations that enable the old primary's running scheduled events on the new primary."""
+    return _enable_events_operations(server, old_primary, members, _get_idle_events(old_primary))
 
 
-def _enabling(
-    instance: Instance, old_primary: Instance, members: Collection[Instance], disabled: Collection[tuple[str, str]]
+def _enable_events_operations(
+    server: Instance, old_primary: Instance, members: Collection[Instance], disabled: Collection[tuple[str, str]]
 ) -> tuple[EnableEvent, ...]:
     """Return the operations that enable the replicated events of a server, except those that stay `disabled`.
 
-    Each event keeps its definer, which would otherwise become primacy's account. The old primary disables its own
-    events when it replicates these statements, so they are logged unless they could stop a member's applier: one that
-    checks privileges, or whose server lacks the event.
+    Each event keeps its definer, which would otherwise become primacy's account. The statements are written to the
+    binary log, so that the old primary disables its own events when it replicates them. They are not logged if they
+    could stop a member's applier, because that applier checks privileges or its server lacks the event.
     """
-    settings = instance.settings
+    settings = server.settings
     if settings is None:
         return ()
     replicas = [member for member in members if member.channels]
     may_log = not any(map(_may_check_privileges, replicas))
-    present = [_idle_events(replica) for replica in replicas if replica.key != old_primary.key]
+    events_by_replica = [_get_idle_events(replica) for replica in replicas if replica.key != old_primary.key]
     return tuple(
         EnableEvent(
             event.database,
             event.name,
             event.definer,
-            logged=may_log and all((event.database, event.name) in events for events in present),
+            logged=may_log and all((event.database, event.name) in events for events in events_by_replica),
         )
         for event in settings.idle_events
         if event.by_replication and (event.database, event.name) not in disabled
     )
 
 
-def stopped_events(primary: Instance, members: Collection[Instance]) -> tuple[EnableEvent, ...]:
-    """Return the operations that enable what is still disabled on a primary because it once was a replica.
+def find_stopped_events(primary: Instance, members: Collection[Instance]) -> tuple[EnableEvent, ...]:
+    """Return the operations that enable the events which are still disabled because the primary was once a replica.
 
-    There are none while it replicates, or is in a group: such events may run on the server that they come from.
+    Return nothing while the primary replicates or is in a group, because the events may run on their original server.
     """
     is_origin = primary.leads and not (primary.channels or primary.upstreams or primary.group)
-    return _enabling(primary, primary, members, _disabled_by_operator(primary, members)) if is_origin else ()
+    return (
+        _enable_events_operations(primary, primary, members, _find_events_disabled_by_operator(primary, members))
+        if is_origin
+        else ()
+    )
 
 
-def _disabled_by_operator(primary: Instance, members: Collection[Instance]) -> set[tuple[str, str]]:
-    """Return the events that are not meant to run. Only the member that was the primary at that time shows this."""
+def _find_events_disabled_by_operator(primary: Instance, members: Collection[Instance]) -> set[tuple[str, str]]:
+    """Return the events that an operator has disabled. Only the member that was the primary then shows that state."""
     return {
         (event.database, event.name)
         for member in (primary, *members)
@@ -169,5 +176,5 @@ def _may_check_privileges(replica: Instance) -> bool:
     return any(channel.settings is None or channel.settings.privilege_checks_user for channel in channels)
 
 
-def _idle_events(server: Instance) -> set[tuple[str, str]]:
+def _get_idle_events(server: Instance) -> set[tuple[str, str]]:
     return {(event.database, event.name) for event in (server.settings.idle_events if server.settings else ())}

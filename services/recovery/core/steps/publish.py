@@ -45,6 +45,6 @@ class RouteCommand(Command):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RouteResult(StepResult):
-    """Result of ROUTE: since when the last router has had the new primary; None: none has reported a time."""
+    """Result of ROUTE. `route_time` is when the last router switched, or None if no router has reported a time."""
 
     route_time: datetime | None

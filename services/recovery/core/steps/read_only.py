@@ -11,7 +11,7 @@ from services.shared.topology.instance import Instance
 
 
 class MakeReadOnlyCommand(Command):
-    """Make a replica read-only that lacks the setting."""
+    """Set `read_only` on a replica that was left writable."""
 
     kind = StepKind.MAKE_READ_ONLY
     hold = timedelta(seconds=10)

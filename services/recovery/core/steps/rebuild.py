@@ -53,7 +53,7 @@ class PrepareCommand(ChannelCommand):
 
 @dataclass(frozen=True, kw_only=True)
 class ExportCommand(DataCommand):
-    """Write the errant transactions of a server to files; `rewound` and `rewind_id` are those of its record."""
+    """Write a server's errant transactions to files. `rewound` and `rewind_id` come from its member record."""
 
     kind = StepKind.EXPORT
 
@@ -62,7 +62,10 @@ class ExportCommand(DataCommand):
 
 
 class CopyCommand(DataCommand):
-    """Replace all data of a server with that of the step's source: by a clone, or by what `subject` names."""
+    """Replace all data of a server with a copy of the step's source.
+
+    The step's `subject` names the agents or the hook that make the copy. If it is empty, the clone plugin is used.
+    """
 
     kind = StepKind.COPY
     hold = timedelta(seconds=30)
@@ -81,8 +84,8 @@ class CopyCommand(DataCommand):
         return self.done(f"all its data is replaced with a copy of {self.step.source}")
 
     @classmethod
-    def role_after(cls, step: Step, before: Role, recovery: Recovery) -> Role | None:
-        """The data may be gone from the intent on. A skipped copy has deleted nothing."""
+    def get_role_after(cls, step: Step, before: Role, recovery: Recovery) -> Role | None:
+        """Return COPYING from the intent on, because the data may be gone. A skipped copy has deleted nothing."""
         if step.state in (StepState.RUNNING, StepState.DONE):
             return Role.COPYING
         if step.state is StepState.SKIPPED and recovery.begun_copy is None:
@@ -95,7 +98,7 @@ class CopyByHookCommand(CopyCommand, HookCommand):
     """A copy that the `rebuild` hook makes."""
 
 
-def not_begun(number: int, reason: str) -> StepResult:
+def build_skipped_copy_result(number: int, reason: str) -> StepResult:
     """Return the result of a copy that has deleted nothing; see `Recovery.begun_copy`."""
     return StepResult(number, StepState.SKIPPED, error=f"{reason}; its data is unchanged")
 
@@ -107,11 +110,11 @@ def clone_operations(donor: InstanceKey) -> Operations:
 
 @dataclass(frozen=True, kw_only=True)
 class CompareCommand(DataCommand):
-    """Check the tables of a copy against those of the step's source.
+    """Compare the tables of a copy with the tables of its donor, which is the step's source.
 
     Attributes:
         is_clone: The clone plugin has made the copy, and not agents or a hook.
-        donor: The tables of the source before the copy; None: they are read now.
+        donor: The donor's tables before the copy. If None, they are read now.
     """
 
     kind = StepKind.COMPARE
@@ -120,5 +123,5 @@ class CompareCommand(DataCommand):
     donor: Inventory | None = None
 
     @classmethod
-    def role_after(cls, step: Step, before: Role, recovery: Recovery) -> Role | None:
+    def get_role_after(cls, step: Step, before: Role, recovery: Recovery) -> Role | None:
         return Role.LEFT if step.state is StepState.DONE else Role.COPYING

@@ -34,7 +34,8 @@ class RepointCommand(ApplierCommand):
     """Point a server at the new primary, or at the step's source, and wait until it connects.
 
     Attributes:
-        backlog: It acknowledges no commit of the new primary before it has received these, so that is waited for, too.
+        backlog: Transactions that the replica must receive before it can acknowledge a commit of the new primary. The
+            step waits for them too.
     """
 
     kind = StepKind.REPOINT
@@ -51,7 +52,7 @@ class BacklogResult(StepResult):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ErrantResult(StepResult):
-    """Result of REPOINT if an old primary has transactions that the new one lacks: their GTID set."""
+    """Result of REPOINT if the old primary has transactions that the new primary lacks. `errant` is their GTID set."""
 
     errant: str
 
@@ -68,47 +69,49 @@ def repoint_step(
     successor: InstanceKey,
     kept_stopped: Threads = NO_THREADS,
     *,
-    matches: bool = False,
+    needs_match: bool = False,
 ) -> Step:
-    """Return the re-point of a recovery; the step has a `source` only if that is not the successor.
+    """Return the step that re-points a replica. The step's `source` is None if the new source is the successor.
 
     Args:
-        matches: Its position is found by commit times.
+        needs_match: Find the start position by commit times, not by GTID.
     """
     stop, change, start = repoint(replica, failed, source)
-    operations = (stop, by_commit_times(change) if matches else change, *leaving_stopped(kept_stopped, start))
+    operations = (stop, by_commit_times(change) if needs_match else change, *leaving_stopped(kept_stopped, start))
     return step_on(replica, StepKind.REPOINT, operations, source=None if source == successor else source)
 
 
-def follow_step(primary: Instance, target: Instance, *, by_position: bool = False) -> Step:
-    """Return the step that starts replication from the new primary on the old one, with the channel it has.
+def follow_new_primary_step(primary: Instance, target: Instance, *, by_position: bool = False) -> Step:
+    """Return the step that starts the old primary's prepared channel from the new primary.
 
     It also disables the wait for acknowledgements. This can take up to a second, so it runs after the promotion.
     """
-    begin = place_step(primary, target).operations if by_position else ()
-    operations = (KillSessions(), *swap_semi_sync(primary, target), *begin, StartReplica())
+    set_position = set_start_position_step(primary, target).operations if by_position else ()
+    operations = (KillSessions(), *swap_semi_sync(primary, target), *set_position, StartReplica())
     return step_on(primary, StepKind.REPOINT, operations)
 
 
-def place_step(primary: Instance, target: Instance) -> Step:
-    """Return the step that sets the start position of an old primary without GTID to that of the new primary."""
-    like = channel_from(target, primary.key)
-    channel = ReplicationChannel(target.key, heartbeat_period=like.heartbeat_period if like is not None else None)
+def set_start_position_step(primary: Instance, target: Instance) -> Step:
+    """Return the step that makes an old primary without GTID start at the new primary's position."""
+    template_channel = channel_from(target, primary.key)
+    channel = ReplicationChannel(
+        target.key, heartbeat_period=template_channel.heartbeat_period if template_channel is not None else None
+    )
     return step_on(primary, StepKind.REPOINT, (ChangeSource.of(channel, target.key, LATER),))
 
 
-def unstarted_step(primary: Instance, target: Instance, *, by_position: bool) -> Step | None:
-    """Return the remaining step for an old primary whose replication is started by others; None if there is none."""
-    step = place_step(primary, target) if by_position else step_on(primary, StepKind.REPOINT)
+def leave_unstarted_step(primary: Instance, target: Instance, *, by_position: bool) -> Step | None:
+    """Return the last step for an old primary whose replication the operator will start, or None if it needs none."""
+    step = set_start_position_step(primary, target) if by_position else step_on(primary, StepKind.REPOINT)
     if dialect_of(primary).mariadb:
         return replace(step, operations=(*step.operations, SetReadLock(False)))
     return step if by_position else None
 
 
-def swap_semi_sync(instance: Instance, target: Instance) -> Operations:
-    """Return the operations that make an old primary stop waiting, and acknowledge as the new one did before."""
-    acknowledges = target.semi_sync.replica_enabled and instance.semi_sync.replica_enabled is False
+def swap_semi_sync(old_primary: Instance, target: Instance) -> Operations:
+    """Return the operations that end an old primary's semi-sync wait, and let it acknowledge if the target did."""
+    acknowledges = target.semi_sync.replica_enabled and old_primary.semi_sync.replica_enabled is False
     return (
-        *((SetSemiSync(source=False),) if instance.semi_sync.source_enabled else ()),
+        *((SetSemiSync(source=False),) if old_primary.semi_sync.source_enabled else ()),
         *((SetSemiSync(replica=True),) if acknowledges else ()),
     )

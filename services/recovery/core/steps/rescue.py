@@ -19,7 +19,7 @@ from services.shared.topology.key import InstanceKey
 
 @dataclass(frozen=True, kw_only=True)
 class RescueCommand(Command):
-    """Let a replica fetch what only the files of the dead primary have, through a temporary channel.
+    """Let a replica fetch the missing binlog events from the dead primary's agent, through a temporary channel.
 
     Attributes:
         resets_on_progress: The timeout restarts whenever the replica has received or applied a change.
@@ -36,8 +36,8 @@ class RescueCommand(Command):
     resets_on_progress: bool = False
     offer: LogOffer | None = None
 
-    def ended(self, result: StepResult, now: datetime) -> Step:
-        step = super().ended(result, now)
+    def finish_step(self, result: StepResult, now: datetime) -> Step:
+        step = super().finish_step(result, now)
         sent_nothing = isinstance(result, RescueResult) and not (result.offer and result.offer.gtid_set)
         return replace(step, operations=(), undo=()) if sent_nothing else step
 
@@ -53,8 +53,9 @@ class RescueResult(StepResult):
     """Result of RESCUE.
 
     Attributes:
-        offer: The response of the agent; None = there was none. Without transactions, the replica was not changed.
-        logged: These transactions, together with those that the replica had before.
+        offer: The agent's response, or None if it did not respond. If it offered no transactions, the replica was not
+            changed.
+        logged: The offered transactions, together with the transactions that the replica had before.
     """
 
     offer: LogOffer | None = None
@@ -68,20 +69,20 @@ class RescueResult(StepResult):
 def rescue_step(replica: Instance, failed: InstanceKey) -> Step:
     """Return the step in which a replica that has applied its relay log fetches the rest from the primary's agent.
 
-    Its own channel is stopped completely. If MariaDB only restarted the IO thread later, it would continue from the old
-    position, and apply the same transactions again.
+    The replica's own channel is stopped completely. If MariaDB restarted only the IO thread later, it would continue
+    from the old position, and apply the same transactions again.
     """
     source = read_from(replica, failed)
     channel = channel_from(replica, source) or ReplicationChannel(source)
-    own = channel.settings or ChannelSettings()
+    own_settings = channel.settings or ChannelSettings()
     settings = ChannelSettings(
         retry_count=1,
         tls_profile=verification_of(replica),
-        bind=own.bind,
-        network_namespace=own.network_namespace,
-        privilege_checks_user=own.privilege_checks_user,
-        require_row_format=own.require_row_format,
-        require_primary_key_check=own.require_primary_key_check,
+        bind=own_settings.bind,
+        network_namespace=own_settings.network_namespace,
+        privilege_checks_user=own_settings.privilege_checks_user,
+        require_row_format=own_settings.require_row_format,
+        require_primary_key_check=own_settings.require_primary_key_check,
     )
     stop, _ = stop_and_start(replica, channel)
     operations = (EndRescue(), stop, StartRescue(host_of(replica, failed), settings))

@@ -20,14 +20,14 @@ class RestoreCommand(Command):
     is_dispensable = True
 
 
-def restore_steps(taken: Sequence[Step]) -> tuple[Step, ...]:
-    """Return the steps that undo the changes of others, the latest change of a server first; one step per server."""
-    by_server: dict[InstanceKey, list[Step]] = {}
-    for step in reversed(taken):
+def restore_steps(recorded_steps: Sequence[Step]) -> tuple[Step, ...]:
+    """Return one step per server that undoes the recorded steps there, latest first."""
+    steps_by_server: dict[InstanceKey, list[Step]] = {}
+    for step in reversed(recorded_steps):
         if step.instance is not None and step.undo and step.state is not StepState.SKIPPED:
-            by_server.setdefault(step.instance, []).append(step)
+            steps_by_server.setdefault(step.instance, []).append(step)
     restores = []
-    for key, steps in sorted(by_server.items()):
+    for key, steps in sorted(steps_by_server.items()):
         undos = dict.fromkeys(step.undo for step in steps)  # A repeated step is undone once.
         restores.append(Step(0, StepKind.RESTORE, key, tuple(chain(*undos)), dialect=steps[0].dialect))
     return tuple(restores)

@@ -13,10 +13,10 @@ from services.shared.topology.instance import Instance
 
 @dataclass(frozen=True, kw_only=True)
 class KillCommand(Command):
-    """Let the agent kill a server if its commits wait for replicas: a fence by SQL would complete them.
+    """Let the agent kill a server whose commits wait for replicas. A fence by SQL would complete those commits.
 
     Attributes:
-        process: The one that was the primary. The log of any other one is not rewound.
+        process: Identifies the process that was the primary. The log of any other process is not rewound.
     """
 
     kind = StepKind.KILL
@@ -26,7 +26,7 @@ class KillCommand(Command):
 
 
 class RewindCommand(Command):
-    """Order the agent of a server that is about to start to save and cut `Recovery.rewound`."""
+    """Order an agent to save the transactions `Recovery.rewound`, and to cut them from the log before mysqld starts."""
 
     kind = StepKind.REWIND
     hold = timedelta(seconds=10)
@@ -37,12 +37,12 @@ class RewindCommand(Command):
 
 @dataclass(frozen=True, kw_only=True)
 class CheckRowsCommand(DataCommand):
-    """Check that every row which a rewind's transactions have changed is as it was before them.
+    """Check that the rewound transactions have left no trace in the rows that they changed.
 
     Attributes:
-        rewind_id: The recovery that has cut them.
-        has_failed: An earlier check has.
-        tail: The file that the agent has saved.
+        rewind_id: ID of the recovery that cut the transactions.
+        has_failed: True if an earlier row check failed.
+        tail: The end of the binary log, which the agent saved before it cut it.
     """
 
     kind = StepKind.CHECK_ROWS
@@ -59,6 +59,10 @@ class CheckRowsCommand(DataCommand):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RowsResult(StepResult):
-    """Result of CHECK_ROWS if the rollback is not proven; `committed`: a row has changed, not only its check failed."""
+    """Result of CHECK_ROWS if the rollback is not proven.
+
+    Attributes:
+        committed: True if a row has really changed. False if the rows only could not be checked.
+    """
 
     committed: bool = False

@@ -1,4 +1,4 @@
-"""SUSPEND: a primary whose commits wait for a replica takes no writes, so that a member can become one. Pure."""
+"""SUSPEND: stops the writes of a primary whose commits wait for a replica, so that a replica can be added. Pure."""
 
 from __future__ import annotations
 
@@ -23,17 +23,17 @@ class SuspendCommand(Command):
     hold = timedelta(seconds=20)
 
     @classmethod
-    def effects(cls, step: Step) -> Iterator[EffectKind]:
-        yield from super().effects(step)
+    def list_effects(cls, step: Step) -> Iterator[EffectKind]:
+        yield from super().list_effects(step)
         if step.state is StepState.UNKNOWN and step.end_time is not None:
             yield EffectKind.WAIT_IN_DOUBT
 
 
 def suspend_step(primary: Instance) -> Step:
-    """Return the step after which a primary can be copied. It keeps its wait for replicas."""
+    """Return the step after which a primary can be copied. The primary keeps its semi-sync wait."""
     return step_on(primary, StepKind.SUSPEND, (*_END_OF_WRITES, SetSemiSync(source=True)))
 
 
 def import_step(primary: Instance, member: InstanceKey) -> Step:
-    """Return the step that lets a primary import as much as a member has. It leaves semi-sync off."""
+    """Return the step that lets a primary import from its upstreams until it reaches a member. Semi-sync stays off."""
     return step_on(primary, StepKind.SUSPEND, (*_END_OF_WRITES, SetSemiSync(source=False)), source=member)

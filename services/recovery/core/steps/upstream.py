@@ -13,4 +13,4 @@ class UpstreamCommand(Command):
 
     kind = StepKind.UPSTREAM
     hold = timedelta(seconds=30)
-    is_guarded = False  # The upstream sends the content of a relay log again.
+    is_guarded = False  # The upstream can send a deleted relay log again.

@@ -14,10 +14,12 @@ from services.shared.topology.key import InstanceKey
 
 @dataclass(frozen=True, slots=True)
 class Transfer:
-    """What holds up the commits of a primary: too few of the replicas that acknowledge have received its transactions.
+    """Transactions that semi-sync replicas must receive before commits on the new primary can complete.
 
     Attributes:
-        timeout: Commits complete without an acknowledgement after this time; None = not known.
+        timeout: Commits complete without an acknowledgement after this time. None if unknown.
+        replicas: The replicas that acknowledge.
+        count: How many of them must have received the transactions.
     """
 
     transactions: GtidSet
@@ -31,10 +33,10 @@ class VerifyCommand(Command):
     """Read servers again. The command's instance is the primary, and must be writable unless writes are closed.
 
     Attributes:
-        followers: Replicas that should replicate from it or from their own source, as last read.
+        followers: Replicas that should replicate from the primary or from their own source, as last read.
         former: An old primary without a source, which must have no errant transactions.
-        transfer: It is waited for, and timed.
-        writes_closed: An operator has closed them, or this recovery has suspended them.
+        transfer: The step waits for this transfer, and measures its duration.
+        writes_closed: An operator has closed the writes, or this recovery has suspended them.
     """
 
     kind = StepKind.VERIFY
@@ -57,7 +59,7 @@ class VerifyResult(StepResult):
     """Result of VERIFY.
 
     Attributes:
-        transfer_time: For how long the command's transfer has held up commits; None = it has not ended.
+        transfer_time: How long the command's transfer has held up commits. None if it has not ended.
     """
 
     transfer_time: timedelta | None = timedelta()
@@ -69,7 +71,7 @@ class DifferenceResult(VerifyResult):
 
     Attributes:
         can_commit: The difference does not keep applications from committing on the primary.
-        errant: The GTID set of the transactions that the old primary has, and the new one lacks; empty = none.
+        errant: The GTID set that the old primary has and the new primary lacks. Empty if there is none.
     """
 
     can_commit: bool

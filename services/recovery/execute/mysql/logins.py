@@ -16,10 +16,10 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.model.operations import ExpectPassword
-from services.recovery.core.procedures.rebuild import is_cloned
-from services.recovery.core.procedures.upstream import password_checks
+from services.recovery.core.procedures.rebuild import uses_clone_plugin
+from services.recovery.core.procedures.upstream import list_password_checks
 from services.recovery.core.servers.inventory import why_not_cloned
-from services.recovery.core.steps.promote import enable_events, stopped_events
+from services.recovery.core.steps.promote import find_stopped_events, move_events_operations
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.mysql.queries import lacks_replication_account, read_configuration
@@ -201,7 +201,7 @@ class LoginChecks:
 
     def _password_checks(self, server: Instance) -> list[ExpectPassword]:
         record = self._node.state.primaries.get(server.cluster_id)
-        return password_checks(server, record.upstreams if record else ())
+        return list_password_checks(server, record.upstreams if record else ())
 
     def _is_checked(self, server: Instance) -> bool:
         mode = self._node.policies.policy(server.cluster_id, server.key).mode
@@ -258,12 +258,12 @@ class LoginChecks:
         members = self._node.policies.topology().members(cluster_id)
         # Discovery's list of events can be from before the promotion that has enabled them.
         disabled = login.disabled_events if (login := logins.latest.get(primary.key)) else set()
-        suspects = stopped_events(primary, members)
+        suspects = find_stopped_events(primary, members)
         if stopped := [event for event in suspects if (event.database, event.name, event.definer) in disabled]:
             return events_stopped(primary, stopped)
         for replica in logins.servers:
             grant = login.events_grant if (login := logins.latest.get(replica.key)) else ""
-            if replica is not primary and grant and (events := enable_events(replica, primary, members)):
+            if replica is not primary and grant and (events := move_events_operations(replica, primary, members)):
                 name = self._node.state.snapshot.scope_argument(cluster_id)
                 return events_would_stop(primary, name, f"{events[0].database}.{events[0].name}", grant)
         return None
@@ -329,14 +329,14 @@ class LoginChecks:
                     return starts_writable(server.key)
                 rows = session.query(select_replication_users(session.dialect), within=_TIMEOUT)[0]
                 refusal = ""
-                if is_cloned(session.dialect, policy):
+                if uses_clone_plugin(session.dialect, policy):
                     refusal = session.why_cannot_receive() or session.why_cannot_donate()
                     refusal = refusal or (_why_tables_not_cloned(session, server) if server.leads else "")
                     if wrong := self._wrong_password(session, server, credentials.cloning):
                         refusal = wrong.evidence
                 missing = missing_privileges(grants, [Task.MOVE_EVENTS], session.dialect)
                 events_grant = grant_statement(missing, account) if missing else ""
-                disabled_events = session.disabled_events() if stopped_events(server, ()) else set()
+                disabled_events = session.disabled_events() if find_stopped_events(server, ()) else set()
                 return _Login([ReplicationUser.of(row) for row in rows], refusal, events_grant, disabled_events)
         except KeyRefused:
             return key_changed(self._node.name, server.key)

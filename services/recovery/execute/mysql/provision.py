@@ -12,7 +12,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
+from services.recovery.core.engine.lease import LeaseGuard, to_nanoseconds
 from services.recovery.core.model.errors import LeaseLost, WorkRefused
 from services.recovery.core.safety.startup_options import option_file_text
 from services.recovery.core.servers.replicate_from import FORMAT_ORDER
@@ -144,7 +144,7 @@ def _provision(
         variables, settings = _inspect(server, endpoint, primary, of_primary, members, advised)
         unlock = ["SET GLOBAL super_read_only = OFF"] if parse_switch(variables.get("super_read_only")) else []
         for statement in ("SET sql_log_bin = 0", *unlock, *accounts, *(f"SET PERSIST {line}" for line in settings)):
-            guard.check(nanoseconds(timedelta()))
+            guard.check(to_nanoseconds(timedelta()))
             server.query(statement)
     persisted = dict(line.split(" = ") for line in settings)
     return [

@@ -26,7 +26,7 @@ import grpc
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.engine.lease import LeaseGuard, nanoseconds
+from services.recovery.core.engine.lease import LeaseGuard, to_nanoseconds
 from services.recovery.core.model.step import StepState
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.integrations.publish.etcd import EtcdAccount, EtcdStore
@@ -245,7 +245,7 @@ class Stores:
         publisher = self._publishers.get(name)
         if publisher is None:
             return StepResult(number, StepState.FAILED, error=f"this node does not publish to {name}")
-        guard.check(nanoseconds(_MAX_WAIT))
+        guard.check(to_nanoseconds(_MAX_WAIT))
         try:
             async with asyncio.timeout(_MAX_WAIT.total_seconds()):
                 return StepResult(number, StepState.DONE, await publisher.publish(command.recovery.cluster_id))

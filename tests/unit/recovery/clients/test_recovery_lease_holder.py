@@ -156,7 +156,7 @@ async def test_pushed_lease_is_live_and_guards_work_under_its_token() -> None:
         guard = holder.guard()
         assert guard is not None
         assert guard.token == 41
-        assert guard.lost() == ""
+        assert guard.why_lost() == ""
         assert changes == [True]
 
 
@@ -167,12 +167,12 @@ async def test_lease_stays_valid_while_the_event_loop_is_busy() -> None:
         assert guard is not None
         with checked(holder, clock):
             clock.ahead_ns = 61_000_000_000
-            assert guard.lost() == "the lease has expired"
-            await eventually(lambda: guard.lost() == "" or holder.in_use is not None, within=5)
+            assert guard.why_lost() == "the lease has expired"
+            await eventually(lambda: guard.why_lost() == "" or holder.in_use is not None, within=5)
             deadline = time.monotonic() + 5
-            while guard.lost() and time.monotonic() < deadline:
+            while guard.why_lost() and time.monotonic() < deadline:
                 pass  # The event loop reads no stream meanwhile.
-            assert guard.lost() == ""
+            assert guard.why_lost() == ""
 
 
 async def test_work_can_start_while_the_stream_is_late() -> None:
@@ -192,11 +192,11 @@ async def test_lost_lease_stops_work_and_another_one_is_acquired() -> None:
         holder.note_leadership(leads=False)
         consensus.tell(LOST)
         await eventually(lambda: not holder.live, within=2)  # Silence alone would show it after three seconds.
-        assert guard.lost()
+        assert guard.why_lost()
         assert changes == [True, False]
         holder.note_leadership(leads=True)
         await eventually(lambda: holder.live, within=5)
-        assert "token 57" in guard.lost()
+        assert "token 57" in guard.why_lost()
 
 
 async def test_lapse_is_told_and_ends_work_that_began_before_it() -> None:
@@ -204,7 +204,7 @@ async def test_lapse_is_told_and_ends_work_that_began_before_it() -> None:
         guard = holder.guard()
         assert guard is not None
         consensus.tell(LIVE, seq=2)
-        await eventually(lambda: guard.lost(), within=5)
+        await eventually(lambda: guard.why_lost(), within=5)
         assert holder.live
         assert changes == [True, True]
 
@@ -233,7 +233,7 @@ async def test_abandoned_handover_leaves_the_lease_as_it_was() -> None:
         await eventually(lambda: holder.draining, within=5)
         consensus.tell(LIVE)
         await eventually(lambda: not holder.draining, within=5)
-        assert guard.lost() == ""
+        assert guard.why_lost() == ""
         assert holder.guard() is not None
 
 

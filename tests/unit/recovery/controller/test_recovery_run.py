@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from lab.eventually import eventually
-from services.recovery.core.engine.lease import outlasting_ns
+from services.recovery.core.engine.lease import add_clock_drift_ns
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.steps.fence import FenceCommand
 from services.recovery.core.steps.freeze import FreezeCommand
@@ -109,7 +109,7 @@ async def test_adopted_step_waits_for_the_former_executor_where_it_may_still_be_
     async with running(successor):
         successor.echo()
         await successor.closed()
-    longest = max(outlasting_ns(hold) for hold in (FenceCommand.hold, FreezeCommand.hold) if hold)
+    longest = max(add_clock_drift_ns(hold) for hold in (FenceCommand.hold, FreezeCommand.hold) if hold)
     (record,) = successor.consensus.records.values()
     for step in record.recovery.steps:
         until = successor.executor.held_until_ns.get(step.number)

@@ -12,8 +12,8 @@ import pytest
 from services.recovery.controller.planned_work import PlannedWorkRequests, Scope
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.planned_work import DrainedServer, PlannedWork, Roll
-from services.recovery.core.procedures.planned_work.drains import DrainTerms
-from services.recovery.core.procedures.planned_work.roll import RollTerms
+from services.recovery.core.procedures.planned_work.drains import DrainOptions
+from services.recovery.core.procedures.planned_work.roll import RollOptions
 from services.recovery.core.servers.record import ClusterRecord, RecordUpdate
 from services.shared.runtime.errors import NoLeader
 from tests.support.recovery.fleet import FakeFleet
@@ -48,7 +48,7 @@ def requests_of(node: Node, after_write: Callable[[], None]) -> PlannedWorkReque
 
 async def test_roll_reports_its_effects_although_the_lease_ends() -> None:
     node = Node(FakeFleet(UP, A, B))
-    requests, terms = requests_of(node, node.lease.lose), RollTerms(DrainTerms("ann", ""), "client", serviced=A.key)
+    requests, terms = requests_of(node, node.lease.lose), RollOptions(DrainOptions("ann", ""), "client", serviced=A.key)
 
     progress, roll = await requests.roll(CLUSTER, terms, NO_WAIT)
 
@@ -79,6 +79,6 @@ async def test_drain_warns_if_mysql_replicates_temporary_tables(binlog_format: s
     requests = requests_of(node, lambda: None)
     node.publish(record_of(*servers))
 
-    progress = await requests.drain(Scope(host=A.key.host), DrainTerms("ann", ""), NO_WAIT, dry_run=True)
+    progress = await requests.drain(Scope(host=A.key.host), DrainOptions("ann", ""), NO_WAIT, dry_run=True)
 
     assert any("Slave_open_temp_tables" in effect for effect in progress.effects) is warns

@@ -70,7 +70,7 @@ def finished(fleet: FakeFleet) -> Recovery:
         results += [fleet.execute(command) for command in actions.commands]
         following = None
         while following is None:
-            following = machine.ended(results.pop(0), fleet.snapshot(), NOW + timedelta(milliseconds=7))
+            following = machine.handle_result(results.pop(0), fleet.snapshot(), NOW + timedelta(milliseconds=7))
         actions = following
     options = RecoveryOptions(key("a"), True, False, timedelta(seconds=1), "kernel")
     asked = replace(machine.recovery, options=options, write_block=timedelta(milliseconds=34), cancelled_by="ada")

@@ -30,9 +30,9 @@ from services.shared.topology.key import InstanceKey
 
 def plan_configure(context: ChangeContext) -> ChangePlan:
     steps, left_out = list[Step](), list[LeftOut]()
-    for_files: dict[InstanceKey, Mapping[str, str]] = {}
+    option_file_fixes: dict[InstanceKey, Mapping[str, str]] = {}
     for key, fix in sorted(context.request.fixes.items()):
-        server, variables = context.answering(key), dict(fix.variables)
+        server, variables = context.get_responding(key), dict(fix.variables)
         if server.cluster_id != context.instance.cluster_id:  # The caller may have rights for only one.
             raise Refused(ChangeRefusal.UNSUPPORTED, f"{key} is not in the cluster of {context.instance.key}")
         if fix.channel_timers and server.sources:
@@ -46,23 +46,23 @@ def plan_configure(context: ChangeContext) -> ChangePlan:
         if fix.super_read_only and server.read_only and key != context.primary:
             steps.append(change_step(server, "refuse writes of administrators", SetReadOnly(True), reversible=False))
         if variables and dialect_of(server).persists_variables:
-            steps.append(change_step(server, "persist settings", *_assignments(variables)))
+            steps.append(change_step(server, "persist settings", *_persist_operations(variables)))
         elif variables:
-            for_files[key] = variables
-    for server, options in _option_files(context, for_files):
+            option_file_fixes[key] = variables
+    for server, options in _list_option_file_contents(context, option_file_fixes):
         if (file := option_file_of(context.cluster, server)) is None:
             left_out.append(LeftOut(server.key, ChangeRefusal.UNSUPPORTED, option_file_text(options)))
         elif operations := file_update(file, options):
             steps.append(change_step(server, WRITE_OPTION_FILE, *operations))
     if not steps:
-        return context.refused(ChangeRefusal.NOTHING_TO_DO, "no server can be changed now", left_out)
+        return context.refuse(ChangeRefusal.NOTHING_TO_DO, "no server can be changed now", left_out)
     return context.plan(steps, left_out)
 
 
-def _option_files(
+def _list_option_file_contents(
     context: ChangeContext, fixes: Mapping[InstanceKey, Mapping[str, str]]
 ) -> Iterator[tuple[Instance, Mapping[str, str]]]:
-    """Yield each responding member without `SET PERSIST` with all its options, if any of them needs a fix."""
+    """Yield each responding member without `SET PERSIST`, with all its options. Yield nothing if none needs a fix."""
     if not fixes:
         return
     read_time = context.instance.reading.last_seen_time
@@ -75,11 +75,11 @@ def _option_files(
                 if not is_permitted(name, value):
                     _require_settable(name, value)
             # Only `required_options` may switch on the binary log, because it knows whether the server has one.
-            measured = {name: value for name, value in variables.items() if name != "log_bin"}
-            yield server, measured | required_options(situation, server)
+            requested_options = {name: value for name, value in variables.items() if name != "log_bin"}
+            yield server, requested_options | required_options(situation, server)
 
 
-def _assignments(variables: Mapping[str, str]) -> Iterator[Operation]:
+def _persist_operations(variables: Mapping[str, str]) -> Iterator[Operation]:
     for name, value in sorted(variables.items()):
         _require_settable(name, value)
         yield PersistOptions({name: value}) if SETTABLE[name].at_start else PersistVariable(name, value)

@@ -1,6 +1,6 @@
 """The input of a planner of changes: the request, and new readings of the servers that it affects. Pure.
 
-Planners, and what they ask for, raise `Refused` if the change is impossible or forbidden.
+Planners and their helpers raise `Refused` if the change is impossible or forbidden.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.snapshot import TopologySnapshot
 
-_OF_THREADS: Final = (ChangeKind.START_REPLICATION, ChangeKind.STOP_REPLICATION, ChangeKind.RESTART_REPLICATION)
+_THREAD_CHANGES: Final = (ChangeKind.START_REPLICATION, ChangeKind.STOP_REPLICATION, ChangeKind.RESTART_REPLICATION)
 """The changes that also apply to an upstream."""
 
 
@@ -36,7 +36,7 @@ class QuerySession:
     """A client session on a server.
 
     Attributes:
-        ours: It belongs to primacy's account.
+        ours: The session belongs to primacy's account.
     """
 
     connection_id: int
@@ -47,14 +47,14 @@ class QuerySession:
 
 @dataclass(frozen=True, slots=True)
 class GtidReadiness:
-    """What stands between a MySQL server and `gtid_mode = ON`.
+    """The facts that decide whether a MySQL server can change to `gtid_mode = ON`.
 
     Attributes:
         consistency: `enforce_gtid_consistency`: `OFF`, `WARN` or `ON`.
-        violations: The kinds of statements that it has counted as unsafe with GTIDs since its start, each with its
-            number and last time, as text; None: it does not count them.
+        violations: One text for each kind of statement that the server has counted as unsafe with GTIDs since its
+            start, with the count and the last time. None if the server does not count them.
         anonymous_count: Number of open transactions without a GTID.
-        persists: It keeps the values of `SET PERSIST` in a restart.
+        persists: The server keeps the values of `SET PERSIST` after a restart.
     """
 
     consistency: str
@@ -64,7 +64,7 @@ class GtidReadiness:
 
     @property
     def why_unsafe(self) -> str:
-        """Why its workload is not known to be safe with GTIDs, with the remedy; empty if it is."""
+        """Why the workload is not known to be safe with GTIDs, with the remedy. Empty if it is safe."""
         if self.consistency == "ON":
             return ""
         if self.consistency != "WARN" and not self.violations:
@@ -87,11 +87,11 @@ class ServerDetails:
     """Data that only some planners need from a server.
 
     Attributes:
-        binary_logs: Its binary logs, oldest first.
-        log_directory: Where it keeps them; empty = not known.
-        replication_user: Replication account for a server without a channel; empty = none is known.
-        failed_transaction: GTID at which the applier of the channel stopped; empty = not reported.
-        changes_data: Whether the transactions to inject change data; None = not known.
+        binary_logs: The server's binary logs, oldest first.
+        log_directory: The directory of the binary logs, or "" if unknown.
+        replication_user: The replication account for a server without a channel, or "" if none is known.
+        failed_transaction: The GTID at which the channel's applier stopped, or "" if it is not reported.
+        changes_data: Whether the transactions to inject change data, or None if unknown.
     """
 
     binary_logs: tuple[LogFile, ...] = ()
@@ -108,8 +108,8 @@ class ChangeContext:
     """The input of a plan.
 
     Attributes:
-        cluster: That of the instance, with new readings of the relevant servers.
-        gtid_readiness: That of each MySQL member, if the change needs it and it could be read.
+        cluster: The cluster of the requested instance, with new readings of the relevant servers.
+        gtid_readiness: The readiness of each MySQL member, if the change needs it and it could be read.
     """
 
     cluster: Cluster
@@ -127,29 +127,29 @@ class ChangeContext:
 
     @property
     def primary(self) -> InstanceKey | None:
-        """The endpoint of the primary in the record; None: the cluster is not published."""
+        """The endpoint of the primary in the record, or None if the cluster is not published."""
         return None if self.cluster.record is None else self.cluster.record.endpoint
 
     @property
     def instance(self) -> Instance:
         """The instance to change, which must respond."""
-        return self.answering(self.request.instance)
+        return self.get_responding(self.request.instance)
 
-    def answering(self, key: InstanceKey) -> Instance:
-        """Return an instance that responds."""
+    def get_responding(self, key: InstanceKey) -> Instance:
+        """Return the instance at an endpoint, or raise `Refused` if it is unknown or does not respond."""
         instance = self.snapshot.instances.get(key)
         if instance is None:
             raise Refused(ChangeRefusal.UNREACHABLE, f"{key} is not known; discover it first")
-        if silent := silence(instance):
-            raise Refused(ChangeRefusal.UNREACHABLE, f"{key} {silent}")
+        if silence_reason := silence(instance):
+            raise Refused(ChangeRefusal.UNREACHABLE, f"{key} {silence_reason}")
         return instance
 
-    def channel_of(self, instance: Instance) -> ReplicationChannel:
-        """Return the named channel, or the only one."""
-        upstreams = instance.upstreams if self.request.kind in _OF_THREADS else ()
-        only = upstreams[0].name if len(upstreams) == 1 and not instance.channels else None
-        wanted = only if self.request.channel is None else self.request.channel
-        if (upstream := next((channel for channel in upstreams if channel.name == wanted), None)) is not None:
+    def get_channel(self, instance: Instance) -> ReplicationChannel:
+        """Return the channel that the request names, or the instance's only channel."""
+        upstreams = instance.upstreams if self.request.kind in _THREAD_CHANGES else ()
+        only_upstream_name = upstreams[0].name if len(upstreams) == 1 and not instance.channels else None
+        upstream_name = only_upstream_name if self.request.channel is None else self.request.channel
+        if (upstream := next((channel for channel in upstreams if channel.name == upstream_name), None)) is not None:
             return upstream
         if not instance.channels:
             remedy = "" if instance.key == self.primary else "; a rejoin creates one"
@@ -163,20 +163,20 @@ class ChangeContext:
             raise Refused(ChangeRefusal.CHANNEL_NOT_NAMED, f"{instance.key} has the channels {names}: name one of them")
         return channel
 
-    def replicas_of(self, key: InstanceKey) -> tuple[Instance, ...]:
+    def list_replicas(self, key: InstanceKey) -> tuple[Instance, ...]:
         """Return the direct replicas of an instance that match the request's pattern, by endpoint."""
         return tuple(
             replica for replica in self.snapshot.direct_replicas(key) if self.request.pattern in str(replica.key)
         )
 
-    def above(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
+    def list_sources_above(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
         return sources_above(self.snapshot, key)
 
     def plan(self, steps: Iterable[Step], left_out: Iterable[LeftOut] = (), notes: Iterable[str] = ()) -> ChangePlan:
-        known = self.snapshot.instances.get(self.request.instance)
+        instance = self.snapshot.instances.get(self.request.instance)
         return ChangePlan(
             kind=self.request.kind,
-            cluster_id="" if known is None else known.cluster_id,
+            cluster_id="" if instance is None else instance.cluster_id,
             instance=self.request.instance,
             target=self.request.target,
             steps=numbered(steps),
@@ -186,32 +186,36 @@ class ChangeContext:
             reason=self.request.reason,
         )
 
-    def refused(self, refusal: ChangeRefusal, reason: str, left_out: Iterable[LeftOut] = ()) -> ChangePlan:
+    def refuse(self, refusal: ChangeRefusal, reason: str, left_out: Iterable[LeftOut] = ()) -> ChangePlan:
         return replace(self.plan((), left_out), refusal=refusal, refusal_reason=reason)
 
 
-def affected(context: ChangeContext) -> tuple[tuple[Instance, ...], ...]:
-    """Return the clusters of the named servers, in groups that are read one after the other.
+def group_servers_to_read(context: ChangeContext) -> tuple[tuple[Instance, ...], ...]:
+    """Return the servers to read for a change, in groups that must be read one after the other.
 
-    Their sources are read last, from the bottom up: replicas may lack what a source executes meanwhile; in the other
-    order, replicas would seem to have errant transactions.
+    Sources are read last, from the bottom up. If a source were read first, its replicas could receive newer
+    transactions meanwhile, and these would seem errant.
     """
     request, snapshot = context.request, context.snapshot
-    named = [snapshot.instances[key] for key in (request.instance, request.target) if key is not None]
-    above = {source for server in named for source in context.above(server.key)}
+    named_servers = [snapshot.instances[key] for key in (request.instance, request.target) if key is not None]
+    source_keys = {source for server in named_servers for source in context.list_sources_above(server.key)}
     if context.primary is not None and context.primary != request.instance:
-        above.add(context.primary)
+        source_keys.add(context.primary)
     if request.kind in (ChangeKind.RELOCATE_REPLICAS, ChangeKind.REGROUP_REPLICAS, ChangeKind.ENABLE_CLUSTER_GTID):
-        above.add(request.instance)
-    first = {
+        source_keys.add(request.instance)
+    first_group = {
         server.key: server
-        for one in named
-        for server in (one, *snapshot.members(one.cluster_id), *snapshot.direct_replicas(one.key))
-        if server.key not in above
+        for named_server in named_servers
+        for server in (
+            named_server,
+            *snapshot.members(named_server.cluster_id),
+            *snapshot.direct_replicas(named_server.key),
+        )
+        if server.key not in source_keys
     }
-    depths = {key: len(context.above(key)) for key in sorted(above) if key in snapshot.instances}
+    depths = {key: len(context.list_sources_above(key)) for key in sorted(source_keys) if key in snapshot.instances}
     levels = (
         tuple(snapshot.instances[key] for key in depths if depths[key] == depth)
         for depth in sorted(set(depths.values()), reverse=True)
     )
-    return tuple(first.values()), *levels
+    return tuple(first_group.values()), *levels

@@ -3,8 +3,8 @@
 On MySQL it is the procedure "Enabling GTID Transactions Online" of the manual, in which every member completes a stage
 before any begins the next. MariaDB always logs GTIDs, so only its channels change.
 
-The cluster works between any two steps, so none is undone. A plan contains only what the members still lack: that is
-how a repeated request continues.
+The cluster works between any two steps, so no step is undone. A plan contains only the steps that the members still
+need, so a repeated request continues where the last one stopped.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from services.recovery.core.model.operations import (
 )
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.changes.context import ChangeContext, GtidReadiness
-from services.recovery.core.procedures.repoint import check_sets, check_settings, source_step
+from services.recovery.core.procedures.repoint import change_source_step, check_channel_settings, check_gtid_sets
 from services.recovery.core.servers.positions import executed, missing
 from services.recovery.core.steps.change import change_step
 from services.shared.mysql.gtid import GTID_MODES, MariadbGtidSet
@@ -41,55 +41,68 @@ Readiness = Mapping[InstanceKey, GtidReadiness]
 
 def plan_enable_cluster_gtid(context: ChangeContext) -> ChangePlan:
     """Plan to give every member GTIDs, and every channel between members GTID positioning."""
-    primary, members = context.instance, _members(context)
-    by_position = [
+    primary, members = context.instance, _list_members(context)
+    channels_by_position = [
         (replica, channel)
         for replica in members
-        for channel in _channels_within(replica, members)
+        for channel in _list_channels_between_members(replica, members)
         if not channel.gtid_positioning
     ]
     is_mysql = primary.flavor is Flavor.MYSQL
     changes_modes = is_mysql and any(member.gtid_mode != "ON" for member in members)
-    if not (changes_modes or by_position):
+    if not (changes_modes or channels_by_position):
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"the cluster of {primary.key} already uses GTIDs")
     for member in members:
         _check_replicates(context, member, members, must_catch_up=changes_modes)
         if changes_modes:
             _check_neighbours(context, member, members)
-    for replica, channel in by_position:
+    for replica, channel in channels_by_position:
         _check_positioning(context, replica, channel)
 
-    readiness = _readiness(context, members) if is_mysql else {}
-    steps = list(_observation(context, members, readiness))
+    readiness = _require_readiness(context, members) if is_mysql else {}
+    steps = list(_observe_workload_steps(context, members, readiness))
     if context.request.check_only:
         if not steps:
             raise Refused(ChangeRefusal.NOTHING_TO_DO, "no member accepts statements that are unsafe with GTIDs")
         return context.plan(steps)
     if changes_modes:
-        steps += _until_no_anonymous_transaction(context, members, readiness)
-    # Also where it is set already: an operator may have set it only until the next restart.
-    on = (member for member in members if is_mysql and (member.gtid_mode != "ON" or readiness[member.key].persists))
-    steps += (change_step(member, "require GTIDs", SetGtidConsistency("ON"), SetGtidMode("ON")) for member in on)
-    steps += (step for replica, channel in by_position for step in _positioning(context, replica, channel))
-    return context.plan(steps, notes=_notes(members, readiness) if changes_modes else ())
+        steps += _end_anonymous_transactions_steps(context, members, readiness)
+    # Also persist the mode where it is already ON, because an operator may have set it only until the next restart.
+    members_to_switch = (
+        member for member in members if is_mysql and (member.gtid_mode != "ON" or readiness[member.key].persists)
+    )
+    steps += (
+        change_step(member, "require GTIDs", SetGtidConsistency("ON"), SetGtidMode("ON"))
+        for member in members_to_switch
+    )
+    steps += (
+        step
+        for replica, channel in channels_by_position
+        for step in _switch_positioning_steps(context, replica, channel)
+    )
+    return context.plan(steps, notes=_list_notes(members, readiness) if changes_modes else ())
 
 
-def _members(context: ChangeContext) -> list[Instance]:
+def _list_members(context: ChangeContext) -> list[Instance]:
     """Return all members, the primary first and each source before its replicas."""
     primary = context.instance
     members = []
-    for known in context.snapshot.members(primary.cluster_id):
+    for member_as_known in context.snapshot.members(primary.cluster_id):
         try:
-            members.append(context.answering(known.key))
+            members.append(context.get_responding(member_as_known.key))
         except Refused as refused:
             remedy = "every member must take part: start it, or forget it if it is permanently gone"
             raise Refused(refused.refusal, f"{refused.reason}; {remedy}") from None
-        if known.flavor is not primary.flavor:
-            raise Refused(ChangeRefusal.NO_GTID, f"GTIDs of {known.key} and {primary.key} are of different flavors")
-    return sorted(members, key=lambda member: (member.key != primary.key, len(context.above(member.key)), member.key))
+        if member_as_known.flavor is not primary.flavor:
+            raise Refused(
+                ChangeRefusal.NO_GTID, f"GTIDs of {member_as_known.key} and {primary.key} are of different flavors"
+            )
+    return sorted(
+        members, key=lambda member: (member.key != primary.key, len(context.list_sources_above(member.key)), member.key)
+    )
 
 
-def _channels_within(replica: Instance, members: Sequence[Instance]) -> list[ReplicationChannel]:
+def _list_channels_between_members(replica: Instance, members: Sequence[Instance]) -> list[ReplicationChannel]:
     keys = {member.key for member in members}
     return [channel for channel in replica.channels_in_use if channel.source in keys]
 
@@ -100,8 +113,8 @@ def _channels_within(replica: Instance, members: Sequence[Instance]) -> list[Rep
 def _check_replicates(
     context: ChangeContext, member: Instance, members: Sequence[Instance], *, must_catch_up: bool
 ) -> None:
-    """Check that a member will apply every transaction without a GTID; it could never find out that it lacks one."""
-    channels = _channels_within(member, members)
+    """Check that a member will apply every transaction without a GTID. A missed one could never be detected."""
+    channels = _list_channels_between_members(member, members)
     if must_catch_up and not channels and member.key != context.request.instance:
         raise Refused(
             ChangeRefusal.NOT_A_REPLICA,
@@ -126,9 +139,9 @@ def _check_replicates(
 
 def _check_neighbours(context: ChangeContext, member: Instance, members: Sequence[Instance]) -> None:
     """Check that the mode of a MySQL member stops no replication from or to a server outside the cluster."""
-    within = _channels_within(member, members)
+    member_channels = _list_channels_between_members(member, members)
     for channel in (*member.upstreams, *member.channels_in_use):
-        if channel not in within and not channel.gtid_positioning:
+        if channel not in member_channels and not channel.gtid_positioning:
             raise Refused(
                 ChangeRefusal.NO_GTID,
                 f"{member.key} has {described(channel)}, which would stop at its first transaction without a GTID:"
@@ -146,10 +159,10 @@ def _check_neighbours(context: ChangeContext, member: Instance, members: Sequenc
 
 def _check_positioning(context: ChangeContext, replica: Instance, channel: ReplicationChannel) -> None:
     """Check that the GTIDs of a replica describe its place in the log of its source."""
-    check_settings(replica, channel)
-    check_sets(context.snapshot, replica, context.answering(channel.source), channel.source)
-    has, state = executed(replica), replica.mariadb_gtid_state
-    if not isinstance(has, MariadbGtidSet) or state is None:
+    check_channel_settings(replica, channel)
+    check_gtid_sets(context.snapshot, replica, context.get_responding(channel.source), channel.source)
+    replica_gtids, gtid_state = executed(replica), replica.mariadb_gtid_state
+    if not isinstance(replica_gtids, MariadbGtidSet) or gtid_state is None:
         return
     if len(replica.channels) > 1 or replica.upstreams:
         raise Refused(
@@ -157,44 +170,48 @@ def _check_positioning(context: ChangeContext, replica: Instance, channel: Repli
             f"{replica.key} has several channels, which share one GTID position: if each source has a gtid_domain_id"
             f" of its own, switch each channel to GTID separately",
         )
-    if own := missing(has, MariadbGtidSet.parse(state.replica_position)):
+    if own_gtids := missing(replica_gtids, MariadbGtidSet.parse(gtid_state.replica_position)):
         raise Refused(
             ChangeRefusal.POSITION_UNKNOWN,
-            f"gtid_slave_pos of {replica.key} lacks {own}, which it has written itself, so it would fetch transactions"
-            f" again: repeat after the next write on {context.request.instance}",
+            f"gtid_slave_pos of {replica.key} lacks {own_gtids}, which it has written itself, so it would fetch"
+            f" transactions again: repeat after the next write on {context.request.instance}",
         )
 
 
-def _readiness(context: ChangeContext, members: Sequence[Instance]) -> Readiness:
+def _require_readiness(context: ChangeContext, members: Sequence[Instance]) -> Readiness:
     readiness = {}
     for member in members:
-        state = context.gtid_readiness.get(member.key)
-        if state is None or member.gtid_mode not in GTID_MODES:
+        member_readiness = context.gtid_readiness.get(member.key)
+        if member_readiness is None or member.gtid_mode not in GTID_MODES:
             raise Refused(ChangeRefusal.UNREACHABLE, f"the GTID settings of {member.key} could not be read")
-        if state.consistency != "ON" and state.violations:
-            raise Refused(ChangeRefusal.UNSAFE_WORKLOAD, f"{member.key}: {state.why_unsafe}")
-        readiness[member.key] = state
+        if member_readiness.consistency != "ON" and member_readiness.violations:
+            raise Refused(ChangeRefusal.UNSAFE_WORKLOAD, f"{member.key}: {member_readiness.why_unsafe}")
+        readiness[member.key] = member_readiness
     return readiness
 
 
 # Steps.
 
 
-def _observation(context: ChangeContext, members: Sequence[Instance], readiness: Readiness) -> Iterator[Step]:
+def _observe_workload_steps(
+    context: ChangeContext, members: Sequence[Instance], readiness: Readiness
+) -> Iterator[Step]:
     """Yield the steps that look for statements which `enforce_gtid_consistency` would reject."""
-    lenient = [member for member in members if member.key in readiness and readiness[member.key].consistency != "ON"]
-    for member in lenient:
+    lenient_members = [
+        member for member in members if member.key in readiness and readiness[member.key].consistency != "ON"
+    ]
+    for member in lenient_members:
         if readiness[member.key].consistency != "WARN":
             yield change_step(member, "warn of statements that are unsafe with GTIDs", SetGtidConsistency("WARN"))
     period = context.request.observation_period
-    for member in lenient if period else ():
+    for member in lenient_members if period else ():
         # All members count meanwhile, so one wait serves them all.
-        wait = ObserveWorkload(timeout=period if member is lenient[0] else timedelta())
+        wait = ObserveWorkload(timeout=period if member is lenient_members[0] else timedelta())
         purpose = f"watch its statements for {period.total_seconds():g} s" if wait.timeout else "check its statements"
         yield change_step(member, purpose, wait)
 
 
-def _until_no_anonymous_transaction(
+def _end_anonymous_transactions_steps(
     context: ChangeContext, members: Sequence[Instance], readiness: Readiness
 ) -> Iterator[Step]:
     """Yield the steps after which every new transaction gets a GTID, and all others are applied everywhere."""
@@ -206,39 +223,46 @@ def _until_no_anonymous_transaction(
             if GTID_MODES.index(member.gtid_mode) < GTID_MODES.index(mode):
                 yield change_step(member, purpose, SetGtidMode(mode))
     # Co-primaries log the transactions of each other, so both are waited for twice.
-    timeout, above = context.request.timeout, context.above(context.request.instance)
-    ring = [member for member in members if member.key in above]
+    timeout, source_keys = context.request.timeout, context.list_sources_above(context.request.instance)
+    ring = [member for member in members if member.key in source_keys]
     for member in (*([members[0], *ring] if ring else ()), *members):
-        applied = (_until_end_of_log(channel, timeout) for channel in _channels_within(member, members))
-        yield change_step(member, "finish the transactions without a GTID", *applied, WaitForAnonymous(timeout=timeout))
+        catch_up_waits = (
+            _wait_for_end_of_log(channel, timeout) for channel in _list_channels_between_members(member, members)
+        )
+        yield change_step(
+            member, "finish the transactions without a GTID", *catch_up_waits, WaitForAnonymous(timeout=timeout)
+        )
 
 
-def _positioning(context: ChangeContext, replica: Instance, channel: ReplicationChannel) -> Iterator[Step]:
+def _switch_positioning_steps(context: ChangeContext, replica: Instance, channel: ReplicationChannel) -> Iterator[Step]:
     """Yield the steps that switch a channel to GTID positioning.
 
-    A MySQL source starts at the beginning of the file with the first missing GTID, and fails at a transaction without
-    one, so the replica must be past the last such file. On both flavors, a GTID that it lacks would be applied again.
+    A MySQL source starts at the beginning of the file with the first missing GTID, and fails at a transaction without a
+    GTID. So the replica must be past the last file with such a transaction. On both flavors, the replica must also have
+    all of the source's GTIDs, or it would apply their transactions again.
     """
     timeout = context.request.timeout
-    has_gtids = WaitForTransactions(channel.source, channel=channel.name, timeout=timeout)
-    yield change_step(replica, f"catch up with {channel.source}", _until_end_of_log(channel, timeout), has_gtids)
+    await_gtids = WaitForTransactions(channel.source, channel=channel.name, timeout=timeout)
+    yield change_step(replica, f"catch up with {channel.source}", _wait_for_end_of_log(channel, timeout), await_gtids)
     change = ChangeSource.of(channel, channel.source)
-    kept = context.cluster.kept_stopped(replica, channel)
-    yield replace(source_step(replica, channel, change, "switch to GTID auto-positioning", kept), undo=())
+    kept_stopped = context.cluster.kept_stopped(replica, channel)
+    yield replace(
+        change_source_step(replica, channel, change, "switch to GTID auto-positioning", kept_stopped), undo=()
+    )
 
 
-def _until_end_of_log(channel: ReplicationChannel, timeout: timedelta) -> WaitForPosition:
+def _wait_for_end_of_log(channel: ReplicationChannel, timeout: timedelta) -> WaitForPosition:
     return WaitForPosition(PositionOf(channel.source, own_log=True), channel=channel.name, timeout=timeout)
 
 
-def _notes(members: Sequence[Instance], readiness: Readiness) -> Iterator[str]:
-    if forgetful := [member for member in members if not readiness[member.key].persists]:
+def _list_notes(members: Sequence[Instance], readiness: Readiness) -> Iterator[str]:
+    if members_without_persist := [member for member in members if not readiness[member.key].persists]:
         yield (
-            f"a restart would switch GTIDs off on {_listed(forgetful)}: add `gtid_mode = ON` and"
+            f"a restart would switch GTIDs off on {_join_keys(members_without_persist)}: add `gtid_mode = ON` and"
             " `enforce_gtid_consistency = ON` under [mysqld] in the option file"
         )
     yield "a server that is restored from an earlier backup cannot catch up by GTID: take a new backup afterwards"
 
 
-def _listed(members: Sequence[Instance]) -> str:
+def _join_keys(members: Sequence[Instance]) -> str:
     return ", ".join(str(member.key) for member in members)

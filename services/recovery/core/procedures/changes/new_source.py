@@ -1,6 +1,6 @@
 """Plans new sources: for one replica, all replicas of a source, all siblings, or a new co-primary. Pure.
 
-A detached replica has `//host` as source, which cannot exist; the other settings of its channel stay, so it can be
+A detached replica has `//host` as its source, which cannot exist. The other settings of its channel stay, so it can be
 reattached.
 """
 
@@ -29,18 +29,18 @@ from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.replication import was_running
 from services.recovery.core.procedures.repoint import (
-    can_match,
-    check_gtid,
+    can_match_commit_times,
+    change_source_step,
+    check_can_replicate_from,
+    check_channel_settings,
     check_gtid_mode,
-    check_place,
+    check_gtid_sets,
+    check_move_by_gtid,
+    check_new_source,
     check_relay_log,
-    check_sets,
-    check_settings,
-    check_source,
-    source_step,
-    steps_by_commit_times,
-    steps_by_gtid,
-    steps_by_position,
+    plan_move_by_commit_times,
+    plan_move_by_gtid,
+    plan_move_by_position,
 )
 from services.recovery.core.safety.durability import acknowledges
 from services.recovery.core.steps.change import change_step
@@ -53,66 +53,66 @@ from services.shared.topology.server import Flavor
 
 
 def plan_relocate(context: ChangeContext) -> ChangePlan:
-    return _moved(context, _target(context))
+    return _plan_single_move(context, _get_target(context))
 
 
 def plan_move_up(context: ChangeContext) -> ChangePlan:
     """Plan to move a replica up, to the source of its source."""
-    source = context.channel_of(context.instance).source
-    above = context.snapshot.instances.get(source)
-    if above is None or not above.sources:
+    source = context.get_channel(context.instance).source
+    source_server = context.snapshot.instances.get(source)
+    if source_server is None or not source_server.sources:
         raise Refused(
             ChangeRefusal.NO_SOURCE_ABOVE, f"{source} has no source: {context.request.instance} cannot move further up"
         )
-    return _moved(context, above.sources[0])
+    return _plan_single_move(context, source_server.sources[0])
 
 
 def plan_repoint(context: ChangeContext) -> ChangePlan:
     """Plan to re-point a replica to its source again, or to another name of the same source."""
     replica = context.instance
-    channel = context.channel_of(replica)
+    channel = context.get_channel(replica)
     if context.request.target not in (None, channel.source):
         return plan_relocate(context)
     if not channel.gtid_positioning:
         raise Refused(
             ChangeRefusal.NO_GTID, f"{replica.key} uses file and offset, which are lost when it is re-pointed"
         )
-    check_settings(replica, channel)
+    check_channel_settings(replica, channel)
     check_relay_log(context.snapshot, replica, channel)
-    again = ChangeSource.of(channel, channel.source)
-    why = f"fetch the unapplied transactions again from {channel.source}"
-    step = source_step(replica, channel, again, why, context.cluster.kept_stopped(replica, channel))
+    change = ChangeSource.of(channel, channel.source)
+    purpose = f"fetch the unapplied transactions again from {channel.source}"
+    step = change_source_step(replica, channel, change, purpose, context.cluster.kept_stopped(replica, channel))
     return context.plan((replace(step, undo=()),))
 
 
 def plan_relocate_replicas(context: ChangeContext) -> ChangePlan:
     """Plan to move all replicas of a source, which may be dead, below another server."""
-    target = _target(context)
+    target = _get_target(context)
     source = context.request.instance
-    moved = [replica for replica in context.replicas_of(source) if replica.key != target]
-    if not moved:
+    replicas = [replica for replica in context.list_replicas(source) if replica.key != target]
+    if not replicas:
         raise Refused(ChangeRefusal.NO_REPLICAS, f"{source} has no replicas that could be moved below {target}")
-    return _all_moved(context, moved, target, source)
+    return _plan_bulk_move(context, replicas, target, source)
 
 
 def plan_take_siblings(context: ChangeContext) -> ChangePlan:
     replica = context.instance
-    source = context.channel_of(replica).source
-    siblings = [other for other in context.replicas_of(source) if other.key != replica.key]
+    source = context.get_channel(replica).source
+    siblings = [other for other in context.list_replicas(source) if other.key != replica.key]
     if not siblings:
         raise Refused(ChangeRefusal.NO_REPLICAS, f"{replica.key} has no siblings below {source}")
-    return _all_moved(context, siblings, replica.key, source)
+    return _plan_bulk_move(context, siblings, replica.key, source)
 
 
 def plan_take_source(context: ChangeContext) -> ChangePlan:
     """Plan to swap a replica with its source: it moves up, then the source moves below it.
 
-    Both moves are in one lane, so a failure of the second undoes the first. That requires GTID or commit times: the
-    position at which the replica left is outdated by then.
+    Example: db1 -> db2 -> db3 becomes db1 -> db3 -> db2. Both moves are in one lane, so a failure of the second move
+    undoes the first. That undo needs GTID or commit times, because the replica's old file position is outdated by then.
     """
     replica = context.instance
-    channel = context.channel_of(replica)
-    source = context.answering(channel.source)
+    channel = context.get_channel(replica)
+    source = context.get_responding(channel.source)
     if not source.sources or source.co_primary or source.key == context.primary:
         raise Refused(
             ChangeRefusal.NO_SOURCE_ABOVE,
@@ -120,51 +120,53 @@ def plan_take_source(context: ChangeContext) -> ChangePlan:
         )
     if source.read_only is not True:
         raise Refused(ChangeRefusal.WRITABLE, f"{source.key} is not read-only: {replica.key} would miss its writes")
-    above = context.answering(context.channel_of(source).source)
-    up = _move_steps(context, replica, above)
-    sibling = replace(replica, channels=(channel.from_source(above.key),))
-    halfway = replace(context, cluster=context.cluster.with_readings((sibling,)))
-    down = _move_steps(halfway, source, sibling)
-    _check_acknowledgements(halfway, above.key, down)
-    steps = (*up, *_rollback_barrier(sibling, source), *down)
-    return replace(context.plan(steps, notes=_notes(context, (replica, source))), target=above.key)
+    upper_source = context.get_responding(context.get_channel(source).source)
+    up_steps = _move_steps(context, replica, upper_source)
+    sibling = replace(replica, channels=(channel.from_source(upper_source.key),))
+    halfway_context = replace(context, cluster=context.cluster.with_readings((sibling,)))
+    down_steps = _move_steps(halfway_context, source, sibling)
+    _check_acknowledgements(halfway_context, upper_source.key, down_steps)
+    steps = (*up_steps, *_rollback_barrier_steps(sibling, source), *down_steps)
+    return replace(context.plan(steps, notes=_list_notes(context, (replica, source))), target=upper_source.key)
 
 
-def _rollback_barrier(replica: Instance, former_source: Instance) -> tuple[Step, ...]:
+def _rollback_barrier_steps(replica: Instance, former_source: Instance) -> tuple[Step, ...]:
     """Return steps that only wait, and whose undo stops a replica until its former source has caught up with it.
 
     MariaDB would refuse the returning replica if it were ahead.
     """
     if replica.flavor is not Flavor.MARIADB:
         return ()
-    catch_up, replicates = WaitForTransactions(replica.key), WaitForReplication(replica.sources[0])
+    catch_up, await_replication = WaitForTransactions(replica.key), WaitForReplication(replica.sources[0])
     return (
         replace(change_step(former_source, f"catch up with {replica.key}", catch_up), undo=(catch_up,)),
-        replace(change_step(replica, "check replication", replicates), undo=(StopReplica(),)),
+        replace(change_step(replica, "check replication", await_replication), undo=(StopReplica(),)),
     )
 
 
 def plan_regroup(context: ChangeContext) -> ChangePlan:
     """Plan to move the replicas of a source, which may be dead, below the one that a failover would rank first."""
     source = context.snapshot.instances[context.request.instance]
-    replicas = [replica for replica in context.replicas_of(source.key) if replica.key not in source.sources]
+    replicas = [replica for replica in context.list_replicas(source.key) if replica.key not in source.sources]
     if not replicas:
         raise Refused(ChangeRefusal.NO_REPLICAS, f"{source.key} has no replicas")
     if len(replicas) == 1:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{replicas[0].key} is the only replica of {source.key}")
-    chosen, lost = _choose_intermediate(context, source, replicas)
-    return _all_moved(context, [replica for replica in replicas if replica is not chosen], chosen.key, source.key, lost)
+    chosen, lost_reasons = _choose_intermediate(context, source, replicas)
+    return _plan_bulk_move(
+        context, [replica for replica in replicas if replica is not chosen], chosen.key, source.key, lost_reasons
+    )
 
 
 def _choose_intermediate(
     context: ChangeContext, source: Instance, replicas: Sequence[Instance]
 ) -> tuple[Instance, Mapping[InstanceKey, str]]:
-    """Return the replica that becomes the source of the others, and those that must stay, with the reason."""
+    """Return the replica that becomes the source of the others, and the reason for each replica that must stay."""
     is_alive = source.reading.last_check_valid
     choice = choose_source(source, replicas, context.cluster)
     refusals = []
-    best = choice.best and choice.best.candidate.key
-    for replica in sorted(choice.ordered, key=lambda replica: replica.key != best):
+    best_key = choice.best and choice.best.candidate.key
+    for replica in sorted(choice.ordered, key=lambda replica: replica.key != best_key):
         if replica.key in choice.refusals:
             refusals.append(f"{replica.key}: {choice.refusals[replica.key][1]}")
         elif choice.replica_set.holdings[replica.key].errant:
@@ -185,91 +187,96 @@ def _check_acknowledgements(context: ChangeContext, key: InstanceKey, steps: Seq
     source = context.snapshot.instances.get(key)
     if source is None or not (source.writable and source.semi_sync.source_enabled):
         return
-    before = {replica.key for replica in context.snapshot.direct_replicas(source.key) if acknowledges(replica)}
-    after = before - {step.instance for step in steps if step.source}
-    needed = source.semi_sync.wait_for_replica_count or 1
-    if len(after) < needed <= len(before):
+    acknowledgers_before = {
+        replica.key for replica in context.snapshot.direct_replicas(source.key) if acknowledges(replica)
+    }
+    acknowledgers_after = acknowledgers_before - {step.instance for step in steps if step.source}
+    needed_count = source.semi_sync.wait_for_replica_count or 1
+    if len(acknowledgers_after) < needed_count <= len(acknowledgers_before):
         raise Refused(
             ChangeRefusal.TOO_FEW_ACKNOWLEDGE,
-            f"commits on {source.key} wait for {needed} replicas, but only {len(after)} would acknowledge afterwards: "
-            "first enable semi-synchronous replication on a replica that is not moved",
+            f"commits on {source.key} wait for {needed_count} replicas, but only {len(acknowledgers_after)} would"
+            " acknowledge afterwards: first enable semi-synchronous replication on a replica that is not moved",
         )
 
 
-def _target(context: ChangeContext) -> InstanceKey:
+def _get_target(context: ChangeContext) -> InstanceKey:
     target = context.request.target
     assert target is not None, "the API requires a target"
     return target
 
 
 def _move_steps(
-    context: ChangeContext, replica: Instance, target: Instance, *, alone: bool = False
+    context: ChangeContext, replica: Instance, target: Instance, *, is_only_move: bool = False
 ) -> tuple[Step, ...]:
     """Return the steps that re-point a replica to another source.
 
     Args:
-        alone: No other replica is moved, so replication on other servers may be stopped if there is no GTID.
+        is_only_move: No other replica is moved, so replication on other servers may be stopped if there is no GTID.
     """
-    channel = context.channel_of(replica)
+    channel = context.get_channel(replica)
     if channel.source == target.key:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{replica.key} already replicates from {target.key}")
-    check_place(context.cluster, replica, target)
-    by_position = alone and not channel.gtid_positioning
-    matches = can_match(context.cluster, replica, channel, target)
-    if not (by_position or matches):
-        check_gtid(context.snapshot, replica, target, channel)
+    check_new_source(context.cluster, replica, target)
+    by_position = is_only_move and not channel.gtid_positioning
+    can_use_commit_times = can_match_commit_times(context.cluster, replica, channel, target)
+    if not (by_position or can_use_commit_times):
+        check_move_by_gtid(context.snapshot, replica, target, channel)
     check_relay_log(context.snapshot, replica, channel)
     if by_position:  # An exact position is better than a match, which causes data drift.
-        with suppress(Refused) if matches else nullcontext():
-            return steps_by_position(context.snapshot, replica, channel, target, context.request.timeout)
-    steps = steps_by_commit_times if matches else steps_by_gtid
-    return steps(replica, channel, target, context.cluster.kept_stopped(replica, channel))
+        with suppress(Refused) if can_use_commit_times else nullcontext():
+            return plan_move_by_position(context.snapshot, replica, channel, target, context.request.timeout)
+    plan_move = plan_move_by_commit_times if can_use_commit_times else plan_move_by_gtid
+    return plan_move(replica, channel, target, context.cluster.kept_stopped(replica, channel))
 
 
-def _moved(context: ChangeContext, target: InstanceKey) -> ChangePlan:
+def _plan_single_move(context: ChangeContext, target: InstanceKey) -> ChangePlan:
     replica = context.instance
-    steps = _move_steps(context, replica, context.answering(target), alone=True)
-    _check_acknowledgements(context, context.channel_of(replica).source, steps)
-    plan = context.plan(steps, notes=_notes(context, (replica,)))
+    steps = _move_steps(context, replica, context.get_responding(target), is_only_move=True)
+    _check_acknowledgements(context, context.get_channel(replica).source, steps)
+    plan = context.plan(steps, notes=_list_notes(context, (replica,)))
     return replace(plan, target=target)
 
 
-def _all_moved(
+def _plan_bulk_move(
     context: ChangeContext,
     replicas: Sequence[Instance],
     target: InstanceKey,
     source: InstanceKey,
     excluded: Mapping[InstanceKey, str] = MappingProxyType({}),
 ) -> ChangePlan:
-    """Plan one lane for each replica; one that cannot be moved is left out and does not affect the others."""
-    below = context.answering(target)
+    """Plan one lane for each replica. A replica that cannot be moved is left out, and does not affect the others."""
+    target_server = context.get_responding(target)
     steps: list[Step] = []
     left_out: list[LeftOut] = []
-    moved: list[Instance] = []
+    moved_replicas: list[Instance] = []
     for lane, replica in enumerate(replicas, start=1):
         if replica.key in excluded:
             left_out.append(LeftOut(replica.key, ChangeRefusal.CANNOT_REPLICATE_FROM, excluded[replica.key]))
             continue
         try:
-            move = _move_steps(_by_channel(context, replica, source), context.answering(replica.key), below)
+            move = _move_steps(
+                _select_channel(context, replica, source), context.get_responding(replica.key), target_server
+            )
         except Refused as refused:
             left_out.append(LeftOut(replica.key, refused.refusal, refused.reason))
         else:
             steps += [replace(step, lane=lane) for step in move]
-            moved.append(replica)
+            moved_replicas.append(replica)
     if not steps:
-        first = left_out[0]
-        return context.refused(first.refusal, f"none of them can be moved: {first.reason}", left_out)
+        first_left_out = left_out[0]
+        return context.refuse(first_left_out.refusal, f"none of them can be moved: {first_left_out.reason}", left_out)
     _check_acknowledgements(context, source, steps)
-    return replace(context.plan(steps, left_out, _notes(context, moved)), target=target)
+    return replace(context.plan(steps, left_out, _list_notes(context, moved_replicas)), target=target)
 
 
-def _by_channel(context: ChangeContext, replica: Instance, source: InstanceKey) -> ChangeContext:
+def _select_channel(context: ChangeContext, replica: Instance, source: InstanceKey) -> ChangeContext:
+    """Return the context with a request that names the replica's channel from this source."""
     name = next((channel.name for channel in replica.channels if channel.source == source), None)
     return replace(context, request=replace(context.request, channel=name))
 
 
-def _notes(context: ChangeContext, replicas: Sequence[Instance]) -> list[str]:
+def _list_notes(context: ChangeContext, replicas: Sequence[Instance]) -> list[str]:
     notes = []
     for replica in replicas:
         if any(context.cluster.kept_stopped(replica, channel) for channel in replica.channels):
@@ -280,15 +287,15 @@ def _notes(context: ChangeContext, replicas: Sequence[Instance]) -> list[str]:
 
 
 def plan_co_primary(context: ChangeContext) -> ChangePlan:
-    """Plan replication in the second direction; the replica stays read-only, so only one server is writable."""
+    """Plan replication in the opposite direction too. The replica stays read-only, so only one server is writable."""
     replica = context.instance
-    channel = context.channel_of(replica)
-    primary = context.answering(channel.source)
-    _check(context, replica, primary, channel)
-    if foreign := foreign_writes(primary):
+    channel = context.get_channel(replica)
+    primary = context.get_responding(channel.source)
+    _check_co_primary(context, replica, primary, channel)
+    if foreign_gtids := foreign_writes(primary):
         raise Refused(
             ChangeRefusal.POSITION_UNKNOWN,
-            f"{primary.key} has written {foreign} under another server_id, and would apply that again; "
+            f"{primary.key} has written {foreign_gtids} under another server_id, and would apply that again; "
             "run SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos there",
         )
     user = context.details.replication_user
@@ -303,52 +310,56 @@ def plan_co_primary(context: ChangeContext) -> ChangePlan:
         sql_of(attach, dialect_of(primary))
     except ValueError as error:
         raise Refused(ChangeRefusal.SETTING_LOST, f"a setting of the channel of {replica.key}: {error}") from None
-    why = f"replicate from {replica.key}, which already replicates from it"
-    step = replace(change_step(primary, why, *attach, WaitForReplication(replica.key)), source=replica.key)
+    purpose = f"replicate from {replica.key}, which already replicates from it"
+    step = replace(change_step(primary, purpose, *attach, WaitForReplication(replica.key)), source=replica.key)
     return context.plan((step,), notes=(f"{replica.key} stays read-only",))
 
 
-def _check(context: ChangeContext, replica: Instance, primary: Instance, channel: ReplicationChannel) -> None:
+def _check_co_primary(
+    context: ChangeContext, replica: Instance, primary: Instance, channel: ReplicationChannel
+) -> None:
     if replica.key in primary.sources:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{primary.key} already replicates from {replica.key}")
     if primary.channels:
-        above = primary.channels[0].source
-        raise Refused(ChangeRefusal.SOURCE_IS_REPLICA, f"{primary.key} replicates from {above}: move {replica.key} up")
+        primary_source = primary.channels[0].source
+        raise Refused(
+            ChangeRefusal.SOURCE_IS_REPLICA, f"{primary.key} replicates from {primary_source}: move {replica.key} up"
+        )
     if replica.read_only is not True:
         raise Refused(ChangeRefusal.WRITABLE, f"{replica.key} is not read-only: make it read-only first")
     if not channel.gtid_positioning:
         raise Refused(ChangeRefusal.NO_GTID, f"{replica.key} uses file and offset; a co-primary needs GTID")
     check_gtid_mode(primary)
-    check_source(primary, replica, context.policy)
-    # The primary would fetch errant transactions of the replica; if the primary has more, the replica fetches it.
-    check_sets(context.snapshot, replica, primary)
+    check_can_replicate_from(primary, replica, context.policy)
+    # Only the replica is checked: the primary would fetch its errant transactions. The primary itself may be ahead.
+    check_gtid_sets(context.snapshot, replica, primary)
 
 
 def plan_detach(context: ChangeContext) -> ChangePlan:
     replica = context.instance
-    channel = context.channel_of(replica)
+    channel = context.get_channel(replica)
     if channel.source.host.startswith(DETACHED):
         raise Refused(ChangeRefusal.DETACHED, f"{replica.key} is already detached")
     check_relay_log(context.snapshot, replica, channel)
-    away = InstanceKey(DETACHED + channel.endpoint.host, channel.endpoint.port)
-    change = _named(replica, channel, away)
-    why = f"set a source address that does not exist: {away}"
-    return context.plan((source_step(replica, channel, change, why, Threads.BOTH),))
+    detached_source = InstanceKey(DETACHED + channel.endpoint.host, channel.endpoint.port)
+    change = _rename_source(replica, channel, detached_source)
+    purpose = f"set a source address that does not exist: {detached_source}"
+    return context.plan((change_source_step(replica, channel, change, purpose, Threads.BOTH),))
 
 
 def plan_reattach(context: ChangeContext) -> ChangePlan:
     replica = context.instance
-    channel = context.channel_of(replica)
+    channel = context.get_channel(replica)
     if not channel.source.host.startswith(DETACHED):
         raise Refused(ChangeRefusal.NOT_DETACHED, f"{replica.key} is not detached: its source is {channel.source}")
     source = InstanceKey(channel.source.host.removeprefix(DETACHED), channel.source.port)
-    change = _named(replica, channel, source)
-    return context.plan((source_step(replica, channel, change, f"replicate from {source} again"),))
+    change = _rename_source(replica, channel, source)
+    return context.plan((change_source_step(replica, channel, change, f"replicate from {source} again"),))
 
 
-def _named(replica: Instance, channel: ReplicationChannel, source: InstanceKey) -> ChangeSource:
+def _rename_source(replica: Instance, channel: ReplicationChannel, source: InstanceKey) -> ChangeSource:
     """Return the operation that changes the source's name and keeps the position of the channel."""
-    check_settings(replica, channel)
+    check_channel_settings(replica, channel)
     if channel.gtid_positioning:
         return ChangeSource.of(channel, source, keep_position=True)
     return ChangeSource.of(channel, source, LATER)

@@ -1,8 +1,8 @@
 """A requested topology change: the planner of each kind, and the procedure that runs a plan lane by lane. Pure.
 
-A lane continues while its steps succeed. If one fails, the completed steps of the lane are undone in reverse order, if
-there is something to undo; a step that was refused before any change counts as not started. A step without an answer is
-repeated once if this is harmless. So every lane ends completed, undone, or with a list of remaining statements.
+A lane continues while its steps succeed. If a step fails, the lane's steps are undone in reverse order. A step that was
+refused before any change needs no undo. A step with an unknown result is repeated once, if that is harmless. So every
+lane ends completed, undone, or with a list of remaining statements.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from services.recovery.core.procedures.changes import (
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 
-_TRIES: Final = 2
-_LANES_AT_ONCE: Final = 5
+_MAX_ATTEMPTS: Final = 2
+_MAX_PARALLEL_LANES: Final = 5
 """Maximum number of servers changed in parallel: a bulk move must not look like an outage."""
 _PLANNERS: Final[Mapping[ChangeKind, Callable[[ChangeContext], ChangePlan]]] = {
     ChangeKind.RELOCATE: new_source.plan_relocate,
@@ -65,116 +65,142 @@ def plan_change(context: ChangeContext) -> ChangePlan:
     try:
         return _PLANNERS[context.request.kind](context)
     except Refused as refused:
-        return context.refused(refused.refusal, refused.reason)
+        return context.refuse(refused.refusal, refused.reason)
 
 
 def change_topology(run: Run) -> Procedure[None]:
-    """Run every lane to its end. A lane that fails is rolled back; after a cancellation, every unfinished one is."""
+    """Run every lane to its end. Roll back a lane that fails, and after a cancellation every unfinished lane."""
     assert run.recovery.change is not None
     lanes = run.recovery.change.lanes
     while True:
-        steps, cancelled_by = run.recovery.steps, run.recovery.cancelled_by
-        due = [step for lane in lanes if (step := _next_step(lane, steps, back=bool(cancelled_by)))]
-        if not due:
+        recorded_steps, cancelled_by = run.recovery.steps, run.recovery.cancelled_by
+        due_steps = [
+            step for lane in lanes if (step := _find_next_step(lane, recorded_steps, is_cancelled=bool(cancelled_by)))
+        ]
+        if not due_steps:
             break
         with suppress(Abort):
-            yield Together(due[:_LANES_AT_ONCE])
+            yield Together(due_steps[:_MAX_PARALLEL_LANES])
 
-    succeeded = [_has_succeeded(lane, steps) for lane in lanes]
-    partly = RecoveryState.SUCCEEDED_WITH_LOSSES if any(succeeded) else RecoveryState.FAILED
+    lane_successes = [_has_succeeded(lane, recorded_steps) for lane in lanes]
+    partial_state = RecoveryState.SUCCEEDED_WITH_LOSSES if any(lane_successes) else RecoveryState.FAILED
     error = ". ".join(
-        (*([f"cancelled by {cancelled_by}"] if cancelled_by else []), *_problems(run.recovery.change, steps))
+        (
+            *([f"cancelled by {cancelled_by}"] if cancelled_by else []),
+            *_describe_failed_lanes(run.recovery.change, recorded_steps),
+        )
     )
-    run.end(RecoveryState.SUCCEEDED if all(succeeded) else partly, error)
+    run.end(RecoveryState.SUCCEEDED if all(lane_successes) else partial_state, error)
 
 
-def _attempts(steps: Sequence[Step], planned: Step, *kinds: StepKind) -> list[Step]:
-    """Return the attempts at a planned step; one that a leadership transfer prevented does not count."""
-    own = (step for step in steps if step.planned == planned.number and step.kind in kinds)
-    return [step for step in own if step.state is not StepState.SKIPPED]
+def _list_attempts(recorded_steps: Sequence[Step], planned_step: Step, *kinds: StepKind) -> list[Step]:
+    """Return the attempts at a planned step. An attempt that a leadership transfer prevented does not count."""
+    matching_steps = (step for step in recorded_steps if step.planned == planned_step.number and step.kind in kinds)
+    return [step for step in matching_steps if step.state is not StepState.SKIPPED]
 
 
-def last_attempt(steps: Sequence[Step], planned: Step) -> Step | None:
-    """Return the last attempt at a planned step, or at its rollback; None = it was not started."""
-    return next(reversed(_attempts(steps, planned, StepKind.CHANGE, StepKind.UNDO)), None)
+def find_last_attempt(recorded_steps: Sequence[Step], planned_step: Step) -> Step | None:
+    """Return the last attempt at a planned step or at its undo, or None if the step was not started."""
+    return next(reversed(_list_attempts(recorded_steps, planned_step, StepKind.CHANGE, StepKind.UNDO)), None)
 
 
-def _next_step(lane: Sequence[Step], steps: Sequence[Step], *, back: bool = False) -> Step | None:
-    """Return the next step of a lane, without a number; None if the lane has ended.
+def _find_next_step(lane: Sequence[Step], recorded_steps: Sequence[Step], *, is_cancelled: bool = False) -> Step | None:
+    """Return the next step of a lane, without a number, or None if the lane has ended.
 
     Args:
-        back: Start no further step: undo the lane unless it has succeeded.
+        is_cancelled: Start no further change, and undo the lane unless it has succeeded.
     """
-    if _has_succeeded(lane, steps):
+    if _has_succeeded(lane, recorded_steps):
         return None
-    return (None if back else _next_change(lane, steps)) or _next_undo(lane, steps)
+    return (None if is_cancelled else _find_next_change(lane, recorded_steps)) or _find_next_undo(lane, recorded_steps)
 
 
-def _next_change(lane: Sequence[Step], steps: Sequence[Step]) -> Step | None:
-    for planned in lane:
-        tried = _attempts(steps, planned, StepKind.CHANGE)
-        if not tried or (_is_due(tried) and planned.repeatable):
-            return replace(planned, number=0, planned=planned.number)
-        if tried[-1].state is not StepState.DONE:
+def _find_next_change(lane: Sequence[Step], recorded_steps: Sequence[Step]) -> Step | None:
+    for planned_step in lane:
+        attempts = _list_attempts(recorded_steps, planned_step, StepKind.CHANGE)
+        if not attempts or (_needs_attempt(attempts) and planned_step.repeatable):
+            return replace(planned_step, number=0, planned=planned_step.number)
+        if attempts[-1].state is not StepState.DONE:
             break
     return None
 
 
-def _next_undo(lane: Sequence[Step], steps: Sequence[Step]) -> Step | None:
-    for planned in reversed(lane):
-        tried = _attempts(steps, planned, StepKind.CHANGE)
-        has_effect = bool(tried) and not _changed_nothing(tried[-1])
-        if has_effect and planned.undo and _is_due(_attempts(steps, planned, StepKind.UNDO)):
+def _find_next_undo(lane: Sequence[Step], recorded_steps: Sequence[Step]) -> Step | None:
+    for planned_step in reversed(lane):
+        attempts = _list_attempts(recorded_steps, planned_step, StepKind.CHANGE)
+        has_effect = bool(attempts) and not _has_changed_nothing(attempts[-1])
+        if (
+            has_effect
+            and planned_step.undo
+            and _needs_attempt(_list_attempts(recorded_steps, planned_step, StepKind.UNDO))
+        ):
             return replace(
-                planned,
+                planned_step,
                 number=0,
                 kind=StepKind.UNDO,
-                operations=planned.undo,
+                operations=planned_step.undo,
                 undo=(),
                 source=None,
-                planned=planned.number,
+                planned=planned_step.number,
             )
     return None
 
 
-def _is_due(tried: Sequence[Step]) -> bool:
-    return not tried or (tried[-1].state is StepState.UNKNOWN and len(tried) < _TRIES)
+def _needs_attempt(attempts: Sequence[Step]) -> bool:
+    return not attempts or (attempts[-1].state is StepState.UNKNOWN and len(attempts) < _MAX_ATTEMPTS)
 
 
-def _changed_nothing(step: Step) -> bool:
+def _has_changed_nothing(step: Step) -> bool:
     """Return whether a failed step certainly changed nothing: all its statements remain."""
     return step.state is StepState.FAILED and step.remaining_statements == step.statements
 
 
-def _has_succeeded(lane: Sequence[Step], steps: Sequence[Step]) -> bool:
-    ends = (last_attempt(steps, planned) for planned in lane)
-    return all(end is not None and (end.kind, end.state) == (StepKind.CHANGE, StepState.DONE) for end in ends)
+def _has_succeeded(lane: Sequence[Step], recorded_steps: Sequence[Step]) -> bool:
+    last_attempts = (find_last_attempt(recorded_steps, planned_step) for planned_step in lane)
+    return all(
+        attempt is not None and (attempt.kind, attempt.state) == (StepKind.CHANGE, StepState.DONE)
+        for attempt in last_attempts
+    )
 
 
-def has_no_effect(planned: Sequence[Step], steps: Sequence[Step]) -> bool:
-    """Return whether certainly no server is different than before these planned steps."""
-    return all(end is None or _left_nothing(end) for end in (last_attempt(steps, step) for step in planned))
+def has_no_effect(planned_steps: Sequence[Step], recorded_steps: Sequence[Step]) -> bool:
+    """Return whether these planned steps have certainly left every server unchanged."""
+    return all(
+        attempt is None or _has_left_no_change(attempt)
+        for attempt in (find_last_attempt(recorded_steps, step) for step in planned_steps)
+    )
 
 
-def _left_nothing(end: Step) -> bool:
-    if end.kind is StepKind.UNDO:
-        return end.state is StepState.DONE
-    return _changed_nothing(end) or (end.state is StepState.DONE and not end.statements)
+def _has_left_no_change(attempt: Step) -> bool:
+    if attempt.kind is StepKind.UNDO:
+        return attempt.state is StepState.DONE
+    return _has_changed_nothing(attempt) or (attempt.state is StepState.DONE and not attempt.statements)
 
 
-def _problems(plan: ChangePlan, steps: Sequence[Step]) -> Iterator[str]:
+def _describe_failed_lanes(plan: ChangePlan, recorded_steps: Sequence[Step]) -> Iterator[str]:
     """Yield the error of each failed lane, in one sentence."""
     for lane in plan.lanes:
-        wrong = [step for planned in lane for step in _attempts(steps, planned, StepKind.CHANGE) if step.error]
-        if wrong and not _has_succeeded(lane, steps):
-            yield f"{wrong[-1].instance}: {wrong[-1].error}; {_state_after_failure(plan.kind, lane, steps)}"
+        failures = [
+            step
+            for planned_step in lane
+            for step in _list_attempts(recorded_steps, planned_step, StepKind.CHANGE)
+            if step.error
+        ]
+        if failures and not _has_succeeded(lane, recorded_steps):
+            yield (
+                f"{failures[-1].instance}: {failures[-1].error};"
+                f" {_describe_lane_state(plan.kind, lane, recorded_steps)}"
+            )
 
 
-def _state_after_failure(kind: ChangeKind, lane: Sequence[Step], steps: Sequence[Step]) -> str:
-    if has_no_effect(lane, steps):
+def _describe_lane_state(kind: ChangeKind, lane: Sequence[Step], recorded_steps: Sequence[Step]) -> str:
+    if has_no_effect(lane, recorded_steps):
         return "nothing was changed"
     if kind is ChangeKind.ENABLE_CLUSTER_GTID:
         return "the completed steps stay, and a repeated request continues"
-    if any(end and end.remaining_statements for end in (last_attempt(steps, planned) for planned in lane)):
+    if any(
+        attempt and attempt.remaining_statements
+        for attempt in (find_last_attempt(recorded_steps, planned_step) for planned_step in lane)
+    ):
         return "its steps list the statements that remain"
     return "the statements that were sent stay in effect"

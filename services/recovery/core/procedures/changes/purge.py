@@ -19,24 +19,27 @@ ON_FULL_DISK: Final = (
     "a purge hangs on a full disk, so first extend the volume on that host, or delete other files than binary logs"
     " and relay logs"
 )
-_STATEMENT_BYTES: Final = 2 << 30
-"""The most that one statement deletes, beyond one file. The server cannot rotate its binary log meanwhile."""
+_MAX_STATEMENT_BYTES: Final = 2 << 30
+"""How much one statement may delete, unless a single file is larger. The server cannot rotate its binary log while the
+statement runs."""
 
 
 def plan_purge(context: ChangeContext) -> ChangePlan:
     """Plan to purge the oldest binary logs of a server."""
-    server, logs, request = _listing_server(context), context.details.binary_logs, context.request
+    server, logs, request = _require_listed_logs(context), context.details.binary_logs, context.request
     needs = needs_of(context.cluster, server, logs)
     if request.retention is None:
-        purge = Purge(_requested_count(server, logs, needs, request.oldest_log))
+        purge = Purge(_count_requested_logs(server, logs, needs, request.oldest_log))
     else:
         purge = choose_purge(request.retention, logs, needs, request.log_disk)
     if not purge.count:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{server.key} has no binary log to purge before {logs[0].name}")
 
-    gone = logs[: purge.count]
-    names = gone[0].name + (f" to {gone[-1].name}" if len(gone) > 1 else "")
-    step = change_step(server, f"purge {names} ({size_text(size_of(gone))})", *_statements(logs, purge.count))
+    purged_logs = logs[: purge.count]
+    names = purged_logs[0].name + (f" to {purged_logs[-1].name}" if len(purged_logs) > 1 else "")
+    step = change_step(
+        server, f"purge {names} ({size_text(size_of(purged_logs))})", *_purge_operations(logs, purge.count)
+    )
     notes = [f"this gives up {need}, and needs some of these logs" for need in needs if need.count < purge.count]
     if request.retention is None:
         notes += [f"{logs[need.count].name} and later logs are kept for {need}" for need in needs[:1]]
@@ -45,7 +48,7 @@ def plan_purge(context: ChangeContext) -> ChangePlan:
     return replace(context.plan((step,), notes=notes), given_up=purge.given_up, reason=reason)
 
 
-def _listing_server(context: ChangeContext) -> Instance:
+def _require_listed_logs(context: ChangeContext) -> Instance:
     """Return the server to change, which must have listed its binary logs."""
     try:
         server = context.instance
@@ -58,8 +61,11 @@ def _listing_server(context: ChangeContext) -> Instance:
     return server
 
 
-def _requested_count(server: Instance, logs: Sequence[LogFile], needs: Sequence[Need], oldest_kept: str) -> int:
-    """Return how many files an operator's request purges. A named file overrides the minimum age, but never a need."""
+def _count_requested_logs(server: Instance, logs: Sequence[LogFile], needs: Sequence[Need], oldest_kept: str) -> int:
+    """Return how many files an operator's request purges.
+
+    Naming a file overrides the minimum age, but a file that a member still needs is never purged.
+    """
     names = [log.name for log in logs]
     if oldest_kept and oldest_kept not in names:
         problem = f"{server.key} has no binary log {oldest_kept}: {names[0]} to {names[-1]}"
@@ -75,9 +81,9 @@ def _requested_count(server: Instance, logs: Sequence[LogFile], needs: Sequence[
     return count
 
 
-def _statements(logs: Sequence[LogFile], count: int) -> Iterator[PurgeBinaryLogs]:
+def _purge_operations(logs: Sequence[LogFile], count: int) -> Iterator[PurgeBinaryLogs]:
     first = 0
     for end in range(1, count + 1):
-        if end == count or size_of(logs[first : end + 1]) > _STATEMENT_BYTES:
+        if end == count or size_of(logs[first : end + 1]) > _MAX_STATEMENT_BYTES:
             yield PurgeBinaryLogs(logs[end].name)
             first = end

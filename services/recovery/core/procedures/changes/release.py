@@ -1,7 +1,7 @@
-"""The settings that a server must not keep once primacy no longer manages it, and their undoing. Pure.
+"""Undoes the settings that a server must not keep once primacy no longer manages it. Pure.
 
-They rely on primacy to open a restarted primary, and to keep an acknowledging replica attached. Settings that need no
-manager stay, such as `gtid_mode` and `sync_binlog`.
+These settings rely on primacy to open a restarted primary, and to keep an acknowledging replica attached. Settings that
+work without primacy stay, such as `gtid_mode` and `sync_binlog`.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from services.shared.mysql.option_file import unmanaged
 from services.shared.registry.durability import NO_FALLBACK
 from services.shared.topology.instance import Instance
 
-_READ_ONLY: Final = ("read_only", "super_read_only")
-_OF_DURABILITY: Final = frozenset(
+_READ_ONLY_VARIABLES: Final = ("read_only", "super_read_only")
+_DURABILITY_VARIABLES: Final = frozenset(
     name
     for source, replica in (("source", "replica"), ("master", "slave"))
     for name in (
@@ -47,8 +47,8 @@ _OF_DURABILITY: Final = frozenset(
 def plan_release(context: ChangeContext) -> ChangePlan:
     server, stays_read_only = context.instance, context.request.read_only
     changes = {
-        "undo the settings of primacy": undoing(server, stays_read_only=stays_read_only),
-        WRITE_OPTION_FILE: undoing_in_file(context.cluster, server, stays_read_only=stays_read_only),
+        "undo the settings of primacy": undo_settings_operations(server, stays_read_only=stays_read_only),
+        WRITE_OPTION_FILE: undo_option_file_operations(context.cluster, server, stays_read_only=stays_read_only),
     }
     steps = [
         change_step(server, purpose, *operations, reversible=False)
@@ -60,39 +60,41 @@ def plan_release(context: ChangeContext) -> ChangePlan:
     return context.plan(steps)
 
 
-def undoing(server: Instance, *, stays_read_only: bool) -> list[Operation]:
-    """Return the operations for a server that was read with its settings. None of them makes it writable now.
+def undo_settings_operations(server: Instance, *, stays_read_only: bool) -> list[Operation]:
+    """Return the operations that undo these settings on a server. None of them makes the server writable now.
 
     Args:
-        stays_read_only: It must still start read-only, as a replica does.
+        stays_read_only: The server must still start read-only, as a replica does.
     """
-    operations, state = list[Operation](), server.semi_sync
+    operations, semi_sync = list[Operation](), server.semi_sync
     if not server.reading.last_check_valid:
         return operations
     if _has_no_timeout(server):
         operations.append(SetSemiSync(timeout=STOCK_TIMEOUT))
         # Commits that already wait would keep the old timeout, and a dead replica may still count as connected. The
         # waiting commits of a read-only server must never be acknowledged.
-        if server.writable and state.source_enabled:
+        if server.writable and semi_sync.source_enabled:
             operations.append(SetSemiSync(source=False))
-            operations += () if state.lacks_replicas else (SetSemiSync(source=True),)
-    if names := _persisted(server).keys() & _OF_DURABILITY.union(() if stays_read_only else _READ_ONLY):
+            operations += () if semi_sync.lacks_replicas else (SetSemiSync(source=True),)
+    if names := _get_persisted_options(server).keys() & _DURABILITY_VARIABLES.union(
+        () if stays_read_only else _READ_ONLY_VARIABLES
+    ):
         operations.append(ResetPersisted(tuple(sorted(names))))
     return operations
 
 
-def undoing_in_file(cluster: Cluster, server: Instance, *, stays_read_only: bool) -> list[Operation]:
+def undo_option_file_operations(cluster: Cluster, server: Instance, *, stays_read_only: bool) -> list[Operation]:
     """Return the operation that removes the same settings from the option file of a server's agent, if it has any."""
     if not server.reading.last_check_valid or (file := option_file_of(cluster, server)) is None:
         return []
-    kept = unmanaged(file.options)
+    kept_options = unmanaged(file.options)
     if stays_read_only and "read_only" in file.options:
-        kept["read_only"] = file.options["read_only"]
-    return [] if kept == file.options else [WriteOptionFile(kept)]
+        kept_options["read_only"] = file.options["read_only"]
+    return [] if kept_options == file.options else [WriteOptionFile(kept_options)]
 
 
-def file_settings_text(server: Instance, *, is_undone: bool) -> str:
-    """Return the sentence about a server for which `undoing_in_file` has an operation."""
+def describe_option_file(server: Instance, *, is_undone: bool) -> str:
+    """Return the message about a server whose option file has settings that depend on primacy."""
     if is_undone:
         return f"the settings that depend on primacy leave the option file of {server.key} at its next start"
     return (
@@ -101,14 +103,14 @@ def file_settings_text(server: Instance, *, is_undone: bool) -> str:
     )
 
 
-def remaining_settings(server: Instance, *, stays_read_only: bool, is_undone: bool) -> Iterator[str]:
-    """Yield sentences about what a server keeps, from its reading before any undoing."""
+def describe_remaining_settings(server: Instance, *, stays_read_only: bool, is_undone: bool) -> Iterator[str]:
+    """Yield messages about the settings that a server keeps. `server` was read before any setting was undone."""
     key, dialect = server.key, dialect_of(server)
     if not server.reading.last_check_valid:
         yield f"{key} was not read, and may keep settings of primacy: see docs/how-to/remove.md before you use it again"
         return
-    starts_read_only = any(_persisted(server).get(name) == "ON" for name in _READ_ONLY)
-    if statements := "; ".join(sql_of(undoing(server, stays_read_only=stays_read_only), dialect)):
+    starts_read_only = any(_get_persisted_options(server).get(name) == "ON" for name in _READ_ONLY_VARIABLES)
+    if statements := "; ".join(sql_of(undo_settings_operations(server, stays_read_only=stays_read_only), dialect)):
         if is_undone:
             yield f"the settings of primacy are undone on {key}: `{statements}`"
         else:
@@ -128,6 +130,6 @@ def _has_no_timeout(server: Instance) -> bool:
     return server.semi_sync.timeout is not None and server.semi_sync.timeout >= NO_FALLBACK
 
 
-def _persisted(server: Instance) -> dict[str, str]:
+def _get_persisted_options(server: Instance) -> dict[str, str]:
     options = server.settings.startup_options if server.settings and dialect_of(server).persists_variables else ()
     return {name: value for name, _, value in (option.partition("=") for option in options)}

@@ -23,8 +23,13 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.sequences import channel_name
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.changes.context import ChangeContext
-from services.recovery.core.procedures.repoint import check_gtid, check_gtid_mode, check_settings, source_step
-from services.recovery.core.procedures.upstream import password_renewal
+from services.recovery.core.procedures.repoint import (
+    change_source_step,
+    check_channel_settings,
+    check_gtid_mode,
+    check_move_by_gtid,
+)
+from services.recovery.core.procedures.upstream import renew_password_operations
 from services.recovery.core.safety.durability import acknowledges
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.servers.record import StopCause
@@ -38,22 +43,23 @@ from services.shared.topology.role import Role
 
 def plan_start(context: ChangeContext) -> ChangePlan:
     replica = context.instance
-    channel = _attached(context, replica)
+    channel = _require_attached_channel(context, replica)
     if channel.replicating:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"both replication threads of {replica.key} are already running")
     if channel in replica.upstreams and channel.io_errno in ACCOUNT_ERRORS:
         return plan_restart(context)
-    start = _start_step(context, replica, channel)
+    start = _start_channel_step(context, replica, channel)
     if channel.io_state is ThreadState.CONNECTING and not why_not_reconnect(replica, channel.source):
         # START REPLICA does not wake a thread that waits for its next attempt, by default for a minute.
         start = replace(start, operations=(StopReplica(Threads.IO, channel_name(replica, channel)), *start.operations))
-    return context.plan((*_semi_sync_at_start(context, replica), start))
+    return context.plan((*_semi_sync_at_start_steps(context, replica), start))
 
 
-def _start_step(context: ChangeContext, replica: Instance, channel: ReplicationChannel) -> Step:
-    """Return the start of a channel; that of a stopped thread does not wait for a source that is down.
+def _start_channel_step(context: ChangeContext, replica: Instance, channel: ReplicationChannel) -> Step:
+    """Return the step that starts a channel. If a thread is stopped and the source is down, the step does not wait.
 
-    The failover of that source may need this replica. It would cancel the wait, whose rollback stops the replica again.
+    The failover of that source may need this replica. It would cancel the wait, and the rollback would stop the replica
+    again.
     """
     source = context.cluster.snapshot.at(channel.source)
     if source is None or not source.reading.has_failed or ThreadState.OFF not in (channel.io_state, channel.sql_state):
@@ -65,20 +71,21 @@ def _start_step(context: ChangeContext, replica: Instance, channel: ReplicationC
 def plan_restart(context: ChangeContext) -> ChangePlan:
     """Plan to restart both threads of a replica, so that they adopt changed settings, or an upstream's password."""
     replica = context.instance
-    channel = _attached(context, replica)
+    channel = _require_attached_channel(context, replica)
     checks, stop = [], stop_step(replica, channel).operations
-    if renewal := password_renewal(replica, channel, context.cluster.upstreams):
-        # In a step of its own, a failed check leaves no statements that would end the import if they were sent by hand.
+    if renewal := renew_password_operations(replica, channel, context.cluster.upstreams):
+        # The check has its own step. Otherwise its failure would list the other statements as remaining, and an
+        # operator who ran them by hand would end the import.
         checks, stop = [change_step(replica, "check the password", renewal[0], reversible=False)], renewal[1:]
-    operations = stop + _start_step(context, replica, channel).operations
+    operations = stop + _start_channel_step(context, replica, channel).operations
     restart = change_step(replica, "restart replication", *operations, reversible=False)
-    return context.plan((*checks, *_semi_sync_at_start(context, replica), restart))
+    return context.plan((*checks, *_semi_sync_at_start_steps(context, replica), restart))
 
 
 def plan_stop(context: ChangeContext) -> ChangePlan:
     """Plan to stop both threads of a replica, at once, or after the relay log is applied."""
     replica = context.instance
-    channel = context.channel_of(replica)
+    channel = context.get_channel(replica)
     is_stopped = (channel.io_state, channel.sql_state) == (ThreadState.OFF, ThreadState.OFF)
     if is_stopped and not _would_be_started(context, replica, channel):
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"both replication threads of {replica.key} are already stopped")
@@ -101,7 +108,7 @@ def plan_stop(context: ChangeContext) -> ChangePlan:
 
 
 def _would_be_started(context: ChangeContext, replica: Instance, channel: ReplicationChannel) -> bool:
-    """Return whether primacy may start a stopped channel, until the record has the stop of an operator."""
+    """Return whether primacy may start a stopped channel, because the record does not show an operator's stop yet."""
     member = context.cluster.record_at(replica.key)
     if member is None or member.role is Role.PRIMARY or channel not in replica.channels:
         return False
@@ -111,7 +118,7 @@ def _would_be_started(context: ChangeContext, replica: Instance, channel: Replic
 
 def plan_reset(context: ChangeContext) -> ChangePlan:
     replica = context.instance
-    channel = context.channel_of(replica)
+    channel = context.get_channel(replica)
     return context.plan(
         (
             stop_step(replica, channel),
@@ -121,32 +128,35 @@ def plan_reset(context: ChangeContext) -> ChangePlan:
     )
 
 
-def _attached(context: ChangeContext, replica: Instance) -> ReplicationChannel:
-    channel = context.channel_of(replica)
+def _require_attached_channel(context: ChangeContext, replica: Instance) -> ReplicationChannel:
+    channel = context.get_channel(replica)
     if channel.source.host.startswith(DETACHED):
         raise Refused(ChangeRefusal.DETACHED, f"{replica.key} is detached from {channel.source}: reattach it")
     return channel
 
 
-def _semi_sync_at_start(context: ChangeContext, replica: Instance) -> tuple[Step, ...]:
+def _semi_sync_at_start_steps(context: ChangeContext, replica: Instance) -> tuple[Step, ...]:
     """Return the step that sets the semi-synchronous settings of a replica before it is started.
 
-    A replica with a priority does not wait for acknowledgements itself. Whether it acknowledges depends on its priority
-    and its rule, unless a durability decides. The IO thread adopts the setting when it starts.
+    A replica with a semi-sync priority does not wait for acknowledgements itself. Whether it acknowledges depends on
+    its priority and its promotion rule, unless the policy sets a durability. The IO thread reads the setting when it
+    starts.
     """
-    wanted = replica.promotion_rule is not PromotionRule.MUST_NOT
-    differs = replica.semi_sync.priority and replica.semi_sync.replica_enabled is (not wanted)
-    acknowledges = wanted if differs and context.policy.durability is None else None
-    waits = replica.semi_sync.source_enabled and (acknowledges or (replica.semi_sync.priority or 0) > 0)
-    if not waits and acknowledges is None:
+    should_acknowledge = replica.promotion_rule is not PromotionRule.MUST_NOT
+    differs = replica.semi_sync.priority and replica.semi_sync.replica_enabled is (not should_acknowledge)
+    acknowledges = should_acknowledge if differs and context.policy.durability is None else None
+    must_disable_wait = replica.semi_sync.source_enabled and (acknowledges or (replica.semi_sync.priority or 0) > 0)
+    if not must_disable_wait and acknowledges is None:
         return ()
-    why = "set semi-synchronous replication as required by its priority and its source"
-    return (change_step(replica, why, SetSemiSync(source=False if waits else None, replica=acknowledges)),)
+    purpose = "set semi-synchronous replication as required by its priority and its source"
+    return (
+        change_step(replica, purpose, SetSemiSync(source=False if must_disable_wait else None, replica=acknowledges)),
+    )
 
 
 def plan_skip(context: ChangeContext) -> ChangePlan:
     replica = context.instance
-    channel = context.channel_of(replica)
+    channel = context.get_channel(replica)
     if channel.sql_state is ThreadState.ON or not channel.sql_errno:
         raise Refused(ChangeRefusal.NOT_FAILED, f"the applier of {replica.key} did not stop with an error")
     if channel.gtid_positioning and not dialect_of(replica).mariadb:
@@ -164,75 +174,75 @@ def plan_skip(context: ChangeContext) -> ChangePlan:
         )
     else:
         skip = change_step(replica, "skip one event group", SkipEventGroup())
-    drift = () if replica.key == context.primary else ("it then has data drift, and is promoted last",)
+    drift_notes = () if replica.key == context.primary else ("it then has data drift, and is promoted last",)
     return context.plan(
         (
             stop_step(replica, channel),
             skip,
-            _start_step(context, replica, channel),
+            _start_channel_step(context, replica, channel),
         ),
-        notes=(f"its applier stopped with error {channel.sql_errno}: {channel.sql_error}", *drift),
+        notes=(f"its applier stopped with error {channel.sql_errno}: {channel.sql_error}", *drift_notes),
     )
 
 
 def plan_delay(context: ChangeContext) -> ChangePlan:
     """Plan to change the delay of a replica.
 
-    Changing the delay while both threads are stopped deletes the relay logs: on MySQL the IO thread keeps running.
-    MariaDB requires both to be stopped, and fetches unapplied changes again.
+    Changing the delay while both threads are stopped deletes the relay logs, so on MySQL the IO thread keeps running.
+    MariaDB requires both threads to be stopped, and fetches unapplied changes again.
     """
     replica = context.instance
-    channel = context.channel_of(replica)
+    channel = context.get_channel(replica)
     delay = context.request.delay
     if channel.sql_delay == delay:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"the delay of {replica.key} is already {delay.total_seconds():g} s")
-    check_settings(replica, channel)
-    mariadb = dialect_of(replica).mariadb
-    if not mariadb and channel.io_state is ThreadState.OFF:
+    check_channel_settings(replica, channel)
+    is_mariadb = dialect_of(replica).mariadb
+    if not is_mariadb and channel.io_state is ThreadState.OFF:
         raise Refused(
             ChangeRefusal.NOT_A_REPLICA,
             f"the IO thread of {replica.key} is stopped: its relay logs would be deleted; start replication first",
         )
-    stop = StopReplica(Threads.BOTH if mariadb else Threads.SQL, channel_name(replica, channel))
-    change = SetDelay(channel.name, delay, receiving=not mariadb, heartbeat_period=channel.heartbeat_period)
+    stop = StopReplica(Threads.BOTH if is_mariadb else Threads.SQL, channel_name(replica, channel))
+    change = SetDelay(channel.name, delay, receiving=not is_mariadb, heartbeat_period=channel.heartbeat_period)
     wait = (
         (WaitForReplication(channel.source, channel=channel.name),)
         if channel.replicating and not channel.runs_until
         else ()
     )
-    why = f"change the delay from {channel.sql_delay.total_seconds():g} s to {delay.total_seconds():g} s"
-    return context.plan((change_step(replica, why, stop, change, *stop.undo(replica), *wait),))
+    purpose = f"change the delay from {channel.sql_delay.total_seconds():g} s to {delay.total_seconds():g} s"
+    return context.plan((change_step(replica, purpose, stop, change, *stop.undo(replica), *wait),))
 
 
 def plan_enable_gtid(context: ChangeContext) -> ChangePlan:
     """Plan to switch a replica to GTID auto-positioning, with the same source."""
     replica = context.instance
-    channel = context.channel_of(replica)
+    channel = context.get_channel(replica)
     if channel.gtid_positioning:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{replica.key} already uses GTID auto-positioning")
     check_gtid_mode(replica)
-    positioned = replace(channel, gtid_positioning=True)
-    check_gtid(context.snapshot, replica, context.answering(channel.source), positioned)
+    gtid_channel = replace(channel, gtid_positioning=True)
+    check_move_by_gtid(context.snapshot, replica, context.get_responding(channel.source), gtid_channel)
     change = ChangeSource.of(channel, channel.source)
-    why, kept = "switch to GTID auto-positioning", _kept_stopped(context, channel)
-    return context.plan((source_step(replica, channel, change, why, kept),))
+    purpose, kept_stopped = "switch to GTID auto-positioning", _get_threads_to_keep_stopped(context, channel)
+    return context.plan((change_source_step(replica, channel, change, purpose, kept_stopped),))
 
 
 def plan_disable_gtid(context: ChangeContext) -> ChangePlan:
     """Plan to switch a replica to file and offset, with the same source."""
     replica = context.instance
-    channel = context.channel_of(replica)
+    channel = context.get_channel(replica)
     if not channel.gtid_positioning:
         raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{replica.key} already uses file and offset")
     if channel.settings is not None and channel.settings.gtid_only:
         raise Refused(ChangeRefusal.NO_GTID, f"the channel of {replica.key} stores no file positions (GTID_ONLY = 1)")
-    check_settings(replica, channel)
+    check_channel_settings(replica, channel)
     change = ChangeSource.of(channel, channel.source, LATER)
-    why, kept = "switch to file and offset", _kept_stopped(context, channel)
-    return context.plan((source_step(replica, channel, change, why, kept),))
+    purpose, kept_stopped = "switch to file and offset", _get_threads_to_keep_stopped(context, channel)
+    return context.plan((change_source_step(replica, channel, change, purpose, kept_stopped),))
 
 
-def _kept_stopped(context: ChangeContext, channel: ReplicationChannel) -> Threads:
+def _get_threads_to_keep_stopped(context: ChangeContext, channel: ReplicationChannel) -> Threads:
     return context.cluster.kept_stopped(context.instance, channel) if was_running(channel) else Threads.BOTH
 
 
@@ -241,19 +251,19 @@ def plan_semi_sync_switch(context: ChangeContext) -> ChangePlan:
     instance = context.instance
     if context.policy.durability is not None:
         raise Refused(ChangeRefusal.UNSUPPORTED, "the durability of its cluster decides this setting")
-    wanted = {"source": context.request.source_side, "replica": context.request.replica_side}
-    has = {"source": instance.semi_sync.source_enabled, "replica": instance.semi_sync.replica_enabled}
+    wanted_by_side = {"source": context.request.source_side, "replica": context.request.replica_side}
+    enabled_by_side = {"source": instance.semi_sync.source_enabled, "replica": instance.semi_sync.replica_enabled}
     steps = []
-    for side, value in wanted.items():
-        if value is None or has[side] is value:
+    for side, value in wanted_by_side.items():
+        if value is None or enabled_by_side[side] is value:
             continue
-        if has[side] is None:
+        if enabled_by_side[side] is None:
             raise Refused(
                 ChangeRefusal.UNSUPPORTED,
                 f"the semi-synchronous plugin of the {side} side is not installed at {instance.key}, or was not read",
             )
-        step = _source_step if side == "source" else _replica_step
-        steps.append(step(context, instance, value))
+        build_step = _source_side_step if side == "source" else _replica_side_step
+        steps.append(build_step(context, instance, value))
     if not steps:
         raise Refused(
             ChangeRefusal.NOTHING_TO_DO, f"semi-synchronous replication of {instance.key} already has this setting"
@@ -261,38 +271,38 @@ def plan_semi_sync_switch(context: ChangeContext) -> ChangePlan:
     return context.plan(steps)
 
 
-def _source_step(context: ChangeContext, instance: Instance, on: bool) -> Step:
-    needed = instance.semi_sync.wait_for_replica_count or 1
-    ackers = [replica for replica in context.snapshot.direct_replicas(instance.key) if acknowledges(replica)]
-    if on and len(ackers) < needed:
+def _source_side_step(context: ChangeContext, instance: Instance, enabled: bool) -> Step:
+    needed_count = instance.semi_sync.wait_for_replica_count or 1
+    acknowledgers = [replica for replica in context.snapshot.direct_replicas(instance.key) if acknowledges(replica)]
+    if enabled and len(acknowledgers) < needed_count:
         raise Refused(
             ChangeRefusal.TOO_FEW_ACKNOWLEDGE,
-            f"{instance.key} would wait for {needed} replicas, but {len(ackers)} would acknowledge: enable the "
-            "replica side on others first",
+            f"{instance.key} would wait for {needed_count} replicas, but {len(acknowledgers)} would acknowledge: "
+            "enable the replica side on others first",
         )
-    why = "wait for replicas to acknowledge" if on else "stop waiting for acknowledgements"
-    return change_step(instance, why, SetSemiSync(source=on))
+    purpose = "wait for replicas to acknowledge" if enabled else "stop waiting for acknowledgements"
+    return change_step(instance, purpose, SetSemiSync(source=enabled))
 
 
-def _replica_step(context: ChangeContext, instance: Instance, on: bool) -> Step:
+def _replica_side_step(context: ChangeContext, instance: Instance, enabled: bool) -> Step:
     for source in (context.snapshot.instances.get(key) for key in instance.sources):
-        if on or source is None or not source.semi_sync.source_enabled:
+        if enabled or source is None or not source.semi_sync.source_enabled:
             continue
-        needed = source.semi_sync.wait_for_replica_count or 1
-        others = [
+        needed_count = source.semi_sync.wait_for_replica_count or 1
+        other_acknowledgers = [
             replica
             for replica in context.snapshot.direct_replicas(source.key)
             if replica.key != instance.key and acknowledges(replica)
         ]
-        if len(others) < needed:
+        if len(other_acknowledgers) < needed_count:
             raise Refused(
                 ChangeRefusal.TOO_FEW_ACKNOWLEDGE,
-                f"commits on {source.key} wait for {needed} replicas; without this one only {len(others)} "
-                "acknowledge: they would wait until the timeout",
+                f"commits on {source.key} wait for {needed_count} replicas; without this one only "
+                f"{len(other_acknowledgers)} acknowledge: they would wait until the timeout",
             )
-    why = "acknowledge received transactions" if on else "stop acknowledging"
-    there, back = (sequences.acknowledge(instance, value) for value in (on, not on))
-    return replace(change_step(instance, why, *there), undo=back)
+    purpose = "acknowledge received transactions" if enabled else "stop acknowledging"
+    operations, undo = (sequences.acknowledge(instance, value) for value in (enabled, not enabled))
+    return replace(change_step(instance, purpose, *operations), undo=undo)
 
 
 def was_running(channel: ReplicationChannel) -> bool:

@@ -33,44 +33,50 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 
 
-def transactions_to_inject(context: ChangeContext) -> MysqlGtidSet:
+def find_transactions_to_inject(context: ChangeContext) -> MysqlGtidSet:
     """Return the requested errant transactions, or raise `Refused`."""
     replica = context.instance
-    primary = _primary(context, replica)
-    has, there = executed(replica), executed(primary)
-    if not isinstance(has, MysqlGtidSet) or not isinstance(there, MysqlGtidSet):
+    primary = _require_writable_primary(context, replica)
+    replica_gtids, primary_gtids = executed(replica), executed(primary)
+    if not isinstance(replica_gtids, MysqlGtidSet) or not isinstance(primary_gtids, MysqlGtidSet):
         raise Refused(
             ChangeRefusal.UNSUPPORTED,
             f"empty transactions need MySQL GTIDs, and cannot be injected in MariaDB: {replica.key} needs a rebuild",
         )
-    alone = missing(has, there)
-    assert isinstance(alone, MysqlGtidSet)
+    errant_gtids = missing(replica_gtids, primary_gtids)
+    assert isinstance(errant_gtids, MysqlGtidSet)
     # The primary is still writable: transactions with its UUID are being replicated, and never errant.
-    alone = alone.without_uuids((primary.server_uuid,))
-    chosen = _chosen(context, replica, alone)
-    if not chosen:
+    errant_gtids = errant_gtids.without_uuids((primary.server_uuid,))
+    chosen_gtids = _select_requested_gtids(context, replica, errant_gtids)
+    if not chosen_gtids:
         raise Refused(
             ChangeRefusal.NOTHING_TO_DO, f"{replica.key} has no errant transactions: {primary.key} has all of them"
         )
-    if chosen.count() > MAX_INJECTED:
+    if chosen_gtids.count() > MAX_INJECTED:
         raise Refused(
             ChangeRefusal.TOO_MANY,
-            f"{chosen.count()} transactions exceed {MAX_INJECTED}: name some, or rebuild {replica.key}",
+            f"{chosen_gtids.count()} transactions exceed {MAX_INJECTED}: name some, or rebuild {replica.key}",
         )
-    return chosen
+    return chosen_gtids
 
 
 def plan_inject(context: ChangeContext) -> ChangePlan:
-    replica, chosen, changes_data = context.instance, transactions_to_inject(context), context.details.changes_data
+    replica, chosen_gtids, changes_data = (
+        context.instance,
+        find_transactions_to_inject(context),
+        context.details.changes_data,
+    )
     if changes_data is not False and not context.request.force:
         raise Refused(
             ChangeRefusal.ERRANT_GTID,
-            f"{chosen} {'changed' if changes_data else 'could not be read, and may have changed'} data on"
+            f"{chosen_gtids} {'changed' if changes_data else 'could not be read, and may have changed'} data on"
             f" {replica.key}, which empty transactions would hide, so it needs a rebuild;"
             " if you have made the data equal, add --force",
         )
     step = change_step(
-        _primary(context, replica), f"inject empty transactions for {chosen}", *map(InjectEmpty, chosen.each())
+        _require_writable_primary(context, replica),
+        f"inject empty transactions for {chosen_gtids}",
+        *map(InjectEmpty, chosen_gtids.each()),
     )
     if changes_data is False:
         return context.plan((step,))
@@ -78,48 +84,50 @@ def plan_inject(context: ChangeContext) -> ChangePlan:
     return context.plan((replace(step, source=replica.key),), notes=(note,))  # The source has their rows.
 
 
-def _primary(context: ChangeContext, replica: Instance) -> Instance:
-    """Return the primary of a replica's cluster: from the directory, else the topmost source."""
-    above = context.above(replica.key)
-    key = context.primary or (above[-1] if above else None)
+def _require_writable_primary(context: ChangeContext, replica: Instance) -> Instance:
+    """Return the primary of a replica's cluster: the published primary, or else the topmost source."""
+    source_keys = context.list_sources_above(replica.key)
+    key = context.primary or (source_keys[-1] if source_keys else None)
     if key is None or key == replica.key:
         raise Refused(ChangeRefusal.NOT_A_REPLICA, f"{replica.key} has no source, so it has no errant transactions")
-    primary = context.answering(key)
+    primary = context.get_responding(key)
     if primary.read_only is not False:
         raise Refused(ChangeRefusal.UNREACHABLE, f"{primary.key}, which should be the primary, is not writable")
     return primary
 
 
-def _chosen(context: ChangeContext, replica: Instance, alone: MysqlGtidSet) -> MysqlGtidSet:
-    asked = context.request.gtid_set
-    if not asked:
-        return alone
+def _select_requested_gtids(context: ChangeContext, replica: Instance, errant_gtids: MysqlGtidSet) -> MysqlGtidSet:
+    requested_text = context.request.gtid_set
+    if not requested_text:
+        return errant_gtids
     try:
-        chosen = MysqlGtidSet.parse(asked)
+        chosen_gtids = MysqlGtidSet.parse(requested_text)
     except GtidFormatError as error:
         raise Refused(ChangeRefusal.NOT_ERRANT, str(error)) from None
-    if not chosen.issubset(alone):
-        raise Refused(ChangeRefusal.NOT_ERRANT, f"{replica.key} : {chosen - alone} is not errant")
-    return chosen
+    if not chosen_gtids.issubset(errant_gtids):
+        raise Refused(ChangeRefusal.NOT_ERRANT, f"{replica.key} : {chosen_gtids - errant_gtids} is not errant")
+    return chosen_gtids
 
 
-_OF_THE_SERVER: Final = ("system user", "event_scheduler", "mysql.session", "mysql.infoschema", "mysql.sys")
+_INTERNAL_USERS: Final = ("system user", "event_scheduler", "mysql.session", "mysql.infoschema", "mysql.sys")
 
 
 def plan_kill(context: ChangeContext) -> ChangePlan:
     instance = context.instance
-    number = context.request.connection_id
+    connection_id = context.request.connection_id
     session = context.details.session
-    if session is None or session.connection_id != number:
-        raise Refused(ChangeRefusal.NO_SUCH_SESSION, f"{instance.key} has no session {number}")
-    if session.ours or session.user in _OF_THE_SERVER or session.command.startswith(("Binlog Dump", "Daemon")):
+    if session is None or session.connection_id != connection_id:
+        raise Refused(ChangeRefusal.NO_SUCH_SESSION, f"{instance.key} has no session {connection_id}")
+    if session.ours or session.user in _INTERNAL_USERS or session.command.startswith(("Binlog Dump", "Daemon")):
         raise Refused(
             ChangeRefusal.PROTECTED_SESSION,
-            f"session {number} of {instance.key} is {session.user}'s ({session.command}): it belongs to the server, "
-            "a replica or primacy",
+            f"session {connection_id} of {instance.key} is {session.user}'s ({session.command}): it belongs to "
+            "the server, a replica or primacy",
         )
-    what = "the session" if context.request.whole_session else "the query"
-    step = change_step(instance, f"end {what} of {session.user}", Kill((number,), context.request.whole_session))
+    kill_scope = "the session" if context.request.whole_session else "the query"
+    step = change_step(
+        instance, f"end {kill_scope} of {session.user}", Kill((connection_id,), context.request.whole_session)
+    )
     return context.plan((step,))
 
 
@@ -134,26 +142,33 @@ def plan_drain_clients(context: ChangeContext) -> ChangePlan:
 def plan_read_only(context: ChangeContext) -> ChangePlan:
     """Plan to switch `read_only`. On the primary, that also closes or opens the writes of its cluster."""
     instance = context.instance
-    wanted, sets_intent = context.request.read_only, _sets_intent(context, instance)
+    read_only, switches_cluster = context.request.read_only, _switches_cluster_writes(context, instance)
     dialect = dialect_of(instance)
-    complete = dialect.mariadb or not wanted or instance.super_read_only is not False
-    if instance.read_only is wanted and complete and not instance.is_partly_fenced and not sets_intent:
-        raise Refused(ChangeRefusal.NOTHING_TO_DO, f"{instance.key} is already {'read-only' if wanted else 'writable'}")
-    if not wanted:
+    is_complete = dialect.mariadb or not read_only or instance.super_read_only is not False
+    if instance.read_only is read_only and is_complete and not instance.is_partly_fenced and not switches_cluster:
+        raise Refused(
+            ChangeRefusal.NOTHING_TO_DO, f"{instance.key} is already {'read-only' if read_only else 'writable'}"
+        )
+    if not read_only:
         _check_only_writer(context, instance)
-    first = () if wanted else before_writes(_situation(context, instance), instance)
-    last = (SetOfflineMode(False),) if not wanted and instance.is_partly_fenced and not dialect.mariadb else ()
-    purpose = "make it read-only" if wanted else "make it writable"
-    # The intent stays if the statement fails, and the decision then completes it.
-    step = change_step(instance, purpose, *first, SetReadOnly(wanted), *last, reversible=not sets_intent)
-    plan = context.plan((step,), notes=_notes(context, instance, sets_intent=sets_intent))
-    return replace(plan, closes_writes=wanted) if sets_intent else plan
+    before_switch = () if read_only else before_writes(_build_situation(context, instance), instance)
+    after_switch = (
+        (SetOfflineMode(False),) if not read_only and instance.is_partly_fenced and not dialect.mariadb else ()
+    )
+    purpose = "make it read-only" if read_only else "make it writable"
+    # If the statement fails, the cluster stays closed or open in the record, and `decide` completes the change.
+    step = change_step(
+        instance, purpose, *before_switch, SetReadOnly(read_only), *after_switch, reversible=not switches_cluster
+    )
+    plan = context.plan((step,), notes=_list_notes(context, instance, switches_cluster=switches_cluster))
+    return replace(plan, closes_writes=read_only) if switches_cluster else plan
 
 
-def _sets_intent(context: ChangeContext, instance: Instance) -> bool:
-    """Return whether a switch of `read_only` closes an open cluster, or opens a closed one.
+def _switches_cluster_writes(context: ChangeContext, instance: Instance) -> bool:
+    """Return whether a change of `read_only` also closes an open cluster, or opens a closed cluster.
 
-    Beside another writer, the request settles which of them takes writes. A group decides about writes by itself.
+    It does not close the cluster while a second server takes writes: the request then only settles which of the two
+    continues. A replication group decides about writes by itself.
     """
     request, cluster = context.request, context.cluster
     if instance.key != context.primary or request.read_only is cluster.is_closed:
@@ -170,7 +185,7 @@ def _has_source(context: ChangeContext, instance: Instance) -> bool:
     return any(not partner or context.snapshot.uuid_of(source) != partner for source in instance.sources)
 
 
-def _situation(context: ChangeContext, instance: Instance) -> Situation:
+def _build_situation(context: ChangeContext, instance: Instance) -> Situation:
     now = context.snapshot.snapshot_time or datetime.min.replace(tzinfo=UTC)
     return Situation(context.cluster, instance.key, now)
 
@@ -188,13 +203,13 @@ def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
         raise Refused(
             ChangeRefusal.SECOND_WRITER, f"the primary of the cluster is {context.primary}; use a switchover instead"
         )
-    situation = _situation(context, instance)
+    situation = _build_situation(context, instance)
     if refusal := why_second_writer(possible_writers(situation, instance.key)):
         raise Refused(ChangeRefusal.SECOND_WRITER, refusal)
-    if claimed := context.cluster.addresses_of(Role.CLAIMED, Role.RIVAL):
+    if claimed_keys := context.cluster.addresses_of(Role.CLAIMED, Role.RIVAL):
         raise Refused(
             ChangeRefusal.SECOND_WRITER,
-            f"{claimed[0]} may have been promoted in place of {instance.key}, and may have newer writes",
+            f"{claimed_keys[0]} may have been promoted in place of {instance.key}, and may have newer writes",
         )
     if refusal := why_abandons(situation, instance):
         raise Refused(
@@ -203,10 +218,10 @@ def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
         )
 
 
-def _notes(context: ChangeContext, instance: Instance, *, sets_intent: bool) -> list[str]:
+def _list_notes(context: ChangeContext, instance: Instance, *, switches_cluster: bool) -> list[str]:
     if not context.request.read_only:
-        return ["this opens the writes of the cluster"] if sets_intent else []
-    if sets_intent:
+        return ["this opens the writes of the cluster"] if switches_cluster else []
+    if switches_cluster:
         return [
             "this closes the writes of the cluster: every later primary stays read-only too, even one that you promote"
             " by hand, until you open the writes again"

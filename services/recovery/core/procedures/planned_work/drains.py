@@ -3,8 +3,11 @@
     drain:   record -> move its replicas -> switchover -> acknowledgements end -> routers turn away -> sessions end
     undrain: start replication -> catch up -> logins work -> its replicas return -> no finding -> record -> acknowledge
 
-A drain is recorded first, and only if the record is unchanged since the check. So two drains at the same time cannot
-each count on the server of the other one. Functions raise `WorkRefused` with the reason and the remedy.
+A drain is recorded first, and only if the record has not changed since the check. So two simultaneous drains cannot
+each rely on the server that the other one removes. Functions raise `WorkRefused` with the reason and the remedy.
+
+A switchover, a copy or the closing of sessions runs as a recovery. Its ID is stored in the drain's entry before it
+starts, so a new leader finds that recovery instead of starting a second one.
 """
 
 from __future__ import annotations
@@ -34,7 +37,7 @@ from services.recovery.core.procedures.planned_work.moves import (
     Switchover,
     Waiting,
 )
-from services.recovery.core.procedures.planned_work.upgrades import login_warnings, require_logins
+from services.recovery.core.procedures.planned_work.upgrades import list_login_warnings, require_logins
 from services.recovery.core.procedures.switchover import plan_switchover
 from services.recovery.core.safety.degradation import replicas_in_service
 from services.recovery.core.safety.durability import (
@@ -61,21 +64,21 @@ from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
 DEFAULT_DOWNTIME: Final = timedelta(hours=12)
-_LEAST_EXTENSION: Final = timedelta(minutes=10)
-"""A request that is repeated while it waits does not write the record each time."""
-_READERS_LEAVE: Final = timedelta(seconds=2)
+_MIN_EXTENSION: Final = timedelta(minutes=10)
+"""A downtime is extended only by at least this much, so that a repeated request does not write the record each time."""
+_READER_DRAIN_TIME: Final = timedelta(seconds=2)
 """Gateways read a cluster once a second, and routers follow them at once."""
-_TRANSACTIONS_END: Final = timedelta(seconds=20)
-"""Longer than in a switchover, because no client waits meanwhile, and within the hold of a change."""
-_CAUGHT_UP: Final = timedelta(seconds=2)
+_SESSION_DRAIN_TIMEOUT: Final = timedelta(seconds=20)
+"""Longer than in a switchover, because no client waits meanwhile. It must fit into the hold of a change."""
+_MAX_CAUGHT_UP_LAG: Final = timedelta(seconds=2)
 
 
 @dataclass(frozen=True, slots=True)
-class DrainTerms:
+class DrainOptions:
     """The options of a drain.
 
     Attributes:
-        successor: The new primary; None = the best replica.
+        successor: The new primary, or None for the best replica.
         force: Replace the primary even if a router or a replica would not follow.
     """
 
@@ -89,74 +92,81 @@ class DrainTerms:
 # Out of service.
 
 
-def drain(place: JobContext, endpoints: Sequence[InstanceKey], terms: DrainTerms) -> Move | None:
+def drain_servers(context: JobContext, endpoints: Sequence[InstanceKey], options: DrainOptions) -> Move | None:
     """Return the next move that takes servers of one cluster out of service."""
-    servers, end_time = [place.server(endpoint) for endpoint in endpoints], place.now + terms.downtime
-    if new := [server for server in servers if place.drain_of(server.key) is None]:
-        plan_drain(place, [server.key for server in new], terms.successor)
-        entries = (_entry(place, server, endpoints, terms) for server in new)
+    servers, end_time = [context.server(endpoint) for endpoint in endpoints], context.now + options.downtime
+    if new_servers := [server for server in servers if context.drain_of(server.key) is None]:
+        plan_drain(context, [server.key for server in new_servers], options.successor)
+        entries = (_build_drain_entry(context, server, endpoints, options) for server in new_servers)
         effects = tuple(
-            text for server in new for text in (f"{server.key} is being drained", *_warnings(place, server))
+            text
+            for server in new_servers
+            for text in (f"{server.key} is being drained", *_warn_of_data_at_risk(context, server))
         )
         return Store(
-            place.work.with_drained(*entries), (*effects, *_single_copy(place, [server.key for server in new]))
+            context.work.with_drained(*entries),
+            (*effects, *_warn_of_single_copy(context, [server.key for server in new_servers])),
         )
 
-    drains = [entry for server in servers if (entry := place.drain_of(server.key))]
-    if short := [replace(entry, end_time=end_time) for entry in drains if entry.end_time + _LEAST_EXTENSION < end_time]:
-        effects = tuple(f"the downtime of {entry.endpoint} is extended" for entry in short)
-        return Store(place.work.with_drained(*short), effects)
+    drains = [entry for server in servers if (entry := context.drain_of(server.key))]
+    if extended_entries := [
+        replace(entry, end_time=end_time) for entry in drains if entry.end_time + _MIN_EXTENSION < end_time
+    ]:
+        effects = tuple(f"the downtime of {entry.endpoint} is extended" for entry in extended_entries)
+        return Store(context.work.with_drained(*extended_entries), effects)
     for server in servers:
-        for replica in _served_by(place, server, ()):
-            source = _source_in_service(place, server)
-            request = ChangeRequest(ChangeKind.RELOCATE, replica.key, source, owner=terms.owner, reason=terms.reason)
+        for replica in _list_dependent_replicas(context, server, ()):
+            source = _find_source_in_service(context, server)
+            request = ChangeRequest(
+                ChangeKind.RELOCATE, replica.key, source, owner=options.owner, reason=options.reason
+            )
             return Change(request, f"{replica.key} replicates from {source}")
-    if place.primary in servers:
-        return _hand_over(place, drains[servers.index(place.primary)], terms)
+    if context.primary in servers:
+        return _switch_primary_over(context, drains[servers.index(context.primary)], options)
     for entry in drains:
-        if (switchover := place.ended(entry.recovery_id)) is not None and switchover.routing_error:
+        if (switchover := context.ended(entry.recovery_id)) is not None and switchover.routing_error:
             refusal = f"{entry.endpoint} was replaced, but {switchover.routing_error}; then repeat the command"
-            return Store(place.work.with_drained(replace(entry, recovery_id="")), refusal=refusal)
-    if wait := next(_in_use(place, drains), None):
+            return Store(context.work.with_drained(replace(entry, recovery_id="")), refusal=refusal)
+    if wait := next(_wait_until_unused(context, drains), None):
         return wait
-    return next((move for entry in drains if (move := _close(place, entry))), None)
+    return next((move for entry in drains if (move := _close_sessions(context, entry))), None)
 
 
-def plan_drain(place: JobContext, keys: Collection[InstanceKey], successor: InstanceKey | None) -> list[str]:
+def plan_drain(context: JobContext, keys: Collection[InstanceKey], successor: InstanceKey | None) -> list[str]:
     """Return the effects of draining further servers."""
-    primary, leaving = place.primary, {*place.cluster.drained, *keys}
+    primary, leaving = context.primary, {*context.cluster.drained, *keys}
     if primary.group is not None:
         raise WorkRefused(
             f"{primary.key} belongs to a Galera cluster or a replication group, which moves roles by itself",
             by_hand("use `primacy server downtime begin`"),
         )
     effects = []
-    for server in map(place.server, keys):
+    for server in map(context.server, keys):
         if server.key == primary.key:
-            effects.append(f"a switchover replaces {primary.key} with {_successor(place, leaving, successor)}")
-        elif server.reading.last_check_valid and (shortage := _shortage(place, primary, leaving)):
+            effects.append(f"a switchover replaces {primary.key} with {_choose_successor(context, leaving, successor)}")
+        elif server.reading.last_check_valid and (shortage := _why_too_few_acknowledgers(context, primary, leaving)):
             raise WorkRefused(f"{server.key} cannot be drained: {shortage}")
-        effects += (f"{replica.key} gets another source" for replica in _served_by(place, server, keys))
-        effects += (f"{server.key} is out of service", *_warnings(place, server))
-    return [*effects, *_single_copy(place, keys)]
+        effects += (f"{replica.key} gets another source" for replica in _list_dependent_replicas(context, server, keys))
+        effects += (f"{server.key} is out of service", *_warn_of_data_at_risk(context, server))
+    return [*effects, *_warn_of_single_copy(context, keys)]
 
 
-def _single_copy(place: JobContext, keys: Collection[InstanceKey]) -> tuple[str, ...]:
+def _warn_of_single_copy(context: JobContext, keys: Collection[InstanceKey]) -> tuple[str, ...]:
     """Warn if commits wait for a replica now, and no replica would acknowledge them without these servers."""
-    leaving, waits = {*place.cluster.drained, *keys}, place.primary.semi_sync
-    copies = {place.primary.key, *(replica.key for replica in replicas_in_service(place.situation))}
-    if not waits.source_enabled or len(copies - leaving) > 1:
+    leaving, semi_sync = {*context.cluster.drained, *keys}, context.primary.semi_sync
+    copies = {context.primary.key, *(replica.key for replica in replicas_in_service(context.situation))}
+    if not semi_sync.source_enabled or len(copies - leaving) > 1:
         return ()
     warning = f"warning: until {', '.join(map(str, keys))} is back in service, new writes may have only one copy"
-    if enforced(place.situation) is None:
-        warning += f"; when it stops, commits wait once for the semi-sync timeout of {value_text(waits.timeout)}"
+    if enforced(context.situation) is None:
+        warning += f"; when it stops, commits wait once for the semi-sync timeout of {value_text(semi_sync.timeout)}"
     return (warning,)
 
 
-def _warnings(place: JobContext, server: Instance) -> Iterator[str]:
+def _warn_of_data_at_risk(context: JobContext, server: Instance) -> Iterator[str]:
     """Warn of what would be lost if a drained server were restarted, reinstalled or switched off."""
-    key, primary = server.key, place.primary
-    if instance_of(place.discovered, key).errant_gtid_set or place.role_of(server) is Role.DIVERGED:
+    key, primary = server.key, context.primary
+    if instance_of(context.discovered, key).errant_gtid_set or context.role_of(server) is Role.DIVERGED:
         yield f"warning: {key} has transactions that the primary lacks; {advised.export_errant(key).text} saves them"
     # In the format MIXED, MySQL 8 does not log temporary tables.
     is_mixed = primary.binlog_format == "MIXED" and primary.flavor is Flavor.MARIADB
@@ -167,197 +177,228 @@ def _warnings(place: JobContext, server: Instance) -> Iterator[str]:
         )
 
 
-def _entry(place: JobContext, server: Instance, leaving: Collection[InstanceKey], terms: DrainTerms) -> DrainedServer:
-    replicas = tuple(replica.key for replica in _served_by(place, server, leaving))
-    end_time = place.now + terms.downtime
-    return DrainedServer(server.key, terms.owner, terms.reason, place.now, end_time, server.process, "", replicas)
+def _build_drain_entry(
+    context: JobContext, server: Instance, leaving: Collection[InstanceKey], options: DrainOptions
+) -> DrainedServer:
+    replicas = tuple(replica.key for replica in _list_dependent_replicas(context, server, leaving))
+    end_time = context.now + options.downtime
+    return DrainedServer(server.key, options.owner, options.reason, context.now, end_time, server.process, "", replicas)
 
 
-def _served_by(place: JobContext, server: Instance, leaving: Collection[InstanceKey]) -> list[Instance]:
+def _list_dependent_replicas(context: JobContext, server: Instance, leaving: Collection[InstanceKey]) -> list[Instance]:
     """Return the replicas in service that depend on a server other than the primary."""
-    excluded = {place.primary.key, *place.cluster.drained, *leaving}
-    replicas = place.situation.snapshot.direct_replicas(server.key) if server.key != place.primary.key else ()
+    excluded = {context.primary.key, *context.cluster.drained, *leaving}
+    replicas = context.situation.snapshot.direct_replicas(server.key) if server.key != context.primary.key else ()
     return [replica for replica in replicas if replica.key not in excluded and replica.reading.last_check_valid]
 
 
-def _source_in_service(place: JobContext, server: Instance) -> InstanceKey:
-    sources = (place.server(source) for source in server.sources if place.drain_of(source) is None)
-    return next((source.key for source in sources if source.reading.last_check_valid), place.primary.key)
+def _find_source_in_service(context: JobContext, server: Instance) -> InstanceKey:
+    sources = (context.server(source) for source in server.sources if context.drain_of(source) is None)
+    return next((source.key for source in sources if source.reading.last_check_valid), context.primary.key)
 
 
-def _hand_over(place: JobContext, entry: DrainedServer, terms: DrainTerms) -> Move:
+def _switch_primary_over(context: JobContext, entry: DrainedServer, options: DrainOptions) -> Move:
     """Start one switchover. If that is impossible or fails, the primary stays in service."""
-    attempt = place.ended(entry.recovery_id)
+    attempt = context.ended(entry.recovery_id)
     try:
         if attempt is not None and not attempt.state.succeeded:
             raise WorkRefused(f"{entry.endpoint} stays the primary, because the switchover failed: {attempt.error}")
-        successor = _successor(place, place.cluster.drained, terms.successor)
+        successor = _choose_successor(context, context.cluster.drained, options.successor)
     except WorkRefused as refusal:
-        return Store(place.work.without_drained(entry.endpoint), refusal=str(refusal))
-    if attempt is not None or not entry.recovery_id:  # A failover may have returned the role.
-        return Store(place.work.with_drained(replace(entry, recovery_id=place.new_id)))
-    return Switchover(successor, entry, terms.force)
+        return Store(context.work.without_drained(entry.endpoint), refusal=str(refusal))
+    # After a successful switchover, a failover may have made this server the primary again.
+    if attempt is not None or not entry.recovery_id:
+        return Store(context.work.with_drained(replace(entry, recovery_id=context.new_id)))
+    return Switchover(successor, entry, options.force)
 
 
-def _successor(place: JobContext, leaving: Collection[InstanceKey], named: InstanceKey | None) -> InstanceKey:
-    """Return the best replica that can replace the primary, and then keeps the durability without some servers."""
-    cluster = place.cluster.with_drained(leaving)
-    situation = replace(place.situation, kind=RecoveryKind.SWITCHOVER, cluster=cluster, any_target=True)
-    staying = [replica.key for replica in situation.replicas if replica.key not in leaving]
-    reasons = [] if staying else ["no replica would stay in service"]
-    for successor in [place.server(named).key] if named else [None, *staying]:
+def _choose_successor(
+    context: JobContext, leaving: Collection[InstanceKey], requested_successor: InstanceKey | None
+) -> InstanceKey:
+    """Return the best replica that can replace the primary, and can keep the durability without `leaving`."""
+    cluster = context.cluster.with_drained(leaving)
+    situation = replace(context.situation, kind=RecoveryKind.SWITCHOVER, cluster=cluster, any_target=True)
+    staying_keys = [replica.key for replica in situation.replicas if replica.key not in leaving]
+    reasons = [] if staying_keys else ["no replica would stay in service"]
+    for successor in [context.server(requested_successor).key] if requested_successor else [None, *staying_keys]:
         plan = plan_switchover(replace(situation, target=successor))
         if plan.refusal is not None or plan.successor is None:
             reasons.append(plan.refusal_reason)
-        elif shortage := _shortage(place, place.server(plan.successor), {*leaving, *plan.lost_replicas}):
+        elif shortage := _why_too_few_acknowledgers(
+            context, context.server(plan.successor), {*leaving, *plan.lost_replicas}
+        ):
             reasons.append(shortage)
         else:
             return plan.successor
-    raise WorkRefused(f"{place.primary.key} is the primary, and cannot be drained: {reasons[0]}")
+    raise WorkRefused(f"{context.primary.key} is the primary, and cannot be drained: {reasons[0]}")
 
 
-def _shortage(place: JobContext, primary: Instance, leaving: Collection[InstanceKey]) -> str:
-    """Return why the present or the next primary could not keep the durability without some servers; else empty."""
-    situation, waits, durability = place.situation, place.primary.semi_sync, enforced(place.situation)
-    replicas, needed = situation.direct_replicas, waits.wait_for_replica_count or 1
-    able = [replica for replica in replicas if acknowledges(replica)]
+def _why_too_few_acknowledgers(context: JobContext, primary: Instance, leaving: Collection[InstanceKey]) -> str:
+    """Return why the present or next primary could not keep the durability without `leaving`, or "" if it could."""
+    situation, semi_sync, durability = context.situation, context.primary.semi_sync, enforced(context.situation)
+    replicas, needed_count = situation.direct_replicas, semi_sync.wait_for_replica_count or 1
+    acknowledgers = [replica for replica in replicas if acknowledges(replica)]
     if durability is None:
-        needed = min(needed, len(able)) if waits.source_enabled else 0
+        needed_count = min(needed_count, len(acknowledgers)) if semi_sync.source_enabled else 0
     else:
-        needed = 0 if durability is Durability.ASYNC else needed
-        if primary.key != place.primary.key:  # The switchover decides which replicas acknowledge.
-            able = list(filter(situation.is_stopped_for_backup, able))  # These keep acknowledging.
-            able += [replica for replica in replicas if replica.reading.last_check_valid and replica.replicating]
-        able = [replica for replica in able if not why_no_acknowledger(replica, primary, replicas, situation.cluster)]
-    staying = sum(replica.key != primary.key and replica.key not in leaving for replica in able)
-    if staying >= needed or _commits_alone(place, primary, leaving):
+        needed_count = 0 if durability is Durability.ASYNC else needed_count
+        if primary.key != context.primary.key:  # The switchover decides which replicas acknowledge.
+            acknowledgers = list(filter(situation.is_stopped_for_backup, acknowledgers))  # These keep acknowledging.
+            acknowledgers += [
+                replica for replica in replicas if replica.reading.last_check_valid and replica.replicating
+            ]
+        acknowledgers = [
+            replica
+            for replica in acknowledgers
+            if not why_no_acknowledger(replica, primary, replicas, situation.cluster)
+        ]
+    staying_count = sum(replica.key != primary.key and replica.key not in leaving for replica in acknowledgers)
+    if staying_count >= needed_count or _may_commit_alone(context, primary, leaving):
         return ""
-    drained = ", ".join(map(str, sorted(situation.cluster.drained - {place.primary.key})))
-    remedy = f"undrain {drained} first" if drained else f"add a replica, or {_how_to_commit_alone(place)}"
-    return f"commits on {primary.key} wait for {needed} of its replicas, and {staying} would acknowledge; {remedy}"
+    drained_names = ", ".join(map(str, sorted(situation.cluster.drained - {context.primary.key})))
+    remedy = (
+        f"undrain {drained_names} first" if drained_names else f"add a replica, or {_advise_committing_alone(context)}"
+    )
+    return (
+        f"commits on {primary.key} wait for {needed_count} of its replicas, and {staying_count} would acknowledge;"
+        f" {remedy}"
+    )
 
 
-def _commits_alone(place: JobContext, primary: Instance, leaving: Collection[InstanceKey]) -> bool:
+def _may_commit_alone(context: JobContext, primary: Instance, leaving: Collection[InstanceKey]) -> bool:
     """Return whether the durability lets a primary commit while its last acknowledging replica is drained."""
-    situation = replace(place.situation, cluster=place.cluster.with_drained(leaving))
-    if (durability := enforced(situation)) is None:  # Its settings are the operator's, so only its timeout helps.
-        timeout = place.primary.semi_sync.timeout
+    situation = replace(context.situation, cluster=context.cluster.with_drained(leaving))
+    if (durability := enforced(situation)) is None:  # The operator manages semi-sync, so only its timeout helps.
+        timeout = context.primary.semi_sync.timeout
         return is_only_replica_drained(situation, primary) and timeout is not None and timeout <= STOCK_TIMEOUT
     is_allowed = situation.policy.may_degrade if durability.is_strict else is_only_replica_drained(situation, primary)
-    return is_allowed and place.is_reconciled
+    return is_allowed and context.is_reconciled
 
 
-def _how_to_commit_alone(place: JobContext) -> str:
-    if not place.is_reconciled:
+def _advise_committing_alone(context: JobContext) -> str:
+    if not context.is_reconciled:
         return "end the pause, the downtime or the mode that keeps primacy from ending that wait"
-    policy, cluster_id = place.situation.policy, place.record.cluster_id
+    policy, cluster_id = context.situation.policy, context.record.cluster_id
     values = {} if policy.is_strict else {"durability": Durability.STRICT}
-    name = place.discovered.scope_argument(cluster_id)
+    name = context.discovered.scope_argument(cluster_id)
     request = advised.set_policy(Scope(cluster_id), name, **values, degrade_after=RECOMMENDED_DEGRADE_AFTER)
     return f"let commits continue without one: {request.text}"
 
 
-def _in_use(place: JobContext, drains: Sequence[DrainedServer]) -> Iterator[Waiting]:
-    """Yield why drained replicas must not be stopped yet."""
-    situation, primary = place.situation, place.primary
+def _wait_until_unused(context: JobContext, drains: Sequence[DrainedServer]) -> Iterator[Waiting]:
+    """Yield a wait for each reason why a drained replica must not be stopped yet."""
+    situation, primary = context.situation, context.primary
     for entry in drains:
-        server = place.server(entry.endpoint)
+        server = context.server(entry.endpoint)
         if server.reading.last_check_valid:
             if not situation.cluster.is_serving(primary):
                 yield Waiting(f"the primary {primary.key} takes no writes, so {server.key} may be needed")
-            if shortage := _shortage(place, primary, situation.cluster.drained):
+            if shortage := _why_too_few_acknowledgers(context, primary, situation.cluster.drained):
                 yield Waiting(f"{server.key} is needed: {shortage}")
             is_listed = situation.policy.is_strict and server.key in situation.cluster.acknowledgers
-            is_awaited = (acknowledges(server) or is_listed) and not _is_released(place)
-            if enforced(situation) and _is_reconciled(place, server) and is_awaited:
+            is_awaited = (acknowledges(server) or is_listed) and not _is_wait_disabled_on_purpose(context)
+            if enforced(situation) and _is_reconciled(context, server) and is_awaited:
                 yield Waiting(f"{server.key} still acknowledges commits")
-        since = max(entry.begin_time, place.record.publish_time or entry.begin_time)
-        known = place.discovered.at(server.key)
-        if (known is not None and known.downtime is None) or place.now < since + _READERS_LEAVE:
+        drain_time = max(entry.begin_time, context.record.publish_time or entry.begin_time)
+        discovered = context.discovered.at(server.key)
+        if (discovered is not None and discovered.downtime is None) or context.now < drain_time + _READER_DRAIN_TIME:
             yield Waiting(f"moving read traffic off {server.key}")
 
 
-def _is_released(place: JobContext) -> bool:
+def _is_wait_disabled_on_purpose(context: JobContext) -> bool:
     """Return whether the primary waits for no replica on purpose. Its replicas then keep their settings."""
-    goal = desired(place.situation, place.primary, place.primary)
-    is_intended = place.cluster.is_degraded or (goal is not None and goal.source is False)
-    return is_intended and not place.primary.semi_sync.source_enabled
+    goal = desired(context.situation, context.primary, context.primary)
+    is_intended = context.cluster.is_degraded or (goal is not None and goal.source is False)
+    return is_intended and not context.primary.semi_sync.source_enabled
 
 
-def _close(place: JobContext, entry: DrainedServer) -> Move | None:
+def _close_sessions(context: JobContext, entry: DrainedServer) -> Move | None:
     """Return the next move until the sessions of a drained server were closed once. A router cannot move a session."""
-    server, attempt = place.server(entry.endpoint), place.ended(entry.recovery_id)
+    server, attempt = context.server(entry.endpoint), context.ended(entry.recovery_id)
     if entry.clients_left or entry.joining or not server.reading.last_check_valid:
         return None
-    done = place.work.with_drained(replace(entry, clients_left=True))
-    if not place.may_change(server.key):
-        return Store(done, (f"warning: sessions on {server.key} stay open, because its mode is not `act`",))
+    finished_work = context.work.with_drained(replace(entry, clients_left=True))
+    if not context.may_change(server.key):
+        return Store(finished_work, (f"warning: sessions on {server.key} stay open, because its mode is not `act`",))
     if attempt is None:
         if entry.recovery_id:
-            return CloseSessions(entry, _TRANSACTIONS_END)
-        return Store(place.work.with_drained(replace(entry, recovery_id=place.new_id)))
+            return CloseSessions(entry, _SESSION_DRAIN_TIMEOUT)
+        return Store(context.work.with_drained(replace(entry, recovery_id=context.new_id)))
     if attempt.change is None:  # Its switchover has closed them.
         return None
     if attempt.state.succeeded:
-        return Store(done, tuple(f"{server.key}: {step.outcome}" for step in attempt.steps if step.outcome)[-1:])
+        return Store(
+            finished_work, tuple(f"{server.key}: {step.outcome}" for step in attempt.steps if step.outcome)[-1:]
+        )
     refusal = f"{server.key} is drained, but still has sessions: {attempt.error}; repeat the command"
-    return Store(place.work.with_drained(replace(entry, recovery_id="")), refusal=refusal)
+    return Store(context.work.with_drained(replace(entry, recovery_id="")), refusal=refusal)
 
 
-def _is_reconciled(place: JobContext, server: Instance) -> bool:
-    is_excluded = server.key in place.cluster.hands_off or (server.downtime and not server.downtime.is_drain)
-    return place.is_reconciled and bool(server.sources) and not is_excluded
+def _is_reconciled(context: JobContext, server: Instance) -> bool:
+    is_excluded = server.key in context.cluster.hands_off or (server.downtime and not server.downtime.is_drain)
+    return context.is_reconciled and bool(server.sources) and not is_excluded
 
 
 # Back in service.
 
 
-def undrain(
-    place: JobContext, endpoints: Sequence[InstanceKey], owner: str, *, await_restart: bool = False, force: bool = False
+def undrain_servers(
+    context: JobContext,
+    endpoints: Sequence[InstanceKey],
+    owner: str,
+    *,
+    await_restart: bool = False,
+    force: bool = False,
 ) -> Move | None:
-    """Return the next move that returns servers of one cluster to service; one that waits does not delay the others."""
+    """Return the next move that returns servers of one cluster to service. A waiting server delays no other."""
     waits: list[Move] = []
-    for entry in filter(None, map(place.drain_of, endpoints)):
-        move = None if force else _return(place, entry, owner, await_restart=await_restart)
+    for entry in filter(None, map(context.drain_of, endpoints)):
+        move = None if force else _return_to_service(context, entry, owner, await_restart=await_restart)
         if move is None:
             state = "is no longer drained" if force else "is in service"
-            warnings = () if force else login_warnings(place, place.server(entry.endpoint))
-            return Store(place.work.without_drained(entry.endpoint), (f"{entry.endpoint} {state}", *warnings))
+            warnings = () if force else list_login_warnings(context, context.server(entry.endpoint))
+            return Store(context.work.without_drained(entry.endpoint), (f"{entry.endpoint} {state}", *warnings))
         if not isinstance(move, Waiting):
             return move
         waits.append(move)
     return next(iter(waits), None)
 
 
-def _return(place: JobContext, entry: DrainedServer, owner: str, *, await_restart: bool) -> Move | None:
-    server = place.server(entry.endpoint)
-    known = instance_of(place.discovered, server.key)
-    if silent := silence(server):
-        if known.reading.has_failed and known.reading.error_number == PLUGIN_NOT_LOADED:
+def _return_to_service(context: JobContext, entry: DrainedServer, owner: str, *, await_restart: bool) -> Move | None:
+    server = context.server(entry.endpoint)
+    discovered = instance_of(context.discovered, server.key)
+    if silence_reason := silence(server):
+        if discovered.reading.has_failed and discovered.reading.error_number == PLUGIN_NOT_LOADED:
             raise WorkRefused(
-                f"{server.key} stays drained, because primacy's accounts cannot log in there: {known.reading.error}."
+                f"{server.key} stays drained, because primacy's accounts cannot log in there:"
+                f" {discovered.reading.error}."
                 " Enable that plugin in its option file, restart it, and repeat the command"
             )
-        return Waiting(f"{server.key} {silent}")
+        return Waiting(f"{server.key} {silence_reason}")
     if await_restart and server.process == entry.process:
         return Waiting(f"{server.key} has not restarted yet")
-    if known.reading.has_failed or (known.process, known.replicating) != (server.process, server.replicating):
+    if discovered.reading.has_failed or (discovered.process, discovered.replicating) != (
+        server.process,
+        server.replicating,
+    ):
         return Waiting(f"checking {server.key}", server.key)
-    if server.key == place.primary.key:
+    if server.key == context.primary.key:
         return None
-    if move := _replicate(place, server, owner) or require_logins(place, server, f"{server.key} stays drained"):
+    if move := _restore_replication(context, server, owner) or require_logins(
+        context, server, f"{server.key} stays drained"
+    ):
         return move
 
-    for replica in map(place.server, entry.replicas[:1]):
-        rest = place.work.with_drained(replace(entry, replicas=entry.replicas[1:]))
-        if replica.key == place.primary.key or server.key in replica.sources:
-            return Store(rest)
+    for replica in map(context.server, entry.replicas[:1]):
+        remaining_work = context.work.with_drained(replace(entry, replicas=entry.replicas[1:]))
+        if replica.key == context.primary.key or server.key in replica.sources:
+            return Store(remaining_work)
         request = ChangeRequest(ChangeKind.RELOCATE, replica.key, server.key, owner=owner, reason=entry.reason)
-        return Change(request, f"{replica.key} replicates from {server.key} again", rest)
+        return Change(request, f"{replica.key} replicates from {server.key} again", remaining_work)
 
-    if wait := place.injection_wait(server):
+    if wait := context.wait_for_injection(server):
         return wait
-    for condition in place.conditions:
+    for condition in context.conditions:
         if condition.status != Condition.STATUS_TRUE and condition.instance == str(server.key):
             is_damage = condition.type == Condition.TYPE_CONSISTENT and condition.status == Condition.STATUS_FALSE
             if is_damage and not condition.pending:
@@ -366,11 +407,13 @@ def _return(place: JobContext, entry: DrainedServer, owner: str, *, await_restar
     return None
 
 
-def _replicate(place: JobContext, server: Instance, owner: str) -> Move | None:
+def _restore_replication(context: JobContext, server: Instance, owner: str) -> Move | None:
     """Return the next move until a server that responds is a replica that has caught up."""
-    role, key = place.role_of(server), server.key
-    broken = (channel for channel in server.channels if channel.sql_errno or channel.io_errno in BINLOG_UNAVAILABLE)
-    if (channel := next(broken, None)) is not None and role is Role.REPLICA:
+    role, key = context.role_of(server), server.key
+    broken_channels = (
+        channel for channel in server.channels if channel.sql_errno or channel.io_errno in BINLOG_UNAVAILABLE
+    )
+    if (channel := next(broken_channels, None)) is not None and role is Role.REPLICA:
         error = channel.sql_error or channel.io_error
         raise WorkRefused(f"{key} stays drained, because it cannot replicate: {error}")
     if role in (Role.RIVAL, Role.DIVERGED, Role.COPYING) or (role is None and not server.sources):
@@ -378,13 +421,13 @@ def _replicate(place: JobContext, server: Instance, owner: str) -> Move | None:
             f"{key} stays drained, because its data is not that of its cluster", Advice.of(advised.rebuild(key))
         )
     if role is not Role.REPLICA:
-        return Waiting(f"{key} has not rejoined yet{_blocker(place, key)}")
-    if server.takes_writes and server.server_uuid != place.record.partner:
-        return Waiting(f"{key} is not read-only{_blocker(place, key)}")
+        return Waiting(f"{key} has not rejoined yet{_describe_blocker(context, key)}")
+    if server.takes_writes and server.server_uuid != context.record.partner:
+        return Waiting(f"{key} is not read-only{_describe_blocker(context, key)}")
     if not server.sources:
         raise WorkRefused(f"{key} stays drained, because it has no source", Advice.of(advised.rejoin(key)))
     for channel in server.channels:
-        if place.cluster.kept_stopped(server, channel):
+        if context.cluster.kept_stopped(server, channel):
             raise WorkRefused(
                 f"{key} stays drained, because an operator has stopped its replication: start that, or add --force"
             )
@@ -393,53 +436,59 @@ def _replicate(place: JobContext, server: Instance, owner: str) -> Move | None:
             return Change(request, f"replication was started on {key}")
         if not channel.replicating:
             return Waiting(f"{key} does not replicate from {channel.source}")
-        if not _has_caught_up(place, server, channel):
+        if not _has_caught_up(context, server, channel):
             lag = lag_of(server, channel.source)
             return Waiting(f"{key} is catching up" + (f", {lag.total_seconds():.0f} s behind" if lag else ""))
     return None
 
 
-def _blocker(place: JobContext, key: InstanceKey) -> str:
-    return f": {place.blockers[key]}" if key in place.blockers else ""
+def _describe_blocker(context: JobContext, key: InstanceKey) -> str:
+    return f": {context.blockers[key]}" if key in context.blockers else ""
 
 
-def _has_caught_up(place: JobContext, replica: Instance, channel: ReplicationChannel) -> bool:
-    """Return whether a replica has reached a recent position of its source. Its lag omits what it has not received."""
-    mark, lag = place.marks.get(channel.source), lag_of(replica, channel.source)
-    if not channel.sql_delay and (lag is None or lag > _CAUGHT_UP):
+def _has_caught_up(context: JobContext, replica: Instance, channel: ReplicationChannel) -> bool:
+    """Return whether a replica has reached a recent position of its source.
+
+    The lag alone does not show that, because it omits transactions that the replica has not received.
+    """
+    mark, lag = context.marks.get(channel.source), lag_of(replica, channel.source)
+    if not channel.sql_delay and (lag is None or lag > _MAX_CAUGHT_UP_LAG):
         return False
     if mark is None:  # A source outside the cluster is not read.
-        return place.server(channel.source).cluster_id != place.record.cluster_id
+        return context.server(channel.source).cluster_id != context.record.cluster_id
     if channel.gtid_positioning and not has_filters(replica):
-        wanted, has = executed(mark), received(replica, channel.source) if channel.sql_delay else executed(replica)
-        return wanted is not None and not without(wanted, has)
+        source_gtids, replica_gtids = (
+            executed(mark),
+            received(replica, channel.source) if channel.sql_delay else executed(replica),
+        )
+        return source_gtids is not None and not without(source_gtids, replica_gtids)
     position = channel.read_position if channel.sql_delay else channel.executed_position
     return position is not None and mark.binlog_position is not None and not mark.binlog_position.follows(position)
 
 
-def unprotected(place: JobContext) -> Waiting | None:
-    """Return a wait for a replica in service that is about to acknowledge commits, as one does that has returned."""
-    for replica in place.situation.direct_replicas:
-        goal = desired(place.situation, place.primary, replica)
-        is_due = goal is not None and goal.replica and replica.key not in place.cluster.drained
+def wait_for_acknowledgers(context: JobContext) -> Waiting | None:
+    """Return a wait while a replica in service should acknowledge commits and does not yet, as after its return."""
+    for replica in context.situation.direct_replicas:
+        goal = desired(context.situation, context.primary, replica)
+        is_due = goal is not None and goal.replica and replica.key not in context.cluster.drained
         is_running = replica.reading.last_check_valid and replica.replicating
-        if is_due and is_running and _is_reconciled(place, replica) and not acknowledges(replica):
+        if is_due and is_running and _is_reconciled(context, replica) and not acknowledges(replica):
             return Waiting(f"{replica.key} does not acknowledge commits yet")
-    return _await_protection(place)
+    return _wait_for_durability(context)
 
 
-def _await_protection(place: JobContext) -> Waiting | None:
-    """Return a wait until a primary that has committed alone waits for a replica again, and analysis shows that."""
-    primary, durability = place.primary, enforced(place.situation)
-    if len(replicas_in_service(place.situation)) < (primary.semi_sync.wait_for_replica_count or 1):
+def _wait_for_durability(context: JobContext) -> Waiting | None:
+    """Return a wait until a primary that has committed alone uses semi-sync again, and analysis reports that."""
+    primary, durability = context.primary, enforced(context.situation)
+    if len(replicas_in_service(context.situation)) < (primary.semi_sync.wait_for_replica_count or 1):
         return None
-    if durability and place.is_reconciled and (place.cluster.is_degraded or not primary.semi_sync.source_enabled):
+    if durability and context.is_reconciled and (context.cluster.is_degraded or not primary.semi_sync.source_enabled):
         return Waiting(f"commits on {primary.key} do not wait for a replica yet")
-    is_reported = any(cause.reason == FindingKind.DURABILITY_REDUCED.code for cause in place.conditions)
+    is_reported = any(cause.reason == FindingKind.DURABILITY_REDUCED.code for cause in context.conditions)
     if durability is None:
-        is_in_force = (primary.semi_sync.acknowledgement_count or 0) >= max(1, place.cluster.remembered.wait_count)
+        is_in_force = (primary.semi_sync.acknowledgement_count or 0) >= max(1, context.cluster.remembered.wait_count)
     else:
-        is_in_force = not why_not_in_force(durability, primary, place.situation.servers)
+        is_in_force = not why_not_in_force(durability, primary, context.situation.servers)
     return Waiting(f"checking {primary.key}", primary.key) if is_reported and is_in_force else None
 
 
@@ -465,15 +514,15 @@ def require_source(situation: Situation) -> None:
         )
 
 
-def as_prepared(place: JobContext, endpoint: InstanceKey, version: str) -> Instance:
+def predict_prepared_server(context: JobContext, endpoint: InstanceKey, version: str) -> Instance:
     """Return a blank server as it will be once it has the accounts and the settings of a replica."""
-    primary = place.primary
+    primary = context.primary
     return Instance(
         endpoint,
         reading=primary.reading,
         flavor=primary.flavor,
         version=version,
-        server_id=max(member.server_id for member in place.situation.servers) + 1,
+        server_id=max(member.server_id for member in context.situation.servers) + 1,
         gtid_mode=primary.gtid_mode,
         binlog_format=primary.binlog_format,
         log_bin=True,
@@ -481,76 +530,76 @@ def as_prepared(place: JobContext, endpoint: InstanceKey, version: str) -> Insta
     )
 
 
-def options_of_blank_server(place: JobContext, endpoint: InstanceKey) -> dict[str, str]:
+def list_options_of_blank_server(context: JobContext, endpoint: InstanceKey) -> dict[str, str]:
     """Return the lines for the option file of a blank server that needs a restart anyway, except its binary log."""
-    blank = as_prepared(place, endpoint, place.primary.version)
-    return {"read_only": "ON"} if dialect_of(blank).persists_variables else required_options(place.situation, blank)
+    blank = predict_prepared_server(context, endpoint, context.primary.version)
+    return {"read_only": "ON"} if dialect_of(blank).persists_variables else required_options(context.situation, blank)
 
 
-def single_server(situation: Situation) -> Instance:
-    """Return the server of a cluster without a record, to become its primary; refuse unless it is the only one."""
-    first = situation.primary
-    if len(situation.snapshot.members(first.cluster_id)) > 1 or first.sources:
+def require_single_server(situation: Situation) -> Instance:
+    """Return the only server of a cluster without a record, which becomes its primary. Refuse if there are others."""
+    server = situation.primary
+    if len(situation.snapshot.members(server.cluster_id)) > 1 or server.sources:
         raise WorkRefused(
-            f"the cluster of {first.key} has no published primary: it needs one writable server with a running replica"
+            f"the cluster of {server.key} has no published primary: it needs one writable server with a running replica"
         )
     require_source(situation)
-    if not first.leads:
-        raise WorkRefused(f"{first.key} is read-only", Advice.of(advised.read_only(first.key, on=False)))
-    return first
+    if not server.leads:
+        raise WorkRefused(f"{server.key} is read-only", Advice.of(advised.read_only(server.key, on=False)))
+    return server
 
 
-def is_in_service(place: JobContext, endpoint: InstanceKey) -> bool:
-    """Return whether a server that is to be added is a member already. One that has data of its own is refused."""
-    server, entry = place.server(endpoint), place.drain_of(endpoint)
-    is_ours = server.cluster_id == place.record.cluster_id and server.reading.last_check_valid
-    if not is_ours or (entry is not None and entry.joining) or place.role_of(server) is Role.COPYING:
+def is_in_service(context: JobContext, endpoint: InstanceKey) -> bool:
+    """Return whether a server that is to be added is already in service. Refuse a member that is out of service."""
+    server, entry = context.server(endpoint), context.drain_of(endpoint)
+    is_member = server.cluster_id == context.record.cluster_id and server.reading.last_check_valid
+    if not is_member or (entry is not None and entry.joining) or context.role_of(server) is Role.COPYING:
         return False
-    if entry is None and (server.replicating or server.key == place.primary.key):
+    if entry is None and (server.replicating or server.key == context.primary.key):
         return True
     remedy = Advice.of(advised.undrain(server.key) if entry else advised.rebuild(server.key))
-    raise WorkRefused(f"{server.key} belongs to {place.record.alias} already, and is not in service", remedy)
+    raise WorkRefused(f"{server.key} belongs to {context.record.alias} already, and is not in service", remedy)
 
 
-def join(place: JobContext, endpoint: InstanceKey, site: str, owner: str) -> Move | None:
+def join_server(context: JobContext, endpoint: InstanceKey, site: str, owner: str) -> Move | None:
     """Return the next move that makes a blank server a replica. It is drained meanwhile, so it raises no alarm.
 
     Args:
-        site: The one that the request has stored for it; empty = none. The choice of its donor depends on it.
+        site: The site that the request has stored for the server, or "". The choice of its donor depends on the site.
     """
-    if is_in_service(place, endpoint):
-        return unprotected(place)
-    server, entry = place.server(endpoint), place.drain_of(endpoint)
+    if is_in_service(context, endpoint):
+        return wait_for_acknowledgers(context)
+    server, entry = context.server(endpoint), context.drain_of(endpoint)
     if entry is None or not entry.joining:
-        times = place.now, place.now + DEFAULT_DOWNTIME
-        entry = DrainedServer(server.key, owner, "it is being added", *times, recovery_id=place.new_id, joining=True)
-        return Store(place.work.with_drained(entry))
-    copy = place.ended(entry.recovery_id)
+        times = context.now, context.now + DEFAULT_DOWNTIME
+        entry = DrainedServer(server.key, owner, "it is being added", *times, recovery_id=context.new_id, joining=True)
+        return Store(context.work.with_drained(entry))
+    copy = context.ended(entry.recovery_id)
     if copy is not None and not copy.state.succeeded:
-        return Store(place.work.without_drained(entry.endpoint), refusal=f"{server.key} was not added: {copy.error}")
-    if copy is not None or (server.cluster_id == place.record.cluster_id and server.replicating):
-        return undrain(place, [endpoint], owner)
-    discovered = instance_of(place.discovered, server.key)
+        return Store(context.work.without_drained(entry.endpoint), refusal=f"{server.key} was not added: {copy.error}")
+    if copy is not None or (server.cluster_id == context.record.cluster_id and server.replicating):
+        return undrain_servers(context, [endpoint], owner)
+    discovered = instance_of(context.discovered, server.key)
     if discovered.reading.has_failed or site not in ("", discovered.data_center):
         return Waiting(f"checking {server.key}", server.key)
-    if reason := why_site_is_needed(place, discovered.data_center):
-        return Store(place.work.without_drained(entry.endpoint), refusal=f"{server.key} was not added: {reason}")
+    if reason := why_site_is_needed(context, discovered.data_center):
+        return Store(context.work.without_drained(entry.endpoint), refusal=f"{server.key} was not added: {reason}")
     return Copy(entry)
 
 
-def why_site_is_needed(place: JobContext, site: str) -> str:
-    """Return the refusal of a new server without a site in a cluster that has sites; otherwise nothing."""
-    sites = sorted({member.data_center for member in place.situation.servers} - {""})
+def why_site_is_needed(context: JobContext, site: str) -> str:
+    """Return why a new server needs a site, or "" if it has one or the cluster has no sites."""
+    sites = sorted({member.data_center for member in context.situation.servers} - {""})
     return f"name its site with --site; the cluster has {', '.join(sites)}" if sites and not site else ""
 
 
-def detach(place: JobContext, endpoint: InstanceKey, terms: DrainTerms) -> Move | None:
+def detach_server(context: JobContext, endpoint: InstanceKey, options: DrainOptions) -> Move | None:
     """Return the next move until a server can be forgotten: it is drained, and replicates from no member."""
-    if move := drain(place, [endpoint], terms):
+    if move := drain_servers(context, [endpoint], options):
         return move
-    server = place.server(endpoint)
+    server = context.server(endpoint)
     for channel in server.channels if server.reading.last_check_valid else ():
-        if place.server(channel.source).cluster_id == place.record.cluster_id:
-            request = ChangeRequest(ChangeKind.RESET_REPLICA, server.key, channel=channel.name, owner=terms.owner)
-            return Change(replace(request, reason=terms.reason), f"{server.key} no longer replicates")
+        if context.server(channel.source).cluster_id == context.record.cluster_id:
+            request = ChangeRequest(ChangeKind.RESET_REPLICA, server.key, channel=channel.name, owner=options.owner)
+            return Change(replace(request, reason=options.reason), f"{server.key} no longer replicates")
     return None

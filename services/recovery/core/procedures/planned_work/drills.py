@@ -1,4 +1,4 @@
-"""Whether a scheduled switchover runs, and when the next one is due."""
+"""Decides whether a drill, which is a scheduled switchover, runs, and when the next drill is due."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from primacy.recovery.v1.health_pb2 import ClusterHealth
 from services.recovery.core.model.planned_work import Drill, PlannedWork
 
 _WEEK: Final = timedelta(days=7)
-_LATEST: Final = timedelta(minutes=10)
-"""An operator has chosen a quiet hour, so a drill that no leader has started is not made up for later."""
+_MAX_DELAY: Final = timedelta(minutes=10)
+"""A drill that is later than this is skipped, because the operator has chosen a quiet hour for it."""
 
 
-def is_due(drill: Drill | None, now: datetime) -> bool:
+def is_drill_due(drill: Drill | None, now: datetime) -> bool:
     return drill is not None and drill.next_time is not None and drill.next_time <= now
 
 
 def why_skipped(work: PlannedWork, health: ClusterHealth | None, now: datetime) -> str:
-    """Return why a drill that is due does not run; empty if it does. An accepted problem counts, too."""
+    """Return why a due drill does not run, or "" if it runs. Even a problem that an operator accepted prevents it."""
     assert work.drill is not None
-    if now - (work.drill.next_time or now) > _LATEST:
+    if now - (work.drill.next_time or now) > _MAX_DELAY:
         return "no node was the leader at that time"
     if work.drained:
         return f"{work.drained[0].endpoint} was drained"
@@ -35,7 +35,7 @@ def why_skipped(work: PlannedWork, health: ClusterHealth | None, now: datetime) 
     return next((f"the cluster was not healthy: {evidence}" for evidence in problems), "")
 
 
-def after(drill: Drill, problem: str, now: datetime) -> Drill:
+def record_drill_outcome(drill: Drill, problem: str, now: datetime) -> Drill:
     """Return a drill that was due, with its outcome and its next time."""
     assert drill.next_time is not None
     last_time = drill.next_time + (now - drill.next_time) // _WEEK * _WEEK if drill.weekly else drill.next_time

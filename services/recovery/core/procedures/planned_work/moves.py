@@ -27,21 +27,22 @@ from services.shared.topology.snapshot import TopologySnapshot
 
 @dataclass(frozen=True, slots=True)
 class JobContext:
-    """A cluster without an open recovery.
+    """The input of planned work: a cluster without an open recovery.
 
     Attributes:
-        situation: That of its primary, with new readings of all members.
-        discovered: The servers as discovery reports them, which is what routers and alarms follow.
-        marks: The first reading of each server in this request: the position that its replicas must reach.
-        conditions: What analysis reports.
-        health: The verdict of this node, which also says whether a failover would work; None = it has none yet.
-        blockers: Why the decision does not act on a server, with the remedy.
-        is_reconciled: primacy may change the semi-synchronous settings of its servers now.
+        situation: The situation of the cluster's primary, with new readings of all members.
+        discovered: The servers as discovery reports them. Routers and alarms follow this view.
+        marks: The first reading of each server in this request. Its replicas must reach that position.
+        conditions: The conditions that analysis reports.
+        health: This node's view of the cluster's health, including whether a failover would work. None if it has no
+            view yet.
+        blockers: Why primacy does not act on a server, with the remedy.
+        is_reconciled: primacy may change the semi-sync settings of the cluster's servers now.
         may_change: Returns whether the mode of a server is `act`.
-        ended: Returns a recovery of the journal by its ID; None = it has not started, or was evicted.
+        ended: Returns an ended recovery by its ID, or None if it has not started or has left the journal.
         new_id: An unused ID for a recovery.
-        software: The results of this request's `Inspect`; None = the server could not be read.
-        errant_content: Returns what the errant transactions of a replica contain; None = they are not read.
+        software: The results of this request's `Inspect` moves. A server that could not be read has None.
+        errant_content: Returns what a replica's errant transactions contain, or None if they have not been read.
     """
 
     situation: Situation
@@ -86,17 +87,23 @@ class JobContext:
         key = self.server(endpoint).key
         return next((drain for drain in self.work.drained if self.server(drain.endpoint).key == key), None)
 
-    def injection_wait(self, replica: Instance) -> Waiting | None:
+    def wait_for_injection(self, replica: Instance) -> Waiting | None:
         """Return a wait while a MySQL replica has errant transactions that primacy may inject, as after a restart."""
         is_read = replica.reading.last_check_valid and self.primary.reading.last_check_valid
         if not (is_read and self._is_reconciled_replica(replica)):
             return None
-        own, of_primary, known = executed(replica), executed(self.primary), instance_of(self.discovered, replica.key)
-        if not isinstance(own, MysqlGtidSet) or not isinstance(of_primary, MysqlGtidSet):
+        replica_gtids, primary_gtids, discovered_replica = (
+            executed(replica),
+            executed(self.primary),
+            instance_of(self.discovered, replica.key),
+        )
+        if not isinstance(replica_gtids, MysqlGtidSet) or not isinstance(primary_gtids, MysqlGtidSet):
             return None
-        extra = own - of_primary
-        is_unreported = not known.errant_gtid_set and extra != extra.without_uuids([replica.server_uuid])
-        if is_unreported or may_be_harmless(known, self.errant_content(known)):
+        extra_gtids = replica_gtids - primary_gtids
+        is_unreported = not discovered_replica.errant_gtid_set and extra_gtids != extra_gtids.without_uuids(
+            [replica.server_uuid]
+        )
+        if is_unreported or may_be_harmless(discovered_replica, self.errant_content(discovered_replica)):
             return Waiting(
                 f"{replica.key} has errant transactions, which are injected if they change no data", replica.key
             )
@@ -123,7 +130,7 @@ class Store:
 
 @dataclass(frozen=True, slots=True)
 class Switchover:
-    """Start a switchover with this ID."""
+    """Start a switchover, with the recovery ID from the drain's entry."""
 
     successor: InstanceKey
     drain: DrainedServer
@@ -139,7 +146,7 @@ class Copy:
 
 @dataclass(frozen=True, slots=True)
 class CloseSessions:
-    """Start to close the sessions of applications on a drained replica, with the ID of its entry."""
+    """Start to close the application sessions on a drained replica, with the recovery ID from the drain's entry."""
 
     drain: DrainedServer
     timeout: timedelta
@@ -147,7 +154,7 @@ class CloseSessions:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """Run a topology change. With `afterwards`, a failure is only reported, and that is stored in either case."""
+    """Run a topology change. If `afterwards` is set, it is stored in any case, and a failure is only reported."""
 
     request: ChangeRequest
     effect: str

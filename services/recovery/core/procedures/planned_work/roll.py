@@ -1,9 +1,10 @@
 """A roll: drains each member in turn for the work of a client, and returns it. The primary is last.
 
-    for each member: healthy, nothing lacks on those before -> soak -> pause -> drain -> the client's work -> undrain
+    for each member: check health -> compare finished servers -> soak -> pause -> drain -> client's work -> undrain
 
-The record says which server is drained, and whether its work has succeeded. After an interruption, only work that was
-not reported as successful is repeated. Functions raise `WorkRefused` with the reason and the remedy.
+The soak is the time for which a returned server is watched before the next server is drained. The record says which
+server is drained, and whether its work has succeeded. After an interruption, only work that was not reported as
+successful is repeated. Functions raise `WorkRefused` with the reason and the remedy.
 """
 
 from __future__ import annotations
@@ -17,7 +18,13 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.model.planned_work import Roll
 from services.recovery.core.procedures.planned_work import upgrades
-from services.recovery.core.procedures.planned_work.drains import DrainTerms, drain, plan_drain, undrain, unprotected
+from services.recovery.core.procedures.planned_work.drains import (
+    DrainOptions,
+    drain_servers,
+    plan_drain,
+    undrain_servers,
+    wait_for_acknowledgers,
+)
 from services.recovery.core.procedures.planned_work.moves import JobContext, Move, Store, Waiting
 from services.recovery.core.safety.startup_options import is_ended_by_restart, option_file_of
 from services.shared.registry.items import moment
@@ -27,10 +34,10 @@ from services.shared.topology.key import InstanceKey
 
 
 @dataclass(frozen=True, slots=True)
-class RollTerms:
+class RollOptions:
     """What the client of a roll sends; fields as in `RollRequest`."""
 
-    drain: DrainTerms
+    drain: DrainOptions
     client_id: str
     begin: bool = False
     task: str = ""
@@ -43,170 +50,181 @@ class RollTerms:
     ignored_options: frozenset[str] = frozenset()
 
 
-def roll(place: JobContext, terms: RollTerms) -> Move | None:
-    """Return the next move; None: the current server is ready for its work, or the roll is paused or complete."""
-    state = place.work.roll
-    if state is None or state.client_id != terms.client_id:
-        if not terms.begin:
-            fate = "cancelled" if state is None else f"taken over by {state.owner}"
+def advance_roll(context: JobContext, options: RollOptions) -> Move | None:
+    """Return the next move, or None if the current server is ready for its work, or the roll is paused or complete."""
+    roll = context.work.roll
+    if roll is None or roll.client_id != options.client_id:
+        if not options.begin:
+            fate = "cancelled" if roll is None else f"taken over by {roll.owner}"
             raise WorkRefused(f"the roll was {fate}, and a server may still be drained")
-        return begin(place, terms)
-    current = state.current
+        return begin_roll(context, options)
+    current = roll.current
 
-    if current is not None and state.serviced:
-        returning = undrain(place, [current], terms.drain.owner, await_restart=terms.await_restart)
-        return returning or unprotected(place) or _finish(place, state, place.server(current))
-    if current is not None and current == terms.serviced:
-        warnings = () if terms.await_restart else _not_restarted(place, current)
-        return Store(replace(place.work, roll=replace(state, serviced=True)), warnings)
-    if current is not None and place.drain_of(current) is not None:
-        return drain(place, [current], terms.drain)
+    if current is not None and roll.serviced:
+        undrain_move = undrain_servers(context, [current], options.drain.owner, await_restart=options.await_restart)
+        return undrain_move or wait_for_acknowledgers(context) or _finish_server(context, roll, context.server(current))
+    if current is not None and current == options.serviced:
+        warnings = () if options.await_restart else _warn_if_not_restarted(context, current)
+        return Store(replace(context.work, roll=replace(roll, serviced=True)), warnings)
+    if current is not None and context.drain_of(current) is not None:
+        return drain_servers(context, [current], options.drain)
 
-    members = _in_order(place, map(place.server, state.remaining))
+    members = _sort_for_roll(context, map(context.server, roll.remaining))
     if not members:
-        return _store(place, replace(state, remaining=()), None) if state.remaining else None
-    if move := _require_health(place) or unprotected(place) or _compare(place, members, terms):
+        return _store_current_server(context, replace(roll, remaining=()), None) if roll.remaining else None
+    if (
+        move := _require_health(context)
+        or wait_for_acknowledgers(context)
+        or _check_finished_servers(context, members, options)
+    ):
         return move
-    if move := _soak(place, state, terms.soak):
+    if move := _wait_for_soak(context, roll, options.soak):
         return move
-    if terms.pause_before_primary and members[0].key == place.primary.key:
-        return None if current is None else _store(place, state, None)
+    if options.pause_before_primary and members[0].key == context.primary.key:
+        return None if current is None else _store_current_server(context, roll, None)
     if current != members[0].key:
-        return _store(place, replace(state, remaining=tuple(member.key for member in members)), members[0].key)
-    return drain(place, [members[0].key], terms.drain)
+        return _store_current_server(
+            context, replace(roll, remaining=tuple(member.key for member in members)), members[0].key
+        )
+    return drain_servers(context, [members[0].key], options.drain)
 
 
-def _not_restarted(place: JobContext, endpoint: InstanceKey) -> tuple[str, ...]:
-    """Warn if the work has ended without a restart: one that follows later would overlap the next drain."""
-    server, entry = place.server(endpoint), place.drain_of(endpoint)
+def _warn_if_not_restarted(context: JobContext, endpoint: InstanceKey) -> tuple[str, ...]:
+    """Warn if the work has ended without a restart. A later restart would overlap the next drain."""
+    server, entry = context.server(endpoint), context.drain_of(endpoint)
     if entry is None or not server.reading.last_check_valid or server.process != entry.process:
         return ()
     return (f"warning: {endpoint} has not restarted; if your command restarts it later, use --await-restart",)
 
 
-def _finish(place: JobContext, state: Roll, server: Instance) -> Move:
+def _finish_server(context: JobContext, roll: Roll, server: Instance) -> Move:
     """Record that the current server has returned."""
-    assert state.current is not None
-    if upgrades.is_older(place.primary, server) and (move := upgrades.inspect(place, [server, place.primary])):
+    assert roll.current is not None
+    if upgrades.has_older_release(context.primary, server) and (
+        move := upgrades.inspect_servers(context, [server, context.primary])
+    ):
         return move
-    remaining = tuple(endpoint for endpoint in state.remaining if endpoint != state.current)
-    state = replace(state, remaining=remaining, finished=(*state.finished, state.current))
-    store = _store(place, replace(state, return_time=place.now, process=server.process), None)
-    return replace(store, effects=tuple(upgrades.changed_behavior(place, server)))
+    remaining = tuple(endpoint for endpoint in roll.remaining if endpoint != roll.current)
+    roll = replace(roll, remaining=remaining, finished=(*roll.finished, roll.current))
+    store = _store_current_server(context, replace(roll, return_time=context.now, process=server.process), None)
+    return replace(store, effects=tuple(upgrades.warn_of_changed_behavior(context, server)))
 
 
-def _compare(place: JobContext, remaining: Sequence[Instance], terms: RollTerms) -> Move | None:
-    """Refuse if the finished servers lack what the others need. Accounts may have changed since they returned."""
-    assert place.work.roll is not None
-    for server in map(place.server, place.work.roll.finished):
-        if server.reading.last_check_valid and server.cluster_id == place.record.cluster_id:
-            move = upgrades.require_logins(place, server, "no further server is drained")
-            if move := move or upgrades.require_options(place, server, remaining, terms.ignored_options):
+def _check_finished_servers(context: JobContext, remaining: Sequence[Instance], options: RollOptions) -> Move | None:
+    """Refuse if a finished server lacks a login plugin or an option that the remaining servers use.
+
+    All finished servers are checked each time, because accounts may have changed since they returned.
+    """
+    assert context.work.roll is not None
+    for server in map(context.server, context.work.roll.finished):
+        if server.reading.last_check_valid and server.cluster_id == context.record.cluster_id:
+            move = upgrades.require_logins(context, server, "no further server is drained")
+            if move := move or upgrades.require_options(context, server, remaining, options.ignored_options):
                 return move
     return None
 
 
-def _soak(place: JobContext, state: Roll, duration: timedelta) -> Move | None:
-    """Wait while the last server that has returned is watched. A restart is too short for an alarm, but stops it."""
-    if not duration or state.return_time is None:
+def _wait_for_soak(context: JobContext, roll: Roll, duration: timedelta) -> Move | None:
+    """Wait until the last returned server has soaked. Refuse if it restarted, which is too brief to raise an alarm."""
+    if not duration or roll.return_time is None:
         return None
-    server, end_time = place.server(state.finished[-1]), state.return_time + duration
-    if server.reading.last_check_valid and server.process != state.process:
-        work = replace(place.work, roll=replace(state, return_time=place.now, process=server.process))
+    server, end_time = context.server(roll.finished[-1]), roll.return_time + duration
+    if server.reading.last_check_valid and server.process != roll.process:
+        work = replace(context.work, roll=replace(roll, return_time=context.now, process=server.process))
         refusal = f"{server.key} has restarted during its soak: read its error log, then repeat the roll"
         return Store(work, refusal=refusal)
-    return Waiting(f"{server.key} soaks until {moment(end_time)}") if place.now < end_time else None
+    return Waiting(f"{server.key} soaks until {moment(end_time)}") if context.now < end_time else None
 
 
-def _store(place: JobContext, state: Roll, current: InstanceKey | None) -> Store:
-    return Store(replace(place.work, roll=replace(state, current=current, serviced=False)))
+def _store_current_server(context: JobContext, roll: Roll, current: InstanceKey | None) -> Store:
+    return Store(replace(context.work, roll=replace(roll, current=current, serviced=False)))
 
 
-def begin(place: JobContext, terms: RollTerms) -> Store:
+def begin_roll(context: JobContext, options: RollOptions) -> Store:
     """Return the record of a new roll, or of an unfinished one with its new client."""
-    state, name = place.work.roll, place.record.alias
-    if state is not None and state.remaining:
-        origin = f"the roll that {state.owner} began at {moment(state.begin_time)}"
-        if state.task != terms.task and not terms.resume:
+    roll, name = context.work.roll, context.record.alias
+    if roll is not None and roll.remaining:
+        origin = f"the roll that {roll.owner} began at {moment(roll.begin_time)}"
+        if roll.task != options.task and not options.resume:
             raise WorkRefused(
                 f"{origin} is unfinished, and has another command: continue it with --resume,"
                 f" or discard it with --cancel"
             )
-        state = replace(state, task=terms.task, client_id=terms.client_id, owner=terms.drain.owner)
-        continuing = f"continuing {origin}; left: {_names(state.remaining)}"
-        return Store(replace(place.work, roll=state), (continuing, *_failover_warnings(place)))
+        roll = replace(roll, task=options.task, client_id=options.client_id, owner=options.drain.owner)
+        effect = f"continuing {origin}; left: {_join_keys(roll.remaining)}"
+        return Store(replace(context.work, roll=roll), (effect, *_warn_of_blocked_failover(context)))
 
-    in_scope = [server for server in place.situation.servers if terms.site in ("", server.data_center)]
-    excused = [server.key for server in in_scope if _is_excused(place, server)]
-    keys = tuple(server.key for server in _in_order(place, in_scope) if server.key not in excused)
+    servers_in_scope = [server for server in context.situation.servers if options.site in ("", server.data_center)]
+    excused_keys = [server.key for server in servers_in_scope if _is_excused(context, server)]
+    keys = tuple(server.key for server in _sort_for_roll(context, servers_in_scope) if server.key not in excused_keys)
     if not keys:
-        raise WorkRefused(f"{name} has no server in service" + (f" in the site {terms.site}" if terms.site else ""))
-    _require_health(place)
+        raise WorkRefused(f"{name} has no server in service" + (f" in the site {options.site}" if options.site else ""))
+    _require_health(context)
     for key in keys:  # A roll that cannot end must not begin.
-        expected = _with_new_binary_logs(place, keys) if key == place.primary.key else place
-        plan_drain(expected, [key], terms.drain.successor)
-    effects = [f"{key} is left out: it is drained, or down in a downtime" for key in excused]
-    effects.append(f"order: {_names(keys)}" + (", after a switchover" if place.primary.key in keys else ""))
-    state = Roll(terms.task, terms.client_id, terms.drain.owner, terms.drain.reason, place.now, keys)
-    return Store(replace(place.work, roll=state), (*effects, *_failover_warnings(place)))
+        expected_context = _assume_new_binary_logs(context, keys) if key == context.primary.key else context
+        plan_drain(expected_context, [key], options.drain.successor)
+    effects = [f"{key} is left out: it is drained, or down in a downtime" for key in excused_keys]
+    effects.append(f"order: {_join_keys(keys)}" + (", after a switchover" if context.primary.key in keys else ""))
+    roll = Roll(options.task, options.client_id, options.drain.owner, options.drain.reason, context.now, keys)
+    return Store(replace(context.work, roll=roll), (*effects, *_warn_of_blocked_failover(context)))
 
 
-def _has_option_files(place: JobContext) -> bool:
-    return any(option_file_of(place.cluster, replica) for replica in place.situation.direct_replicas)
+def _has_option_files(context: JobContext) -> bool:
+    return any(option_file_of(context.cluster, replica) for replica in context.situation.direct_replicas)
 
 
-def _with_new_binary_logs(place: JobContext, keys: Sequence[InstanceKey]) -> JobContext:
-    """Return a cluster as the roll finds it at the primary: the replicas have restarted with their option files."""
+def _assume_new_binary_logs(context: JobContext, keys: Sequence[InstanceKey]) -> JobContext:
+    """Return the cluster at the primary's turn, when the replicas have restarted with their option files."""
     restarted = [
         replace(server, log_bin=True, log_replica_updates=True)
-        for server in map(place.server, keys)
-        if server.key != place.primary.key and (file := option_file_of(place.cluster, server)) is not None
+        for server in map(context.server, keys)
+        if server.key != context.primary.key and (file := option_file_of(context.cluster, server)) is not None
         if file.awaits_start("log_slave_updates") and (server.log_bin or file.awaits_start("log_bin"))
     ]
-    return replace(place, situation=place.situation.with_readings(restarted)) if restarted else place
+    return replace(context, situation=context.situation.with_readings(restarted)) if restarted else context
 
 
-def _failover_warnings(place: JobContext) -> list[str]:
-    """Warn if a primary that fails during the roll would not be replaced. Each restart prolongs a hold."""
+def _warn_of_blocked_failover(context: JobContext) -> list[str]:
+    """Warn if a primary that fails during the roll would not be replaced. Each restart prolongs a failover cooldown."""
     return [
         "; ".join(filter(None, (f"warning: {cause.evidence}", cause.advice.text)))
-        if not is_ended_by_restart(cause.reason, cause.instance, place.cluster)
+        if not is_ended_by_restart(cause.reason, cause.instance, context.cluster)
         else f"warning: {cause.evidence}; the restarts of this roll correct that"
-        for condition in (place.health.conditions if place.health else ())
+        for condition in (context.health.conditions if context.health else ())
         if (condition.type, condition.status) == (Condition.TYPE_FAILOVER_READY, Condition.STATUS_FALSE)
         for cause in (condition, *condition.further_causes)
     ]
 
 
-def _is_excused(place: JobContext, server: Instance) -> bool:
+def _is_excused(context: JobContext, server: Instance) -> bool:
     is_down = server.downtime is not None and not (server.reading.last_check_valid and server.replicating)
-    return server.key != place.primary.key and (is_down or place.drain_of(server.key) is not None)
+    return server.key != context.primary.key and (is_down or context.drain_of(server.key) is not None)
 
 
-def _in_order(place: JobContext, servers: Iterable[Instance]) -> list[Instance]:
-    """Return the members among servers, each before its source: a replica must not have a lower version."""
-    members = (server for server in servers if server.cluster_id == place.record.cluster_id)
-    return sorted(members, key=lambda server: (server.key == place.primary.key, -(server.depth or 0), server.key))
+def _sort_for_roll(context: JobContext, servers: Iterable[Instance]) -> list[Instance]:
+    """Return these members, each before its source, because a replica must not have a lower version than its source."""
+    members = (server for server in servers if server.cluster_id == context.record.cluster_id)
+    return sorted(members, key=lambda server: (server.key == context.primary.key, -(server.depth or 0), server.key))
 
 
-def _require_health(place: JobContext) -> Waiting | None:
-    """Refuse while the cluster has a problem that no operator has accepted; wait for one that may still pass."""
-    if wait := next(filter(None, map(place.injection_wait, place.situation.servers)), None):
+def _require_health(context: JobContext) -> Waiting | None:
+    """Refuse while the cluster has a problem that no operator has accepted. Wait if the problem may be transient."""
+    if wait := next(filter(None, map(context.wait_for_injection, context.situation.servers)), None):
         return wait
-    problems = [cause for cause in place.conditions if cause.status != Condition.STATUS_TRUE and not cause.accepted]
-    if _has_option_files(place):  # The roll may be what gives a replica its binary log. The drains check the rest.
+    problems = [cause for cause in context.conditions if cause.status != Condition.STATUS_TRUE and not cause.accepted]
+    if _has_option_files(context):  # The roll may be what gives a replica its binary log. The drains check the rest.
         problems = [cause for cause in problems if cause.reason != FindingKind.NOT_PROTECTED.code]
     for problem in problems:
         if not problem.pending:
             raise WorkRefused(f"no further server is drained, because {problem.evidence}; {problem.advice.text}")
-    for server in place.situation.servers:  # A backup raises no alarm, but a restart would end it.
-        if server.reading.last_check_valid and not server.downtime and place.situation.is_stopped_for_backup(server):
+    for server in context.situation.servers:  # A backup raises no alarm, but a restart would end it.
+        if server.reading.last_check_valid and not server.downtime and context.situation.is_stopped_for_backup(server):
             evidence = f"the SQL thread of {server.key} is stopped, as for a backup"
             raise WorkRefused(f"no further server is drained, because {evidence}; try again when that thread runs")
-    if not place.conditions:
-        return Waiting(f"{place.record.alias} has not been analysed yet")
+    if not context.conditions:
+        return Waiting(f"{context.record.alias} has not been analysed yet")
     return Waiting(problems[0].evidence) if problems else None
 
 
-def _names(endpoints: Iterable[InstanceKey]) -> str:
+def _join_keys(endpoints: Iterable[InstanceKey]) -> str:
     return ", ".join(map(str, endpoints))

@@ -1,7 +1,7 @@
 """Compares a server that has been worked on with the others, while the primary still has the old version.
 
-That is the way back: a new primary with a higher version cannot be followed by the old one. The comparison needs no
-list of what each version has removed, because the upgraded server shows it.
+Until the primary is upgraded, the upgrade can be abandoned. Afterwards, a server with the old version cannot replicate
+from it. The comparison needs no list of what each version has removed, because the upgraded server shows it.
 """
 
 from __future__ import annotations
@@ -27,94 +27,108 @@ _SEEN_BY_APPLICATIONS: Final = (
     "tx_isolation",
 )
 """Variables that change the results of statements. MariaDB 11.8 has other defaults for three of them than 10.11."""
-_MANAGED: Final = "rpl_semi_sync_"
-"""These exist only while their plugin is loaded, which depends on the role."""
+_SEMI_SYNC_PREFIX: Final = "rpl_semi_sync_"
+"""Variables with this prefix exist only while their plugin is loaded, which depends on the server's role."""
 
 
-def inspect(place: JobContext, servers: Sequence[Instance]) -> Inspect | Waiting | None:
-    """Return the next move until `place.software` has all these servers."""
+def inspect_servers(context: JobContext, servers: Sequence[Instance]) -> Inspect | Waiting | None:
+    """Return the next move until `context.software` has all these servers."""
     keys = list(dict.fromkeys(server.key for server in servers))
-    if unread := tuple(key for key in keys if key not in place.software):
-        return Inspect(unread)
-    failed = (key for key in keys if place.software[key] is None)
-    return next((Waiting(f"the accounts and options of {key} could not be read") for key in failed), None)
+    if unread_keys := tuple(key for key in keys if key not in context.software):
+        return Inspect(unread_keys)
+    failed_keys = (key for key in keys if context.software[key] is None)
+    return next((Waiting(f"the accounts and options of {key} could not be read") for key in failed_keys), None)
 
 
-def require_logins(place: JobContext, server: Instance, outcome: str) -> Inspect | Waiting | None:
-    """Refuse, with a text that starts with `outcome`, if accounts of the primary do not work on a newer series."""
-    primary = place.primary
+def require_logins(context: JobContext, server: Instance, outcome: str) -> Inspect | Waiting | None:
+    """Refuse if accounts of the primary cannot log in to a server of a newer series. `outcome` starts the message."""
+    primary = context.primary
     if server.key == primary.key or not primary.reading.last_check_valid:
         return None
-    if move := inspect(place, [server, primary]):
+    if move := inspect_servers(context, [server, primary]):
         return move
     is_upgraded = primary.version_numbers[:2] < server.version_numbers[:2]
-    for plugin in _missing_plugins(place, server) if is_upgraded else ():
+    for plugin in _find_missing_plugins(context, server) if is_upgraded else ():
         raise WorkRefused(
-            f"{outcome}, because {plugin.named_accounts} cannot log in to {_named(server)}: {plugin.name} is not active"
-            f" there. They still can on the primary {_named(primary)}."
+            f"{outcome}, because {plugin.named_accounts} cannot log in to {_describe_server(server)}:"
+            f" {plugin.name} is not active there. They still can on the primary {_describe_server(primary)}."
             f" To continue, {plugin_remedy(plugin.name, server.version_numbers)}; then repeat the command"
         )
     return None
 
 
-def login_warnings(place: JobContext, server: Instance) -> list[str]:
-    """Return a warning for each plugin that an inspected server lacks. It may never have had it, such as PAM."""
+def list_login_warnings(context: JobContext, server: Instance) -> list[str]:
+    """Return a warning for each login plugin that an inspected server lacks.
+
+    This is no refusal, because the plugin, such as PAM, may never have been installed there.
+    """
     return [
         f"warning: {plugin.named_accounts} cannot log in to {server.key}, because {plugin.name} is not active there"
-        for plugin in _missing_plugins(place, server)
+        for plugin in _find_missing_plugins(context, server)
     ]
 
 
-def _missing_plugins(place: JobContext, server: Instance) -> list[AuthPlugin]:
-    own, of_primary = place.software.get(server.key), place.software.get(place.primary.key)
-    return [] if own is None or of_primary is None else missing_plugins(own.auth_plugins, of_primary.auth_plugins)
+def _find_missing_plugins(context: JobContext, server: Instance) -> list[AuthPlugin]:
+    server_software, primary_software = context.software.get(server.key), context.software.get(context.primary.key)
+    return (
+        []
+        if server_software is None or primary_software is None
+        else missing_plugins(server_software.auth_plugins, primary_software.auth_plugins)
+    )
 
 
 def require_options(
-    place: JobContext, upgraded: Instance, remaining: Sequence[Instance], ignored: Collection[str]
+    context: JobContext, upgraded: Instance, remaining: Sequence[Instance], ignored: Collection[str]
 ) -> Inspect | Waiting | None:
     """Refuse if a server that is still to be upgraded has options with which the new version may not start."""
-    older = [server for server in remaining if is_older(server, upgraded)]
-    if not older:
+    older_servers = [server for server in remaining if has_older_release(server, upgraded)]
+    if not older_servers:
         return None
-    if move := inspect(place, [upgraded, *older]):
+    if move := inspect_servers(context, [upgraded, *older_servers]):
         return move
-    new = place.software[upgraded.key]
-    for server in older:
-        old = place.software[server.key]
-        assert new is not None
-        assert old is not None
-        unknown = (old.options & old.variables.keys()) - new.variables.keys() - set(ignored)
-        if names := sorted(name for name in unknown if not name.startswith(_MANAGED)):
+    new_software = context.software[upgraded.key]
+    for server in older_servers:
+        old_software = context.software[server.key]
+        assert new_software is not None
+        assert old_software is not None
+        unknown_options = (
+            (old_software.options & old_software.variables.keys()) - new_software.variables.keys() - set(ignored)
+        )
+        if names := sorted(name for name in unknown_options if not name.startswith(_SEMI_SYNC_PREFIX)):
             raise WorkRefused(
-                f"no further server is drained, because {_named(server)} has options that {_named(upgraded)} does not"
-                f" know, and may not start after its upgrade. Remove them from the option files, unless your command"
-                f" does that; then repeat the roll with {' '.join(f'--ignore-option {name}' for name in names)}"
+                f"no further server is drained, because {_describe_server(server)} has options that"
+                f" {_describe_server(upgraded)} does not know, and may not start after its upgrade."
+                f" Remove them from the option files, unless your command does that;"
+                f" then repeat the roll with {' '.join(f'--ignore-option {name}' for name in names)}"
             )
     return None
 
 
-def changed_behavior(place: JobContext, upgraded: Instance) -> list[str]:
+def warn_of_changed_behavior(context: JobContext, upgraded: Instance) -> list[str]:
     """Return a warning for each setting that applications will notice when an upgraded server becomes the primary."""
-    new, old = place.software.get(upgraded.key), place.software.get(place.primary.key)
-    if new is None or old is None or not is_older(place.primary, upgraded):
+    new, old = context.software.get(upgraded.key), context.software.get(context.primary.key)
+    if new is None or old is None or not has_older_release(context.primary, upgraded):
         return []
     return [
-        f"warning: {name} is '{new.variables[name]}' on {_named(upgraded)}, and '{old.variables[name]}' on the primary"
+        f"warning: {name} is '{new.variables[name]}' on {_describe_server(upgraded)},"
+        f" and '{old.variables[name]}' on the primary"
         for name in _SEEN_BY_APPLICATIONS
         if name in new.variables and name in old.variables and new.variables[name] != old.variables[name]
     ]
 
 
-def is_older(server: Instance, other: Instance) -> bool:
-    """Return whether both servers respond, and the first has a lower release; a patch release can remove options."""
+def has_older_release(server: Instance, other: Instance) -> bool:
+    """Return whether both servers respond, and the first has a lower release.
+
+    Even a patch release can remove options.
+    """
     are_read = server.reading.last_check_valid and other.reading.last_check_valid
-    return are_read and server.flavor is other.flavor and () < _release(server) < _release(other)
+    return are_read and server.flavor is other.flavor and () < _parse_release(server) < _parse_release(other)
 
 
-def _release(server: Instance) -> tuple[int, ...]:
+def _parse_release(server: Instance) -> tuple[int, ...]:
     return tuple(int(part) for part in server.version.partition("-")[0].split(".") if part.isdecimal())
 
 
-def _named(server: Instance) -> str:
+def _describe_server(server: Instance) -> str:
     return f"{server.key} ({server.version.partition('-')[0]})"

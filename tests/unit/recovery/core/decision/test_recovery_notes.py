@@ -118,4 +118,4 @@ def test_rollback_starts_the_channel_that_a_freeze_has_found() -> None:
     (step,) = freeze_steps([mariadb_replica("a")], P)
     result = StepResult(1, StepState.DONE, operations=(StopReplica(Threads.IO, "main"),))
 
-    assert FreezeCommand(step).ended(result, NOW).undo == (StartReplica(Threads.IO, "main"),)
+    assert FreezeCommand(step).finish_step(result, NOW).undo == (StartReplica(Threads.IO, "main"),)

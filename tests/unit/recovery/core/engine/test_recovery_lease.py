@@ -8,7 +8,13 @@ from typing import Any, Final
 
 import pytest
 
-from services.recovery.core.engine.lease import MARGIN_NS, LeaseGuard, LeaseState, outlasting_ns, why_not
+from services.recovery.core.engine.lease import (
+    MARGIN_NS,
+    LeaseGuard,
+    LeaseState,
+    add_clock_drift_ns,
+    why_statement_refused,
+)
 from services.recovery.core.model.errors import HoldOver, LeaseLost
 
 MS: Final = 1_000_000
@@ -16,15 +22,17 @@ PINNED: Final = LeaseState(token=41, lease_seq=3, valid_until_ns=1000 * MS, boot
 
 
 def ask(state: LeaseState | None = PINNED, **facts: Any) -> str:
-    return why_not(state, PINNED, **{"boot_id": "here", "now_ns": 800 * MS, "bound_ns": 100 * MS, **facts})
+    return why_statement_refused(
+        state, PINNED, **{"boot_id": "here", "now_ns": 800 * MS, "timeout_ns": 100 * MS, **facts}
+    )
 
 
 @pytest.mark.parametrize(
     "facts",
     [
         pytest.param({}, id="fits"),
-        pytest.param({"bound_ns": 200 * MS - MARGIN_NS - 1}, id="fits by a nanosecond"),
-        pytest.param({"bound_ns": 900 * MS, "hold_until_ns": 1700 * MS + 1}, id="fits the hold"),
+        pytest.param({"timeout_ns": 200 * MS - MARGIN_NS - 1}, id="fits by a nanosecond"),
+        pytest.param({"timeout_ns": 900 * MS, "hold_until_ns": 1700 * MS + 1}, id="fits the hold"),
     ],
 )
 def test_statement_is_allowed_when_it(facts: dict[str, Any]) -> None:
@@ -39,8 +47,8 @@ def test_statement_is_allowed_when_it(facts: dict[str, Any]) -> None:
         pytest.param(LeaseState(41, 4, 1000 * MS, "here"), {}, "expired after", id="lapsed in between"),
         pytest.param(LeaseState(41, 3, 1000 * MS, "there"), {}, "another host", id="clock of another host"),
         pytest.param(PINNED, {"boot_id": "rebooted"}, "another host", id="clock of another boot"),
-        pytest.param(PINNED, {"bound_ns": 200 * MS - MARGIN_NS}, "no hold", id="ends with the margin"),
-        pytest.param(PINNED, {"now_ns": 1000 * MS - MARGIN_NS, "bound_ns": 0}, "has expired", id="within the margin"),
+        pytest.param(PINNED, {"timeout_ns": 200 * MS - MARGIN_NS}, "no hold", id="ends with the margin"),
+        pytest.param(PINNED, {"now_ns": 1000 * MS - MARGIN_NS, "timeout_ns": 0}, "has expired", id="within the margin"),
         pytest.param(
             PINNED,
             {"now_ns": 1001 * MS, "hold_until_ns": 9000 * MS},
@@ -48,7 +56,7 @@ def test_statement_is_allowed_when_it(facts: dict[str, Any]) -> None:
             id="a hold is no lease at the start",
         ),
         pytest.param(
-            PINNED, {"bound_ns": 900 * MS, "hold_until_ns": 1700 * MS}, "end of its hold", id="outlasts the hold"
+            PINNED, {"timeout_ns": 900 * MS, "hold_until_ns": 1700 * MS}, "end of its hold", id="outlasts the hold"
         ),
     ],
 )
@@ -77,8 +85,8 @@ def test_guard_sees_the_lease_as_it_is_at_the_moment_of_the_check() -> None:
 )
 def test_work_must_stop_when_the_lease_it_began_under(state: LeaseState | None, now_ms: int, reason: str) -> None:
     guard = LeaseGuard(lambda: state, PINNED, "here", lambda: now_ms * MS)
-    assert reason in guard.lost()
-    assert bool(guard.lost()) == bool(reason)
+    assert reason in guard.why_lost()
+    assert bool(guard.why_lost()) == bool(reason)
 
 
 def test_slow_server_ends_its_step_and_not_the_recovery() -> None:
@@ -101,7 +109,7 @@ def test_lease_that_is_handed_over_is_good_for_the_step_that_runs() -> None:
 
 
 def test_hold_of_another_host_is_stretched_by_what_clocks_may_differ() -> None:
-    assert outlasting_ns(timedelta(seconds=99)) == 101_000 * MS
+    assert add_clock_drift_ns(timedelta(seconds=99)) == 101_000 * MS
 
 
 @pytest.mark.parametrize(

@@ -413,12 +413,12 @@ def test_long_drain_renews_the_intent_of_the_promotion() -> None:
     machine = RecoveryMachine(recovery())
     actions = machine.start(fleet.snapshot(), NOW)
     results = [fleet.execute(command) for command in actions.commands]
-    answers = [machine.ended(result, fleet.snapshot(), NOW) for result in results]
+    answers = [machine.handle_result(result, fleet.snapshot(), NOW) for result in results]
     applying = answers[-1]
     assert applying is not None
     assert PromoteCommand.hold is not None
     late = NOW + PromoteCommand.hold * 0.6
-    promote = machine.ended(fleet.execute(applying.commands[0]), fleet.snapshot(), late)
+    promote = machine.handle_result(fleet.execute(applying.commands[0]), fleet.snapshot(), late)
     assert promote is not None
     renewed = [step for step in promote.record if step.kind is StepKind.PROMOTE]
     assert [step.start_time for step in renewed] == [late]
@@ -468,8 +468,8 @@ def test_primary_that_cannot_be_fenced_when_it_comes_back_is_tried_again_a_secon
     tries = []
     for tenths in (0, 1, 2, 11, 12, 30):
         if fence is not None:
-            assert machine.ended(fleet.execute(fence), fleet.snapshot(), NOW) is None, "the freeze goes on"
-        actions = machine.returned(fleet.snapshot(), NOW + timedelta(milliseconds=100 * tenths))
+            assert machine.handle_result(fleet.execute(fence), fleet.snapshot(), NOW) is None, "the freeze goes on"
+        actions = machine.fence_returned_primary(fleet.snapshot(), NOW + timedelta(milliseconds=100 * tenths))
         fence = actions.commands[0] if actions is not None else None
         tries += [tenths] if fence is not None else []
     assert tries == [0, 11, 30]
@@ -488,15 +488,17 @@ def test_other_former_primary_that_takes_writes_is_fenced_beside_the_steps(sourc
     fleet.servers[former.key] = former
     machine = RecoveryMachine(recovery())
     machine.start(fleet.snapshot(), NOW)
-    actions = machine.returned(fleet.snapshot(), NOW, former)
+    actions = machine.fence_returned_primary(fleet.snapshot(), NOW, former)
     assert (actions is not None) is fenced
-    assert machine.returned(fleet.snapshot(), NOW, fleet.servers[key("a")]) is None, "it takes part in the recovery"
+    assert machine.fence_returned_primary(fleet.snapshot(), NOW, fleet.servers[key("a")]) is None, (
+        "it takes part in the recovery"
+    )
     if actions is None:
         return
     (command,) = actions.commands
     assert (command.step.instance, command.step.undo) == (former.key, ())
-    assert machine.returned(fleet.snapshot(), NOW, former) is None, "it is being done"
-    assert machine.ended(fleet.execute(command), fleet.snapshot(), NOW) is None, "nothing waits for it"
+    assert machine.fence_returned_primary(fleet.snapshot(), NOW, former) is None, "it is being done"
+    assert machine.handle_result(fleet.execute(command), fleet.snapshot(), NOW) is None, "nothing waits for it"
 
 
 def test_new_leader_fences_a_former_primary_before_it_has_read_the_servers() -> None:
@@ -506,10 +508,10 @@ def test_new_leader_fences_a_former_primary_before_it_has_read_the_servers() -> 
     machine = RecoveryMachine(recovery())
     machine.take_over(fleet.snapshot(), NOW)
 
-    actions = machine.returned(fleet.snapshot(), NOW, former)
+    actions = machine.fence_returned_primary(fleet.snapshot(), NOW, former)
     assert actions is not None
     (fence,) = actions.commands
-    ended = machine.ended(fleet.execute(fence), fleet.snapshot(), NOW)
+    ended = machine.handle_result(fleet.execute(fence), fleet.snapshot(), NOW)
     assert ended is not None
     assert (ended.commands, ended.close) == ((), False)
 

@@ -9,7 +9,7 @@ import pytest
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.procedures.planning import kind_if_dead
+from services.recovery.core.procedures.planning import choose_kind_if_dead
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import GroupMemberRole, GroupMemberState, GroupState
 from tests.support.recovery.topologies import (
@@ -128,6 +128,8 @@ def test_what_cannot_be_done_is_refused_with_the_reason(
 
 
 def test_death_of_a_member_is_that_of_a_group_member() -> None:
-    assert kind_if_dead(Situation(cluster_of(dead(), below("r")), key("g"), NOW)) is RecoveryKind.DEAD_GROUP_MEMBER
+    assert (
+        choose_kind_if_dead(Situation(cluster_of(dead(), below("r")), key("g"), NOW)) is RecoveryKind.DEAD_GROUP_MEMBER
+    )
     gone = member("g", GroupMemberState.OFFLINE)
-    assert kind_if_dead(Situation(cluster_of(gone, below("r")), key("g"), NOW)) is RecoveryKind.DEAD_GROUP_MEMBER
+    assert choose_kind_if_dead(Situation(cluster_of(gone, below("r")), key("g"), NOW)) is RecoveryKind.DEAD_GROUP_MEMBER

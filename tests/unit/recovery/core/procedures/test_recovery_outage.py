@@ -35,9 +35,9 @@ def test_replica_that_is_still_receiving_ends_no_outage(receiving: str, outage: 
     run.snapshot = cluster.snapshot
     for step, name in zip(repoints, "bc", strict=True):
         if name in receiving:
-            run.learn(step, BacklogResult(step.number, StepState.DONE))
+            run.note_result(step, BacklogResult(step.number, StepState.DONE))
 
-    record_outage(run, held_up=timedelta())
+    record_outage(run, commit_delay=timedelta())
 
     assert (run.recovery.outage, run.recovery.outage_open) == (outage, outage is None)
 
@@ -70,6 +70,6 @@ def test_time_without_a_leader_counts_only_if_no_server_could_commit(
     run.snapshot = cluster.snapshot
     run.served_times = {key: resumed for name, key in (("p", P), ("a", a.key)) if name == serving}
 
-    record_outage(run, held_up=timedelta())
+    record_outage(run, commit_delay=timedelta())
 
     assert run.recovery.outage == (outage_s and outage_s * SECOND)

@@ -11,7 +11,7 @@ import pytest
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import CandidateVerdict, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind
-from services.recovery.core.procedures.planning import kind_if_dead
+from services.recovery.core.procedures.planning import choose_kind_if_dead
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Downtime, Instance, PromotionRule
@@ -114,7 +114,7 @@ KINDS = [
 
 @pytest.mark.parametrize(("instances", "kind"), KINDS)
 def test_place_in_the_topology_says_what_its_death_is(instances: tuple[Instance, ...], kind: RecoveryKind) -> None:
-    assert kind_if_dead(Situation(cluster_of(*instances), P, NOW)) is kind
+    assert choose_kind_if_dead(Situation(cluster_of(*instances), P, NOW)) is kind
 
 
 # A read-only primary.

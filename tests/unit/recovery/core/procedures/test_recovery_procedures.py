@@ -333,8 +333,8 @@ def test_start_that_would_delete_the_only_copy_on_mariadb_is_refused(sql_state: 
     machine = RecoveryMachine(recovery_of(RecoveryKind.DEAD_PRIMARY))
     machine.observe((), snapshot(mariadb_primary(), holder), NOW)
     restore = step_on(holder, StepKind.RESTORE, [StartReplica(Threads.IO)])
-    assert machine.to_read(restore) == [holder]
-    refusal = machine.guard_refusal(restore)
+    assert machine.find_servers_to_read(restore) == [holder]
+    refusal = machine.check_guards(restore)
     assert (refusal is not None and "RELAY_LOG_POS" in refusal.error) is is_refused
 
 

@@ -23,7 +23,7 @@ from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.procedures.rewind import check_rows, kill_for_rewind
+from services.recovery.core.procedures.rewind import check_rewound_rows, kill_for_rewind
 from services.recovery.core.procedures.run import Abort, Run
 from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
 from services.recovery.core.servers.agents import AgentFailed, AgentRefused
@@ -208,7 +208,7 @@ async def test_a_silent_agent_repeats_the_check_of_the_rows_and_a_refusal_fails_
     old, agents = MARIADB["old"], FailingAgents(failure)
     cluster = after_failover(old, MARIADB["new"], MARIADB["other"], drift=(Drift(Cause.REWOUND, "0-1-101"),))
     run = fence_in(cluster, loss=Loss(LossState.PROVEN_NONE))
-    procedure = check_rows(run)
+    procedure = check_rewound_rows(run)
     (command,) = next(procedure).steps
     assert isinstance(command, CheckRowsCommand)
 

@@ -15,7 +15,7 @@ from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.recovery import PromotionPosition, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.procedures.switchover import drain_length
+from services.recovery.core.procedures.switchover import get_client_wait
 from services.recovery.core.steps.applier import ApplierCommand
 from services.recovery.core.steps.command import Command
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
@@ -128,7 +128,7 @@ def test_clients_are_held_from_the_block_and_again_from_the_promotion() -> None:
     lengths = {}
 
     def note_length(machine: RecoveryMachine, command: Command) -> None:
-        if (length := drain_length(machine.recovery, [command.step])) is not None:
+        if (length := get_client_wait(machine.recovery, [command.step])) is not None:
             lengths[command.step.kind] = length.total_seconds()
 
     run(fleet_of_three(), before=note_length)

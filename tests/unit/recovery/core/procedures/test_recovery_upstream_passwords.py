@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from services.recovery.core.procedures.upstream import password_renewal
+from services.recovery.core.procedures.upstream import renew_password_operations
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel, Upstream, UpstreamState
 from tests.support.recovery.topologies import key, primary
 
@@ -24,5 +24,7 @@ _IMPORT = ReplicationChannel(key("legacy"), "legacy", settings=ChannelSettings("
     ],
 )
 def test_password_is_renewed(channel: ReplicationChannel, state: UpstreamState, *, is_renewed: bool) -> None:
-    operations = password_renewal(primary(upstreams=(channel,)), channel, [Upstream(_IMPORT, state, "importer")])
+    operations = renew_password_operations(
+        primary(upstreams=(channel,)), channel, [Upstream(_IMPORT, state, "importer")]
+    )
     assert bool(operations) is is_renewed

@@ -34,7 +34,7 @@ from services.recovery.core.procedures.upstream import plan_upstreams, upstream_
 from services.recovery.core.safety.durability import FOREVER, awaited_servers, failover_warnings, state_to_remember
 from services.recovery.core.safety.startup_options import required_options
 from services.recovery.core.servers.record import EffectKind, ServerEffect
-from services.recovery.core.steps.catalogue import command_class
+from services.recovery.core.steps.catalogue import get_command_class
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import fence_step
 from services.shared.registry.durability import why_not_in_force
@@ -342,7 +342,7 @@ INTERRUPTIONS: dict[str, tuple[list[Instance], bool]] = {
 def test_interruption_is_recorded_before_any_repair(servers: list[Instance], is_recorded: bool) -> None:
     changes = [step for step in reconciled(in_force("a"), *servers).steps if step.operations]
     recorded = [
-        step for step in changes if EffectKind.DEGRADED in Command.effects(replace(step, state=StepState.RUNNING))
+        step for step in changes if EffectKind.DEGRADED in Command.list_effects(replace(step, state=StepState.RUNNING))
     ]
 
     assert recorded == (changes[:1] if is_recorded else [])
@@ -501,7 +501,7 @@ def test_interrupted_fence_voids_the_proof_until_the_next_reading(
 ) -> None:
     server = primary(semi_sync=WAITS)
     fence = replace(fence_step(server), state=state, start_time=NOW - minutes_ago * MINUTE, elapsed=timedelta())
-    in_doubt = fence.start_time if EffectKind.WAIT_IN_DOUBT in command_class(fence).effects(fence) else None
+    in_doubt = fence.start_time if EffectKind.WAIT_IN_DOUBT in get_command_class(fence).list_effects(fence) else None
     assert bool(planned(server, live("a"), cluster=in_force("a", in_doubt=in_doubt)).successor) is is_proven
 
 

@@ -8,7 +8,7 @@ from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.steps.block import block_step
 from services.recovery.core.steps.fence import fence_step
 from services.recovery.core.steps.read_only import refuse_writes
-from services.recovery.core.steps.repoint import unstarted_step
+from services.recovery.core.steps.repoint import leave_unstarted_step
 from services.shared.topology.instance import Instance
 from tests.support.recovery.topologies import mariadb_primary, mariadb_replica, primary, replica
 
@@ -39,7 +39,7 @@ def test_block_of_a_mariadb_primary_binds_every_account_and_is_undone_whole() ->
 
 @pytest.mark.parametrize("by_position", [True, False])
 def test_only_a_mariadb_primary_that_is_not_started_has_a_lock_to_release(by_position: bool) -> None:
-    released = unstarted_step(mariadb_primary(), mariadb_replica("a"), by_position=by_position)
+    released = leave_unstarted_step(mariadb_primary(), mariadb_replica("a"), by_position=by_position)
     assert released is not None
     assert released.statements[-1] == "UNLOCK TABLES"
-    assert (unstarted_step(primary(), replica("a"), by_position=by_position) is not None) is by_position
+    assert (leave_unstarted_step(primary(), replica("a"), by_position=by_position) is not None) is by_position

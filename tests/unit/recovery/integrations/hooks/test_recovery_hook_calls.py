@@ -20,7 +20,7 @@ from primacy.recovery.v1 import hook_pb2 as pb
 from primacy.recovery.v1 import hook_pb2_grpc
 
 from lab.eventually import eventually
-from services.recovery.core.engine.lease import nanoseconds
+from services.recovery.core.engine.lease import to_nanoseconds
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.hooks import (
     Action,
@@ -285,7 +285,7 @@ async def test_hook_is_not_called_under_a_lease_that_is_lost(caller: HookCaller,
 
 
 async def test_hook_may_outlast_its_hold(caller: HookCaller) -> None:
-    hold_until_ns = boottime_ns() + nanoseconds(timedelta(seconds=5))
+    hold_until_ns = boottime_ns() + to_nanoseconds(timedelta(seconds=5))
     guard = FakeLease(7, valid_for=timedelta(seconds=1)).guard().for_step(hold_until_ns)
 
     done = await caller.execute(command(call(RunProgram(("/bin/true",)), timedelta(minutes=5))), guard)

@@ -100,7 +100,7 @@ def carried(recovery: Recovery, servers: Servers, crash_at: int | None = None) -
                 machine = RecoveryMachine(journal)
                 following = resumed(machine, SNAPSHOT)
                 break
-            following = machine.ended(result, SNAPSHOT, NOW)
+            following = machine.handle_result(result, SNAPSHOT, NOW)
         actions = following
 
 
@@ -191,7 +191,7 @@ def test_cancelled_change_begins_nothing_further_and_is_undone() -> None:
     actions = machine.start(SNAPSHOT, NOW)
     machine.cancel("ada: wrong replica")
     while not actions.close:
-        following = [machine.ended(servers.execute(command), SNAPSHOT, NOW) for command in actions.commands][-1]
+        following = [machine.handle_result(servers.execute(command), SNAPSHOT, NOW) for command in actions.commands][-1]
         assert following is not None
         actions = following
     assert servers.sent == ["do 1", "do 3", "undo 1"]

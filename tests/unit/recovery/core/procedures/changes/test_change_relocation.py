@@ -15,7 +15,7 @@ from services.recovery.core.model.operations import (
     WaitForTransactions,
 )
 from services.recovery.core.model.step import Step
-from services.recovery.core.procedures.changes.context import ChangeContext, affected
+from services.recovery.core.procedures.changes.context import ChangeContext, group_servers_to_read
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance, PromotionRule
@@ -283,7 +283,7 @@ def test_last_semi_synchronous_replica_is_not_moved(change: dict[str, Any]) -> N
 @pytest.mark.parametrize(("kind", "name"), [(ChangeKind.TAKE_SOURCE, "a"), (ChangeKind.REGROUP_REPLICAS, "b")])
 def test_sources_are_read_after_their_replicas(kind: ChangeKind, name: str) -> None:
     chain = snapshot(ALIVE, running("a", source=key("b")), running("b"))
-    groups = affected(
+    groups = group_servers_to_read(
         ChangeContext(
             cluster_of(*chain.instances.values(), record=record_of(primary())), ChangeRequest(kind, key(name))
         )

@@ -63,7 +63,7 @@ def test_guard_lets_only_the_opening_enable_writes() -> None:
             Recovery("r", RecoveryKind.TOPOLOGY_CHANGE, CLUSTER, P, change=change), cluster=closed
         )
         (command,) = machine.start(closed.snapshot, NOW).commands
-        result = machine.guard_refusal(command.step)
+        result = machine.check_guards(command.step)
         return "" if result is None else result.error
 
     assert refusal(opening) == ""

@@ -10,7 +10,7 @@ import pytest
 
 from services.recovery.core.model.errors import WorkRefused
 from services.recovery.core.procedures.planned_work.moves import JobContext
-from services.recovery.core.procedures.planned_work.upgrades import login_warnings, require_logins
+from services.recovery.core.procedures.planned_work.upgrades import list_login_warnings, require_logins
 from services.shared.mysql.auth_plugins import NATIVE_PASSWORD, AuthPlugin
 from tests.support.recovery.topologies import READ, primary, replica
 
@@ -25,7 +25,7 @@ PLACE = cast(JobContext, SimpleNamespace(primary=PRIMARY, software=SOFTWARE))
 @pytest.mark.parametrize("version", ["8.0.40", "8.0.41"])
 def test_within_a_series_it_is_a_warning(version: str) -> None:
     assert require_logins(PLACE, replace(REPLICA, version=version), "stopped") is None
-    (warning,) = login_warnings(PLACE, REPLICA)
+    (warning,) = list_login_warnings(PLACE, REPLICA)
     assert "app@% cannot log in to a:3306" in warning
 
 
