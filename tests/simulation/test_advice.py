@@ -35,14 +35,19 @@ async def insert_duplicate(fleet: Fleet, replica: Server) -> None:
 
 
 async def recommendations(fleet: Fleet, server: Server) -> set[str]:
-    """Return what the summary recommends, and what `explain` and the console do for each finding; not mere waits."""
+    """Return the steps that `explain` and the console recommend for each finding, and the action of the summary.
+
+    A mere wait is left out, unless the summary recommends it while a finding has steps.
+    """
     read = fleet.workstation.read
     (explained,) = (await read(ANALYSIS, analysis_pb2.ExplainRequest(instance=str(server.key)))).explanations
     findings = [explained.finding, *explained.others]
     problems = [finding for finding in findings if finding.kind > analysis_pb2.FINDING_KIND_NO_PROBLEM]
     advised = (await read(HEALTH, health_pb2.AdviseRequest(findings=problems))).advice
-    texts = health_of(fleet).story.action, *(advice_from_proto(advice).recommended.text for advice in advised)
-    return {text for text in texts if text and not re.fullmatch("wait [^;]*", text)}
+    (health,) = (await read(HEALTH, health_pb2.GetHealthRequest())).clusters
+    texts = health.story.action, *(advice_from_proto(advice).recommended.text for advice in advised)
+    steps = {text for text in texts if text and not re.fullmatch("wait [^;]*", text)}
+    return steps | {health.story.action} if steps and health.story.action else steps
 
 
 @pytest.mark.parametrize("topology", [THREE, "p@dc1 -> r1@dc2(r2@dc3)"], ids=["direct", "indirect"])

@@ -631,6 +631,8 @@ def _is_transient(cause: Condition, causes: Sequence[Condition], facts: ClusterF
         return False
     if cause.status != Condition.STATUS_FALSE:
         return True
+    if any(other.reason == FindingKind.REPLICA_BROKEN.code and other.instance == cause.instance for other in causes):
+        return False  # A replication error does not end by itself, and all symptoms on that server share its advice.
     if cause.type != Condition.TYPE_FAILOVER_READY:
         return cause.type != Condition.TYPE_CONSISTENT and FindingKind.from_code(cause.reason) not in _PERMANENT
     if cause.reason not in _OF_DRY_RUN:
