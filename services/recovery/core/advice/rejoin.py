@@ -96,7 +96,7 @@ def rebuild(known: DecisionInput, key: InstanceKey) -> Advice:
     if acceptance := acceptance_of_imports(known, server):
         return acceptance
     primary, role = instance_of(known.cluster.snapshot, known.primary.key), known.cluster.role_of(key)
-    effect = "copies it again" if role is Role.COPYING else "saves its errant transactions, and replaces its data"
+    effect = "copies it again" if role is Role.COPYING else "exports any errant transactions, and replaces its data"
     advice = Advice.of(advised.rebuild(key).that(effect))
     may_lose_rows = needs_backup(server, known.cluster) or (role is not Role.COPYING and server.setback is not None)
     if may_lose_rows:

@@ -135,6 +135,6 @@ def loss_refusal(loss: Loss, policy: Policy) -> RefusedCandidate | None:
             loss.state is LossState.BOUNDED and limit is not None and (lost is None or lost > limit)
         ):
             many = "an unknown number of" if lost is None else lost
-            return Refusal.LOSS, f"{many} transactions would be lost, and the policy allows at most {limit}"
+            return Refusal.LOSS, f"{many} transactions would be lost, and loss_rule = bounded allows at most {limit}"
         case _:
             return None

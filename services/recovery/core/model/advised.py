@@ -152,7 +152,7 @@ def enable_gtid(cluster: str) -> Request:
 def adopt(server: InstanceKey) -> Request:
     fields = {"instance": server, "accept_loss": True}
     request = Request.of(_CLUSTER + "AdoptPrimary", fields, "adopt", server, "--accept-loss")
-    return request.that("makes it the primary", gives_up="the transactions that it is missing")
+    return request.that("makes it the primary", gives_up="the writes that it lacks")
 
 
 def split(server: InstanceKey) -> Request:
@@ -178,9 +178,7 @@ def resume(cluster: str) -> Request:
 def resume_with_loss(cluster: str, successor: InstanceKey) -> Request:
     fields = {"cluster": cluster, "accept_loss": True}
     request = Request.of(_CLUSTER + "ResumeCluster", fields, "resume", cluster, "--accept-loss")
-    return request.that(
-        f"ends the pause with {successor} as the primary", gives_up="the transactions that it is missing"
-    )
+    return request.that(f"ends the pause with {successor} as the primary", gives_up="the writes that it lacks")
 
 
 def accept_upstream(cluster: str, channel: str) -> Request:

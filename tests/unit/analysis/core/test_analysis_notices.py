@@ -418,7 +418,7 @@ def test_source_of_the_recorded_primary_is_not_taken_for_the_primary(top: Instan
 def test_a_locked_primary_takes_no_writes() -> None:
     (told,) = notices(P, R1, context=judged(FindingKind.LOCKED_SEMI_SYNC_PRIMARY))
     assert (told.kind, told.instance) == (K.NO_WRITABLE_PRIMARY, PRIMARY)
-    assert "acknowledgements" in told.seen
+    assert "acknowledgement" in told.seen
 
 
 def test_a_replica_that_still_follows_a_replaced_primary_is_reported() -> None:
@@ -674,7 +674,7 @@ def test_strict_primary_that_a_server_outside_acknowledges_is_not_durable() -> N
 def test_a_fenced_former_primary_can_rejoin() -> None:
     (told,) = notices(P, R1, replace(FENCED, role=Role.FENCED))
     assert told.kind is K.CAN_REJOIN
-    assert f"before {P.key} and has not" in told.seen
+    assert f"has not rejoined as a replica of {P.key}" in told.seen
 
 
 def test_a_notice_keeps_its_begin_and_a_new_lag_is_no_change() -> None:

@@ -34,7 +34,7 @@ def test_outage_shows_the_present_primary_and_one_option_with_unbroken_commands(
         "  To do:",
         "    1. back it up",
         f"    2. primacy adopt {B} --accept-loss",
-        "       This makes it the primary, and gives up the transactions that it is missing.",
+        "       This makes it the primary, and gives up the writes that it lacks.",
         "  Alternatives are shown with --full.",
     ]
     assert status(advice, full=True)[5:8] == [

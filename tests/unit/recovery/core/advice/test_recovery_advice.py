@@ -116,7 +116,7 @@ def test_advice_survives_its_message() -> None:
     assert value.text == (
         "start mysqld at a:3306 (keep its data directory); or "
         "upgrade a:3306 to version 8.4 to match the primary; then run `DO 1` on a:3306; then `primacy adopt a:3306"
-        " --accept-loss` makes it the primary, and gives up the transactions that it is missing;"
+        " --accept-loss` makes it the primary, and gives up the writes that it lacks;"
         " then wait until it ends; if it helps:"
         " stop the privileged clients that write to a:3306; then check it"
     )

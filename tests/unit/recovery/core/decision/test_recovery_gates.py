@@ -395,7 +395,7 @@ def test_pause_names_its_owner_its_end_and_the_command_that_resumes() -> None:
     ("old_primary", "advice"),
     [
         (primary(reading=READ, read_only=True), r"`primacy resume shop` ends the pause;"),
-        (primary(reading=UNREADABLE), r"`primacy resume shop --accept-loss` .* gives up the transactions"),
+        (primary(reading=UNREADABLE), r"`primacy resume shop --accept-loss` .* gives up the writes"),
         (primary(reading=READ), r"leave only the intended primary writable, .*; then `primacy resume shop` "),
     ],
     ids=["no loss", "unknown loss", "two writers"],

@@ -421,7 +421,7 @@ def test_replica_acknowledges_only_if_a_failover_could_use_it(facts: dict[str, A
         ([live("a"), live("b", log_bin=False)], "after a failover to b:3306, writes would hang"),
         (
             [live("a"), live("b"), live("c", promotion_rule=PromotionRule.MUST_NOT, errant_gtid_set=f"{uuid(9)}:1")],
-            "if only c:3306 has the last write, a failover would be refused",
+            "a failover would be refused if only c:3306 had the last write",
         ),
     ],
 )
