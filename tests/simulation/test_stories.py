@@ -183,7 +183,7 @@ def test_plans_and_recoveries_of_a_large_cluster_fit_on_a_screen(flavor: Flavor)
         for request in (recovery_pb2.PlanRequest(instance=primary), switchover):
             plan = (await read(RECOVERY, request)).plan
             screen = on_one_screen(fleet, plan_lines(plan, how_to_run=[run_plan_line(1, plan.successor)]))
-            assert re.search(rf"{plan.successor} chosen .* and \d+ more steps .* loss .* --full", screen)
+            assert re.search(rf"{plan.successor} chosen .* and \d+ more steps .* loss:? .* --full", screen)
 
         move = topology_pb2.TakeSiblingsRequest(instance=replica, validate_only=True)
         screen = on_one_screen(fleet, change_plan_lines((await read(TOPOLOGY, move)).change))
