@@ -12,9 +12,9 @@ from typing import Final
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.state import ClusterCache
-from services.recovery.core.advice.advise import advise
+from services.recovery.core.advice.advise import advise_problem
 from services.recovery.core.advice.problem import Problem
-from services.recovery.core.advice.rejoin import rejoining
+from services.recovery.core.advice.rejoin import list_rejoining_servers
 from services.recovery.core.cluster.situation import as_read_before_primary, as_read_bottom_up, instance_of
 from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Row, Wait
 from services.recovery.core.decision.directory import with_role
@@ -132,7 +132,7 @@ class Decisions:
         """Return the advice for each problem of a cluster; `waits` are the blockers of its automatic actions."""
         known = self._known_about(cluster_id)
         try:
-            return [advise(self._with_errant(problem), known, waits) for problem in problems]
+            return [advise_problem(self._with_errant(problem), known, waits) for problem in problems]
         except Exception:  # What one server reports must not end the health reports of other clusters.
             log.exception("recovery.not_advised", extra={"cluster": cluster_id})
             return [problem.manual for problem in problems]
@@ -143,7 +143,7 @@ class Decisions:
     def rejoining(self, cluster_id: str) -> list[InstanceKey]:
         """Return the servers of a cluster that are down, and that primacy would rejoin once they run."""
         try:
-            return rejoining(self._known_about(cluster_id))
+            return list_rejoining_servers(self._known_about(cluster_id))
         except Exception:  # What one server reports must not end the health reports of other clusters.
             log.exception("recovery.not_advised", extra={"cluster": cluster_id})
             return []

@@ -12,8 +12,8 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, Condition
 from primacy.recovery.v1.node_report_pb2 import NodeReport
 
-from services.recovery.core.advice.durability import of_missing_acknowledger
-from services.recovery.core.advice.refusal import of_dry_run, why_refused
+from services.recovery.core.advice.durability import advise_relocation_for_semi_sync
+from services.recovery.core.advice.refusal import advise_refused_dry_run, why_refused
 from services.recovery.core.candidates.outcome import ReplicaSet
 from services.recovery.core.candidates.worst_case import Weakness, WeaknessKind, levelled, weaknesses
 from services.recovery.core.cluster.cluster import Cluster
@@ -128,7 +128,7 @@ def dry_run_failover(situation: Situation, side_effects: SideEffects, earlier: D
     crash = plan(situation, side_effects)
     if crash.successor is None:
         evidence = f"a failover would be refused, because {why_refused(crash)}"
-        return DryRun(None, not_ready("failover-refused", evidence, of_dry_run(situation, crash), primary))
+        return DryRun(None, not_ready("failover-refused", evidence, advise_refused_dry_run(situation, crash), primary))
     worst = _worst_cases(situation, side_effects, crash, earlier.worst if earlier else None)
     loss = crash.loss
     for weakness in worst.weaknesses if loss.state is LossState.PROVEN_NONE else ():
@@ -168,7 +168,9 @@ def _broken_promises(cluster: Cluster, failover: Plan, weak_points: Iterable[Wea
     for kind, server, text in weak_points:
         if kind in _REASONS and not (kind is WeaknessKind.REPLICA_LOST and server in failover.lost_replicas):
             reason, work = _REASONS[kind]
-            advice = of_missing_acknowledger(cluster, failover) if kind is WeaknessKind.COMMITS_WAIT else NO_ADVICE
+            advice = (
+                advise_relocation_for_semi_sync(cluster, failover) if kind is WeaknessKind.COMMITS_WAIT else NO_ADVICE
+            )
             yield not_ready(reason, text, advice | by_hand(work.format(primary=failover.failed, server=server)), server)
 
 

@@ -35,40 +35,46 @@ _SYMPTOMS: Final = (
 _ERRORS: Final = DATA_CONFLICTS | {GTID_OUT_OF_ORDER}
 
 
-def is_symptom(problem: Problem, replica: Instance, known: DecisionInput) -> bool:
-    """Return whether a problem follows from a write on a replica that has stopped its applier."""
+def is_symptom(problem: Problem, replica: Instance, inputs: DecisionInput) -> bool:
+    """Return whether a problem is caused by a direct write on a replica, which has stopped its applier."""
     is_bypassed = problem.kind is FindingKind.UNPUBLISHED_WRITER and replica.read_only
-    if not (problem.kind in _SYMPTOMS or is_bypassed) or known.cluster.role_of(replica.key) is not Role.REPLICA:
+    if not (problem.kind in _SYMPTOMS or is_bypassed) or inputs.cluster.role_of(replica.key) is not Role.REPLICA:
         return False
-    primary = known.cluster.primary.instance if known.cluster.primary is not None else None
+    primary = inputs.cluster.primary.instance if inputs.cluster.primary is not None else None
     if primary is None or not replica.reading.last_check_valid or problem.errant is ErrantContent.NO_DATA:
         return False
     is_stopped = len(replica.channels) == 1 and replica.channels[0].sql_errno in _ERRORS
     if not is_stopped:
         return False
-    return bool(replica.errant_gtid_set) or has_unreplicated_write(replica, primary) or _is_unconfirmed(replica, known)
+    return (
+        bool(replica.errant_gtid_set)
+        or has_unreplicated_write(replica, primary)
+        or _has_unreported_errant(replica, inputs)
+    )
 
 
-def _is_unconfirmed(replica: Instance, known: DecisionInput) -> bool:
-    """Return whether a MySQL replica has errant GTIDs, which discovery reports only after it has read the source."""
-    source = known.cluster.snapshot.at(replica.channels[0].source)
+def _has_unreported_errant(replica: Instance, inputs: DecisionInput) -> bool:
+    """Return whether a MySQL replica has errant GTIDs that discovery reports only after it probes the source."""
+    source = inputs.cluster.snapshot.at(replica.channels[0].source)
     if replica.flavor is not Flavor.MYSQL or replica.errant_gtid_set or replica.co_primary:
         return False
     return source is not None and source.reading.last_check_valid and isinstance(own_transactions(replica, source), Has)
 
 
-def of_conflict(problem: Problem, replica: Instance, known: DecisionInput) -> Advice:
-    """Return the advice for any problem for which `is_symptom` is true; none if the replica cannot be rebuilt."""
-    if is_unread(replica, problem.errant) or _is_unconfirmed(replica, known):
+def advise_conflict(problem: Problem, replica: Instance, inputs: DecisionInput) -> Advice:
+    """Advise a rebuild for any problem for which `is_symptom` is true."""
+    if is_unread(replica, problem.errant) or _has_unreported_errant(replica, inputs):
         return Advice.of(WaitUntil("primacy has read its errant transactions"))
-    rebuild = rejoin.rebuild(known, replica.key).after(
+    rebuild = rejoin.advise_rebuild(inputs, replica.key).after(
         advised.export_errant(replica.key).that("shows and saves its errant transactions")
     )
     if replica.flavor is Flavor.MARIADB:  # `read_only` does not stop these clients, and a probe sees them only briefly.
         rebuild = rebuild.after(StopClients(replica.key))
     (channel,) = replica.channels
     start = (
-        NO_ADVICE if why_not_start(channel, replica, known) else dry_runs.start_channel(channel.name, replica, known)
+        NO_ADVICE
+        if why_not_start(channel, replica, inputs)
+        else dry_runs.advise_channel_start(channel.name, replica, inputs)
     )
     if not (rebuild and start):
         return rebuild

@@ -1,7 +1,7 @@
-"""The requests that the advice of several subjects has in common, each tried before it is given. Pure.
+"""Commands that the advice for several subjects shares. Pure.
 
-A request is advised only if its dry run or its check passes on the last readings, or after steps that are known to end
-its refusal. Otherwise its option is dropped.
+A command is advised only if its dry run passes on the latest readings, or if earlier steps are known to remove the
+obstacle. Otherwise the function returns empty advice.
 """
 
 from __future__ import annotations
@@ -44,84 +44,86 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.role import Role
 
-CHANNEL: Final = "its replication channel and the stored credentials"
+CHANNEL_AND_CREDENTIALS: Final = "its replication channel and the stored credentials"
 
 
-def forgetting(server: InstanceKey, when: str = "it is permanently gone") -> Advice:
+def advise_forget(server: InstanceKey, when: str = "it is permanently gone") -> Advice:
     return Advice.of(advised.forget(server), when=when)
 
 
-def start_with_data(member: Member) -> StartServer:
+def build_start_step(member: Member) -> StartServer:
     if member.instance is None:
         return StartServer(member.key, with_data=True)
     return StartServer.of(member.instance, with_data=True)
 
 
-def cluster_name(known: DecisionInput) -> str:
-    listed = known.cluster.snapshot.clusters.get(known.cluster.cluster_id)
-    return (listed.alias if listed is not None else "") or known.cluster.cluster_id
+def get_cluster_name(inputs: DecisionInput) -> str:
+    discovered = inputs.cluster.snapshot.clusters.get(inputs.cluster.cluster_id)
+    return (discovered.alias if discovered is not None else "") or inputs.cluster.cluster_id
 
 
-def policy_change(known: DecisionInput, **values: object) -> Request:
-    cluster = known.cluster
+def build_policy_request(inputs: DecisionInput, **values: object) -> Request:
+    cluster = inputs.cluster
     return advised.set_policy(Scope(cluster.cluster_id), cluster.snapshot.scope_argument(cluster.cluster_id), **values)
 
 
-def without_durability(known: DecisionInput) -> Request:
-    request = policy_change(known, durability=Durability.ASYNC)
+def build_async_request(inputs: DecisionInput) -> Request:
+    request = build_policy_request(inputs, durability=Durability.ASYNC)
     return request.that(gives_up="semi-sync for new writes", cost=Cost.PROTECTION)
 
 
-def degradation(known: DecisionInput) -> Advice:
-    """Return how a strict primary comes to commit without a replica; nothing if the cluster cannot be degraded."""
-    cluster, primary = known.cluster, known.cluster.primary
+def advise_degradation(inputs: DecisionInput) -> Advice:
+    """Advise `--degrade-after`, which lets a strict primary commit without a replica, if the cluster supports it."""
+    cluster, primary = inputs.cluster, inputs.cluster.primary
     if primary is None or primary.has_restarted or cluster.contenders or cluster.group_version < GroupVersion.V0_2:
         return NO_ADVICE
-    if not (cluster.policy.is_strict and enforced(known.situation(primary.key))):
+    if not (cluster.policy.is_strict and enforced(inputs.situation(primary.key))):
         return NO_ADVICE
     if (delay := cluster.policy.degrade_after) and delay <= RECOMMENDED_DEGRADE_AFTER:
-        gate = gate_before(known, RecoveryKind.DEGRADE, primary.key)
+        gate = advise_opening_gate(inputs, RecoveryKind.DEGRADE, primary.key)
         return gate or Advice.of(WaitUntil("primacy lets commits continue without a replica"))
-    request = policy_change(known, degrade_after=RECOMMENDED_DEGRADE_AFTER)
+    request = build_policy_request(inputs, degrade_after=RECOMMENDED_DEGRADE_AFTER)
     effect = "lets commits continue while no replica is in sync"
     return Advice.of(request.that(effect, gives_up="the second copy of those writes", cost=Cost.PROTECTION))
 
 
-def present_durability(known: DecisionInput) -> Durability:
-    """Return the durability of the policy; without one, that which keeps the primary's own settings."""
-    if (durability := known.cluster.policy.durability) is not None:
+def get_current_durability(inputs: DecisionInput) -> Durability:
+    """Return the policy's durability. If it has none, return the durability that matches the primary's settings."""
+    if (durability := inputs.cluster.policy.durability) is not None:
         return durability
-    primary = None if known.cluster.primary is None else known.cluster.primary.instance
+    primary = None if inputs.cluster.primary is None else inputs.cluster.primary.instance
     if primary is None or not primary.semi_sync.source_enabled:
         return Durability.ASYNC
     timeout = primary.semi_sync.timeout
     return Durability.STRICT if timeout is not None and timeout >= NO_FALLBACK else Durability.SEMI_SYNC
 
 
-def restoring(known: DecisionInput, *fields: str) -> tuple[AdviceStep, ...]:
-    """Return the last steps of an option that lowers these fields of the policy, which give them their values back."""
-    present = {field: getattr(known.cluster.policy, field) for field in fields}
-    if "durability" in present:
-        present["durability"] = present_durability(known)
-    if not (values := {field: value for field, value in present.items() if value not in (None, Durability.ASYNC)}):
+def build_policy_restore_steps(inputs: DecisionInput, *fields: str) -> tuple[AdviceStep, ...]:
+    """Return the steps that restore policy fields after an option has lowered them."""
+    current_values = {field: getattr(inputs.cluster.policy, field) for field in fields}
+    if "durability" in current_values:
+        current_values["durability"] = get_current_durability(inputs)
+    if not (
+        values := {field: value for field, value in current_values.items() if value not in (None, Durability.ASYNC)}
+    ):
         return ()
-    request = policy_change(known, **values).that("restores the policy")
+    request = build_policy_request(inputs, **values).that("restores the policy")
     return WaitUntil("the cluster has a working primary with a replica"), request
 
 
-def allowed(known: DecisionInput, server: InstanceKey, advice: Advice) -> Advice:
-    """Return advice that changes a server, after the change of mode without which every such request is refused."""
-    policy = known.policy_of(server)
+def prepend_mode_change(inputs: DecisionInput, server: InstanceKey, advice: Advice) -> Advice:
+    """Return the advice, preceded by a change to the mode `act` if the current mode would refuse its commands."""
+    policy = inputs.policy_of(server)
     if policy.mode is Mode.ACT:
         return advice
-    finding = Finding(known.cluster.cluster_id, "", server, FindingKind.UNKNOWN, actionable=False)
-    (option,) = allowing_changes(policy, known.gate_context(finding).registry).options
+    finding = Finding(inputs.cluster.cluster_id, "", server, FindingKind.UNKNOWN, actionable=False)
+    (option,) = allowing_changes(policy, inputs.gate_context(finding).registry).options
     return advice.after(*option.steps)
 
 
-def gate_before(known: DecisionInput, kind: RecoveryKind, server: InstanceKey) -> Advice:
-    """Return how to open the first permanent gate of an automatic procedure; none if all are open."""
-    context = known.gate_context(finding := known.action(Row.OTHER_FINDING, kind, server, "").finding)
+def advise_opening_gate(inputs: DecisionInput, kind: RecoveryKind, server: InstanceKey) -> Advice:
+    """Advise how to open the first gate that blocks an automatic procedure and does not open by itself."""
+    context = inputs.gate_context(finding := inputs.action(Row.OTHER_FINDING, kind, server, "").finding)
     if context.registry.recoveries_off is not None:
         return Advice.of(advised.enable_recoveries())
     long_term = (BlockerKind.POLICY, BlockerKind.PAUSED, BlockerKind.DOWNTIME, BlockerKind.LAST_ATTEMPT_FAILED)
@@ -131,98 +133,116 @@ def gate_before(known: DecisionInput, kind: RecoveryKind, server: InstanceKey) -
 # Topology changes.
 
 
-def why_refused(known: DecisionInput, request: ChangeRequest) -> str:
-    """Return why a topology change would be refused; empty if it would not."""
-    return plan_change(ChangeContext(known.cluster, request)).refusal_reason
+def why_change_refused(inputs: DecisionInput, request: ChangeRequest) -> str:
+    """Return why a topology change would be refused, or "" if it would be accepted."""
+    return plan_change(ChangeContext(inputs.cluster, request)).refusal_reason
 
 
-def change(known: DecisionInput, checked: ChangeRequest, request: Request) -> Advice:
-    """Return the request for a topology change, which its planner gets as `checked`; nothing if it refuses."""
-    return NO_ADVICE if why_refused(known, checked) else allowed(known, checked.instance, Advice.of(request))
+def advise_change(inputs: DecisionInput, change_request: ChangeRequest, request: Request) -> Advice:
+    """Advise the command `request` if the planner accepts the equivalent `change_request`."""
+    return (
+        NO_ADVICE
+        if why_change_refused(inputs, change_request)
+        else prepend_mode_change(inputs, change_request.instance, Advice.of(request))
+    )
 
 
-def channel_argument(channel: str, server: Instance) -> str:
-    """Return the name of a channel for a request, which needs it only for an upstream, or for one of several."""
+def get_channel_argument(channel: str, server: Instance) -> str:
+    """Return the channel name for a command, or "" if the server has only one channel and no upstream."""
     return "" if len(server.channels) == 1 and not server.upstreams else channel
 
 
-def on_channel(
-    kind: ChangeKind, request: Callable[[InstanceKey, str], Request], name: str, server: Instance, known: DecisionInput
+def advise_channel_change(
+    kind: ChangeKind,
+    build_request: Callable[[InstanceKey, str], Request],
+    channel_name: str,
+    server: Instance,
+    inputs: DecisionInput,
 ) -> Advice:
-    name = channel_argument(name, server)
-    return change(known, ChangeRequest(kind, server.key, channel=name or None), request(server.key, name))
+    channel_name = get_channel_argument(channel_name, server)
+    return advise_change(
+        inputs, ChangeRequest(kind, server.key, channel=channel_name or None), build_request(server.key, channel_name)
+    )
 
 
-def start_channel(name: str, server: Instance, known: DecisionInput) -> Advice:
-    return on_channel(ChangeKind.START_REPLICATION, advised.start_replication, name, server, known)
+def advise_channel_start(channel_name: str, server: Instance, inputs: DecisionInput) -> Advice:
+    return advise_channel_change(ChangeKind.START_REPLICATION, advised.start_replication, channel_name, server, inputs)
 
 
-def writes(known: DecisionInput, primary: InstanceKey) -> Advice:
-    """Return how a cluster gets a writer while its primary is read-only: that one if it may, else a replica."""
+def advise_restoring_writes(inputs: DecisionInput, primary: InstanceKey) -> Advice:
+    """Advise making a read-only primary writable if that is safe, and otherwise promoting a replica."""
     opening = ChangeRequest(ChangeKind.SET_READ_ONLY, primary, read_only=False)
-    request, server = advised.read_only(primary, on=False), instance_of(known.cluster.snapshot, primary)
-    if why_refused(known, opening):
-        if promotion := failover(known, primary):
+    request, server = advised.read_only(primary, on=False), instance_of(inputs.cluster.snapshot, primary)
+    if why_change_refused(inputs, opening):
+        if promotion := advise_failover(inputs, primary):
             return promotion
-        alone = known.cluster.with_readings([replace(server, channels=(), co_primary=False)])
-        if server.co_primary and not why_refused(replace(known, cluster=alone), opening):
-            is_automatic = known.policy_of(primary).recover_read_only_primary
+        without_channels = inputs.cluster.with_readings([replace(server, channels=(), co_primary=False)])
+        if server.co_primary and not why_change_refused(replace(inputs, cluster=without_channels), opening):
+            is_automatic = inputs.policy_of(primary).recover_read_only_primary
             reset = advised.reset_replication(primary).that(
-                "ends the co-primary pair", gives_up=CHANNEL, cost=Cost.TIME
+                "ends the co-primary pair", gives_up=CHANNEL_AND_CREDENTIALS, cost=Cost.TIME
             )
             separation = Advice.of(reset, WaitUntil("primacy has made it writable") if is_automatic else request)
-            return by_hand(f"switch read_only off on {primary} by SQL") | allowed(known, primary, separation)
-        if server.sources and not why_refused(replace(known, cluster=alone), opening):
-            return allowed(known, primary, by_hand(f"remove the channel of {primary} by SQL").then(request))
-    return change(known, opening, request)
+            return by_hand(f"switch read_only off on {primary} by SQL") | prepend_mode_change(
+                inputs, primary, separation
+            )
+        if server.sources and not why_change_refused(replace(inputs, cluster=without_channels), opening):
+            return prepend_mode_change(
+                inputs, primary, by_hand(f"remove the channel of {primary} by SQL").then(request)
+            )
+    return advise_change(inputs, opening, request)
 
 
 # Promotions.
 
 
-def failover(known: DecisionInput, primary: InstanceKey) -> Advice:
-    """Return a forced failover; nothing if it would be refused."""
-    plan = known.dry_run(RecoveryKind.FORCED_FAILOVER, primary)
+def advise_failover(inputs: DecisionInput, primary: InstanceKey) -> Advice:
+    """Advise a forced failover."""
+    plan = inputs.dry_run(RecoveryKind.FORCED_FAILOVER, primary)
     if plan.successor is None:
         return NO_ADVICE
     loss = "" if plan.loss.state is LossState.PROVEN_NONE else "the writes that no replica has"
-    return allowed(known, primary, Advice.of(advised.failover(primary).that("promotes a replica", gives_up=loss)))
+    return prepend_mode_change(
+        inputs, primary, Advice.of(advised.failover(primary).that("promotes a replica", gives_up=loss))
+    )
 
 
-def recovery(known: DecisionInput, finding: Finding, request: Request) -> Advice:
-    """Return the request that starts the recovery of a finding; nothing if it would be refused."""
-    if finding.recovery is None or known.dry_run(finding.recovery, finding.instance).successor is None:
+def advise_recovery(inputs: DecisionInput, finding: Finding, request: Request) -> Advice:
+    """Advise the command that starts the recovery for a finding."""
+    if finding.recovery is None or inputs.dry_run(finding.recovery, finding.instance).successor is None:
         return NO_ADVICE
-    return allowed(known, finding.instance, Advice.of(request))
+    return prepend_mode_change(inputs, finding.instance, Advice.of(request))
 
 
-def switchover(known: DecisionInput, primary: InstanceKey) -> Advice:
-    """Return a switchover to the best replica; nothing if it would be refused."""
-    if known.dry_run(RecoveryKind.SWITCHOVER, primary).successor is None:
+def advise_switchover(inputs: DecisionInput, primary: InstanceKey) -> Advice:
+    """Advise a switchover to the best replica."""
+    if inputs.dry_run(RecoveryKind.SWITCHOVER, primary).successor is None:
         return NO_ADVICE
-    return allowed(known, primary, Advice.of(advised.switchover(primary).that("replaces it while it still responds")))
+    return prepend_mode_change(
+        inputs, primary, Advice.of(advised.switchover(primary).that("replaces it while it still responds"))
+    )
 
 
-def adoption(known: DecisionInput, member: Member) -> Advice:
-    """Return how a member becomes or stays the primary; nothing if that would be refused even without its channel."""
+def advise_adoption(inputs: DecisionInput, member: Member) -> Advice:
+    """Advise adopting a member as the primary, after removing its channel if that is the obstacle."""
     server = member.instance
     if server is None:
         return NO_ADVICE
     steps: list[AdviceStep] = [advised.adopt(member.key)]
-    if not _may_adopt(known, server):
-        if not _may_adopt(known, replace(server, channels=())):
+    if not _may_adopt(inputs, server):
+        if not _may_adopt(inputs, replace(server, channels=())):
             return NO_ADVICE
-        steps.insert(0, advised.reset_replication(member.key).that(gives_up=CHANNEL, cost=Cost.TIME))
+        steps.insert(0, advised.reset_replication(member.key).that(gives_up=CHANNEL_AND_CREDENTIALS, cost=Cost.TIME))
     is_reopened = member.role is Role.PRIMARY and member.has_restarted
-    if member.is_read_only and not (is_reopened or known.cluster.is_closed):
+    if member.is_read_only and not (is_reopened or inputs.cluster.is_closed):
         steps.append(advised.read_only(member.key, on=False).that("makes it writable"))
     return Advice.of(*steps)
 
 
-def _may_adopt(known: DecisionInput, server: Instance) -> bool:
-    assert known.cluster.record is not None
+def _may_adopt(inputs: DecisionInput, server: Instance) -> bool:
+    assert inputs.cluster.record is not None
     try:
-        declarations.adoption(known.cluster.record, known.cluster.servers, server)
+        declarations.adoption(inputs.cluster.record, inputs.cluster.servers, server)
     except DeclarationRefused:
         return False
     return True

@@ -1,4 +1,4 @@
-"""Advice for commits that wait for a replica, or that no replica acknowledges. Pure."""
+"""Advice for commits that hang for lack of a semi-sync replica, or that are not protected by one. Pure."""
 
 from __future__ import annotations
 
@@ -29,55 +29,59 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 
 
-def of_waiting_commits(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:
-    """Return how commits get an acknowledging replica, or continue without one."""
-    lowering = Advice.of(dry_runs.without_durability(known), *dry_runs.restoring(known, "durability"))
-    return _of_missing_replica(problem, primary, known) | (dry_runs.degradation(known) or lowering)
+def advise_waiting_commits(problem: Problem, primary: Instance, inputs: DecisionInput) -> Advice:
+    """Advise restoring a semi-sync replica, or else letting commits continue without one."""
+    lowering = Advice.of(
+        dry_runs.build_async_request(inputs), *dry_runs.build_policy_restore_steps(inputs, "durability")
+    )
+    return _advise_semi_sync_replica(problem, primary, inputs) | (dry_runs.advise_degradation(inputs) or lowering)
 
 
-def _of_missing_replica(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:
-    """Return the ways to get a replica that acknowledges, and the way to do without one."""
-    awaited = awaited_servers(known.situation(primary.key)) if known.open is None else []
-    roles = {known.cluster.role_of(server.key) for server in awaited}
+def _advise_semi_sync_replica(problem: Problem, primary: Instance, inputs: DecisionInput) -> Advice:
+    """Advise starting, attaching or repairing a replica, so that it can acknowledge commits."""
+    awaited = awaited_servers(inputs.situation(primary.key)) if inputs.open is None else []
+    roles = {inputs.cluster.role_of(server.key) for server in awaited}
     is_unusable = awaited and all(
-        known.cluster.role_of(server.key) in (Role.DIVERGED, Role.COPYING) or never_sent(server, primary)
+        inputs.cluster.role_of(server.key) in (Role.DIVERGED, Role.COPYING) or never_sent(server, primary)
         for server in awaited
     )
     is_indirect = roles == {Role.REPLICA} and not any(primary.key in server.sources for server in awaited)
-    repair = rejoin.attachment(known, awaited[0].key) if is_unusable or is_indirect else problem.manual
-    if known.open is not None and known.open.kind is RecoveryKind.REBUILD:
-        repair = Advice.of(WaitUntil(f"the rebuild of {known.open.failed} has ended"))
-    return rejoin.start_of_members(known) | repair
+    repair = rejoin.advise_rejoin_or_rebuild(inputs, awaited[0].key) if is_unusable or is_indirect else problem.manual
+    if inputs.open is not None and inputs.open.kind is RecoveryKind.REBUILD:
+        repair = Advice.of(WaitUntil(f"the rebuild of {inputs.open.failed} has ended"))
+    return rejoin.advise_starting_members(inputs) | repair
 
 
-def of_durability(problem: Problem, primary: Instance, known: DecisionInput) -> Advice:
-    state = primary.semi_sync
-    if known.cluster.policy.durability is None:
-        if state.source_enabled and not state.acknowledgement_count:
+def advise_reduced_durability(problem: Problem, primary: Instance, inputs: DecisionInput) -> Advice:
+    semi_sync = primary.semi_sync
+    if inputs.cluster.policy.durability is None:
+        if semi_sync.source_enabled and not semi_sync.acknowledgement_count:
             return problem.manual
-        present = Durability.SEMI_SYNC if state.acknowledgement_count else Durability.ASYNC
-        return problem.manual | Advice.of(dry_runs.policy_change(known, durability=present), when="that is intended")
-    if state.lacks_replicas:
-        return of_waiting_commits(problem, primary, known)
-    if known.cluster.is_degraded and known.cluster.policy.is_strict:
-        if not (replicas := replicas_in_service(known.situation(primary.key))):
-            return _of_missing_replica(problem, primary, known) or by_hand("repair, undrain or add a replica")
-        gate = dry_runs.gate_before(known, RecoveryKind.RECONCILE, primary.key)
+        current_durability = Durability.SEMI_SYNC if semi_sync.acknowledgement_count else Durability.ASYNC
+        return problem.manual | Advice.of(
+            dry_runs.build_policy_request(inputs, durability=current_durability), when="that is intended"
+        )
+    if semi_sync.lacks_replicas:
+        return advise_waiting_commits(problem, primary, inputs)
+    if inputs.cluster.is_degraded and inputs.cluster.policy.is_strict:
+        if not (replicas := replicas_in_service(inputs.situation(primary.key))):
+            return _advise_semi_sync_replica(problem, primary, inputs) or by_hand("repair, undrain or add a replica")
+        gate = dry_runs.advise_opening_gate(inputs, RecoveryKind.RECONCILE, primary.key)
         return gate or Advice.of(WaitUntil(f"{replicas[0].key} has caught up"))
-    return problem.manual or _until_reconciled(primary, known)
+    return problem.manual or _advise_waiting_for_settings(primary, inputs)
 
 
-def _until_reconciled(primary: Instance, known: DecisionInput) -> Advice:
-    if why_unattainable(situation := known.situation(primary.key)):
-        return of_unattainable(situation)
-    if known.cluster.record is None:
+def _advise_waiting_for_settings(primary: Instance, inputs: DecisionInput) -> Advice:
+    if why_unattainable(situation := inputs.situation(primary.key)):
+        return advise_unattainable_durability(situation)
+    if inputs.cluster.record is None:
         return Advice.of(WaitUntil("primacy has identified the primary"))
-    gate = dry_runs.gate_before(known, RecoveryKind.RECONCILE, primary.key)
+    gate = dry_runs.advise_opening_gate(inputs, RecoveryKind.RECONCILE, primary.key)
     return gate or Advice.of(WaitUntil("primacy has restored these settings"))
 
 
-def of_unattainable(situation: Situation) -> Advice:
-    """Return how a cluster becomes able to have the durability of its policy."""
+def advise_unattainable_durability(situation: Situation) -> Advice:
+    """Advise the change that a cluster needs before it can have the durability of its policy."""
     primary = situation.primary
     if primary.group is not None:
         return by_hand("remove the durability from its policy")
@@ -91,8 +95,8 @@ def of_unattainable(situation: Situation) -> Advice:
     return by_hand("start or add a semi-sync replica")
 
 
-def of_missing_acknowledger(cluster: Cluster, failover: Plan) -> Advice:
-    """Return the move of an indirect replica that would acknowledge before and after a failover, if any."""
+def advise_relocation_for_semi_sync(cluster: Cluster, failover: Plan) -> Advice:
+    """Advise moving an indirect replica below the primary, if it could acknowledge before and after a failover."""
     if failover.successor is None or cluster.policy.mode is not Mode.ACT or not cluster.policy.is_strict:
         return NO_ADVICE
     primary, siblings = failover.failed, cluster.snapshot.direct_replicas(failover.failed)

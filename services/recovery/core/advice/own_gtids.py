@@ -22,15 +22,15 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 
 
-def discard(replica: Instance, known: DecisionInput) -> Advice:
-    """Return how a replica gets rid of its own GTIDs without a copy; nothing if that could do harm."""
-    cluster, record = known.cluster, known.cluster.record_at(replica.key)
+def advise_discarding_gtids(replica: Instance, inputs: DecisionInput) -> Advice:
+    """Advise `RESET MASTER`, which removes a replica's own GTIDs without a rebuild, unless it could do harm."""
+    cluster, record = inputs.cluster, inputs.cluster.record_at(replica.key)
     primary = cluster.primary.instance if cluster.primary is not None else None
     if primary is None or record is None or record.role is not Role.REPLICA or not replica.reading.last_check_valid:
         return NO_ADVICE
     if {drift.cause for drift in record.drift} != {Cause.WRITE_ON_REPLICA} or primary.setback is not None:
         return NO_ADVICE
-    # Its replicas have those GTIDs too. While both threads are stopped, the start would delete the relay log.
+    # Its own replicas would keep the errant GTIDs. If both threads are stopped, a start deletes the relay log.
     if cluster.snapshot.direct_replicas(replica.key) or len(replica.channels) != 1:
         return NO_ADVICE
     (channel,) = replica.channels
@@ -38,7 +38,7 @@ def discard(replica: Instance, known: DecisionInput) -> Advice:
         return NO_ADVICE
     if channel.sql_errno in DATA_CONFLICTS:  # Its data differs, so the applier would stop again.
         return NO_ADVICE
-    if (earlier := _earlier_writers(replica, primary)) is None:
+    if (earlier := _list_earlier_writer_gtids(replica, primary)) is None:
         return NO_ADVICE
     state = f"CONCAT({literal(earlier + ',')}, @@gtid_slave_pos)" if earlier else "@@gtid_slave_pos"
     statements = (
@@ -57,20 +57,21 @@ def discard(replica: Instance, known: DecisionInput) -> Advice:
     )
 
 
-def _earlier_writers(replica: Instance, primary: Instance) -> str | None:
-    """Return what the replica's binary log state must list before its replica position; None: no state would be right.
+def _list_earlier_writer_gtids(replica: Instance, primary: Instance) -> str | None:
+    """Return the GTIDs that `gtid_binlog_state` must list before the replica position, or None if no state is safe.
 
-    That is the last GTID of each former primary, from which other members may resume. For the replica itself, only
-    what the primary has counts. A former primary that has applied nothing since is not past that GTID yet.
+    These are the last GTIDs of each former primary, because other members may resume from them. The replica's own GTIDs
+    count only if the primary has them too. No state is safe while the replica position is behind one of these GTIDs, as
+    on a former primary that has applied nothing since its demotion.
     """
-    own, upstream = replica.mariadb_gtid_state, primary.mariadb_gtid_state
-    if own is None or upstream is None:
+    replica_state, primary_state = replica.mariadb_gtid_state, primary.mariadb_gtid_state
+    if replica_state is None or primary_state is None:
         return None
-    applied = {domain: last for (domain, _), last in newest_by_server(own.replica_position).items()}
-    logged, known = newest_by_server(own.binlog_state), newest_by_server(upstream.binlog_state)
+    applied = {domain: last for (domain, _), last in newest_by_server(replica_state.replica_position).items()}
+    logged, on_primary = newest_by_server(replica_state.binlog_state), newest_by_server(primary_state.binlog_state)
     # The applier may go on with the primary's transactions until the operator stops it.
     kept = {origin: last for origin, last in logged.items() if origin[1] not in (replica.server_id, primary.server_id)}
-    kept |= {origin: last for origin, last in known.items() if origin[1] == replica.server_id}
+    kept |= {origin: last for origin, last in on_primary.items() if origin[1] == replica.server_id}
     if not applied or any(last > applied.get(domain, 0) for (domain, _), last in kept.items()):
         return None
     return ",".join(f"{domain}-{writer}-{last}" for (domain, writer), last in sorted(kept.items()))

@@ -23,9 +23,9 @@ class Problem:
     """A finding of analysis, or the cause of a condition.
 
     Attributes:
-        channel: The name of the channel that it is about, if any.
-        manual: The work by hand that analysis advises.
-        errant: What the errant transactions of the server contain; None: they are not read.
+        channel: The name of the affected channel, if any.
+        manual: The manual work that analysis advises.
+        errant: The content of the server's errant transactions, or None if they have not been read.
     """
 
     kind: FindingKind
@@ -35,9 +35,9 @@ class Problem:
     errant: ErrantContent | None = None
 
 
-def reported_channel(problem: Problem, server: Instance) -> ReplicationChannel | None:
+def find_reported_channel(problem: Problem, server: Instance) -> ReplicationChannel | None:
     return next((channel for channel in (*server.channels, *server.upstreams) if channel.name == problem.channel), None)
 
 
-def is_primary(server: Instance, known: DecisionInput) -> bool:
-    return known.cluster.primary is not None and known.cluster.primary.key == server.key
+def is_primary(server: Instance, inputs: DecisionInput) -> bool:
+    return inputs.cluster.primary is not None and inputs.cluster.primary.key == server.key

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from services.recovery.core.advice import dry_runs, outage, rejoin, split_brain
-from services.recovery.core.advice.divergence import end_of_drift
+from services.recovery.core.advice.divergence import advise_verification
 from services.recovery.core.advice.replica import why_not_start
 from services.recovery.core.candidates.outcome import ReplicaSet, outcome
 from services.recovery.core.cluster.classify import State
@@ -40,87 +40,94 @@ from services.shared.topology.drift import handling_of
 from services.shared.topology.key import InstanceKey
 
 
-def of_refusal(known: DecisionInput, action: Action, plan: Plan) -> Closed:
-    """Return the blocker of a procedure whose dry run is a refusal."""
+def explain_refusal(inputs: DecisionInput, action: Action, plan: Plan) -> Closed:
+    """Return the blocker, with its reason and advice, for a procedure whose dry run was refused."""
     reason = why_refused(plan)
     if action.row is Row.FAILOVER_BY_SQL and action.target is not None:
-        advice = split_brain.of_refused_adoption(known, action.target)
+        advice = split_brain.advise_refused_adoption(inputs, action.target)
         return Closed(BlockerKind.NOT_ACTIONABLE, f"{action.target} cannot become the primary ({reason})", advice)
-    if advice := _of_stopped_replica(known, action, plan):
+    if advice := _advise_promoting_stopped_replica(inputs, action, plan):
         return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
     if _why_loss_refused(plan):
         reason = reason if action.is_reported else f"{action.finding.description}, but {reason}"
-        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _of_loss(known, action))
-    if advice := _of_standby(known, action, plan) or _of_replaced_primaries(known, action):
+        return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, _advise_refused_loss(inputs, action))
+    if advice := _advise_only_standby_left(inputs, action, plan) or _advise_former_primaries_ahead(inputs, action):
         return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
     reopens = action.kind in (RecoveryKind.RESTARTED_PRIMARY, RecoveryKind.READ_ONLY_PRIMARY)
     if plan.refusal is PlanRefusal.NOT_ENABLED:
         advice = (
-            dry_runs.writes(known, action.server) if reopens else by_hand("enable it in the policy", "recover by hand")
+            dry_runs.advise_restoring_writes(inputs, action.server)
+            if reopens
+            else by_hand("enable it in the policy", "recover by hand")
         )
         return Closed(BlockerKind.POLICY, reason, advice)
     if action.kind is not None and action.kind.attaches:
-        attach = rejoin.rebuild if action.kind is RecoveryKind.REBUILD else rejoin.attachment
-        return Closed(BlockerKind.NOT_ACTIONABLE, reason, attach(known, action.server))
+        attach = rejoin.advise_rebuild if action.kind is RecoveryKind.REBUILD else rejoin.advise_rejoin_or_rebuild
+        return Closed(BlockerKind.NOT_ACTIONABLE, reason, attach(inputs, action.server))
     if plan.refusal is PlanRefusal.PRIMARY_NOT_UNIQUE:
-        return Closed(BlockerKind.NOT_ACTIONABLE, reason, split_brain.of_other_writer(known, action))
-    if reopens and (holders := evidence.ahead_of_primary(known)):
-        return Closed(BlockerKind.NOT_ACTIONABLE, reason, _of_refused_reopening(known, holders))
-    start = outage.revival(known, action.server) if plan.kind.counts_as_promotion else NO_ADVICE
-    advice = _of_failed_applier(known, plan) | start | _of_no_candidate(action.server)
+        return Closed(BlockerKind.NOT_ACTIONABLE, reason, split_brain.advise_other_writer(inputs, action))
+    if reopens and (holders := evidence.ahead_of_primary(inputs)):
+        return Closed(BlockerKind.NOT_ACTIONABLE, reason, _advise_refused_reopening(inputs, holders))
+    start = outage.advise_primary_restart(inputs, action.server) if plan.kind.counts_as_promotion else NO_ADVICE
+    advice = _advise_failed_applier(inputs, plan) | start | _advise_no_candidate(action.server)
     if any(candidate.refusal is Refusal.MULTI_SOURCE for candidate in plan.candidates):
-        advice |= dry_runs.failover(known, action.server).when("its replication from other sources may stop")
+        advice |= dry_runs.advise_failover(inputs, action.server).when("its replication from other sources may stop")
     return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
 
 
-def of_failed_attempt(known: DecisionInput, action: Action, blocked: BlockedFinding) -> Advice:
-    """Return the advice during a back-off; for a failover, by its failed fence or by a dry run of its next attempt."""
-    attempt = last_attempt(action.finding, known.gate_context(action.finding))
+def advise_failed_attempt(inputs: DecisionInput, action: Action, blocked: BlockedFinding) -> Advice:
+    """Advise during the back-off after a failed recovery.
+
+    For a failover, the advice depends on whether its fence failed, and on a dry run of the next attempt.
+    """
+    attempt = last_attempt(action.finding, inputs.gate_context(action.finding))
     if attempt is None or blocked.until_time is None or not attempt.kind.counts_as_promotion:
         return blocked.advice
     fence, alternatives = attempt.last_step(StepKind.FENCE, attempt.failed), Advice(blocked.advice.options[1:])
-    if fence is not None and fence.state is not StepState.DONE and known.cluster.policy.fence_required:
-        unfenced = Advice.of(fence_by_hand(action.server), dry_runs.policy_change(known, fence_required=False))
+    if fence is not None and fence.state is not StepState.DONE and inputs.cluster.policy.fence_required:
+        unfenced = Advice.of(fence_by_hand(action.server), dry_runs.build_policy_request(inputs, fence_required=False))
         retry = WaitUntil("the next attempt", blocked.until_time)
         return (
-            outage.revival(known, action.server)
-            | unfenced.then(retry, *dry_runs.restoring(known, "fence_required"))
+            outage.advise_primary_restart(inputs, action.server)
+            | unfenced.then(retry, *dry_runs.build_policy_restore_steps(inputs, "fence_required"))
             | alternatives
         )
-    if not action.is_met_by(plan := known.plan(action)):
-        return of_refusal(known, action, plan).advice
+    if not action.is_met_by(plan := inputs.plan(action)):
+        return explain_refusal(inputs, action, plan).advice
     if (
         action.row is Row.FAILOVER_BY_SQL and attempt.requested_successor != action.target
     ):  # That attempt met a second writer.
         return Advice.of(WaitUntil(f"the next attempt has adopted {action.target}", blocked.until_time)) | alternatives
-    return _of_replaced_primaries(known, action) | blocked.advice  # The dry run assumes that a rescue succeeds.
+    return (
+        _advise_former_primaries_ahead(inputs, action) | blocked.advice
+    )  # The dry run assumes that a rescue succeeds.
 
 
-def without_refused_bypass(known: DecisionInput, action: Action, advice: Advice) -> Advice:
-    """Return the advice of a closed gate, without the request that bypasses it if its dry run is refused.
+def drop_refused_bypass(inputs: DecisionInput, action: Action, advice: Advice) -> Advice:
+    """Return a closed gate's advice without the command that bypasses the gate, if that command would be refused.
 
-    Opening the gate does not help a failover that would be refused, so the return of its primary then comes first.
+    Opening the gate would not help such a failover either, so restarting the primary is then recommended first.
     """
     bypass = request_for(action.finding)
-    if bypass is None or action.kind is None or known.dry_run(action.kind, action.server, action.target).successor:
+    if bypass is None or action.kind is None or inputs.dry_run(action.kind, action.server, action.target).successor:
         return advice
 
     def is_bypass(step: AdviceStep) -> bool:
         return isinstance(step, Request) and step.command == bypass.command
 
-    start = outage.revival(known, action.server) if action.kind.counts_as_promotion else NO_ADVICE
+    start = outage.advise_primary_restart(inputs, action.server) if action.kind.counts_as_promotion else NO_ADVICE
     return start | Advice(tuple(option for option in advice.options if not any(map(is_bypass, option.steps))))
 
 
-def of_dry_run(situation: Situation, plan: Plan) -> Advice:
-    """Return the advice for a failover that would be refused, while the primary still works."""
+def advise_refused_dry_run(situation: Situation, plan: Plan) -> Advice:
+    """Advise on a working primary whose failover would be refused."""
     if _has_only_standbys(plan):
         return by_hand("start or add a replica outside the standby")
     if not _why_loss_refused(plan):
-        return _of_no_candidate(situation.failed)
+        return _advise_no_candidate(situation.failed)
     if situation.cluster.is_degraded:
         return by_hand("bring a replica back into service, and let it catch up")
-    if advice := _of_drift_everywhere(situation.cluster, plan):
+    if advice := _advise_drifted_candidates(situation.cluster, plan):
         return advice
     if situation.policy.is_strict or situation.primary.semi_sync.source_enabled:
         if any(server.reading.has_failed for server in situation.servers):
@@ -129,21 +136,21 @@ def of_dry_run(situation: Situation, plan: Plan) -> Advice:
     return by_hand("set the durability to strict, or relax loss_rule")
 
 
-def _of_drift_everywhere(cluster: Cluster, plan: Plan) -> Advice:
-    """Return how one replica becomes a candidate again, if drift is the reason for a refused loss; else none."""
+def _advise_drifted_candidates(cluster: Cluster, plan: Plan) -> Advice:
+    """Advise repairing one replica, if drift is the reason why a failover could lose data."""
     refused = {candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.LOSS}
     drifted = [member for member in cluster.responding if handling_of(member.record.drift).hides_loss]
     drifted = [member for member in drifted if handling_of(member.record.drift).is_alarm]
     if not any(member.key in refused for member in drifted):
         return NO_ADVICE
-    starts = [dry_runs.start_with_data(member) for member in cluster.others if member.state is State.SILENT]
-    repair = next(filter(None, (end_of_drift(cluster, member) for member in drifted)), NO_ADVICE)
+    starts = [dry_runs.build_start_step(member) for member in cluster.others if member.state is State.SILENT]
+    repair = next(filter(None, (advise_verification(cluster, member) for member in drifted)), NO_ADVICE)
     rebuild = Advice.of(ByHand(f"back up {drifted[0].key}, and rebuild it", cost=Cost.DATA))
     return (Advice.of(*starts) if starts else NO_ADVICE) | (repair or rebuild)
 
 
 def why_refused(plan: Plan) -> str:
-    """Return the cause of a refusal for a blocker or a condition, which has its own advice and names no candidate."""
+    """Return a short reason for a refused plan, without the details of each candidate."""
     if _has_only_standbys(plan):
         return "only a standby is left, and a standby is never promoted automatically"
     if {candidate.refusal for candidate in plan.candidates} == {Refusal.UNREACHABLE}:
@@ -151,8 +158,8 @@ def why_refused(plan: Plan) -> str:
     return _why_loss_refused(plan) or plan.refusal_reason
 
 
-def planned(plan: Plan | None) -> str:
-    """Return what the mode `advise` adds to a blocker; None: no recovery exists."""
+def describe_planned_recovery(plan: Plan | None) -> str:
+    """Return the planned recovery as a clause for the blocker of the mode `advise`."""
     if plan is None:
         return "and no recovery exists for it"
     if plan.successor is None:
@@ -168,24 +175,26 @@ def _has_only_standbys(plan: Plan) -> bool:
     return {candidate.refusal for candidate in plan.candidates} - {Refusal.UNREACHABLE} == {Refusal.STANDBY}
 
 
-def _of_loss(known: DecisionInput, action: Action) -> Advice:
-    """Return how an operator avoids or accepts the loss for which a failover is refused."""
-    start = outage.revival(known, action.server)
-    if acceptance := _acceptance_of_loss(known, action.server):
+def _advise_refused_loss(inputs: DecisionInput, action: Action) -> Advice:
+    """Advise how to avoid or accept the data loss that blocks a failover."""
+    start = outage.advise_primary_restart(inputs, action.server)
+    if acceptance := _build_loss_acceptance_steps(inputs, action.server):
         return start | Advice.of(*acceptance)
     recover = advised.recover(action.server).that(gives_up="the writes that no replica has")
     forced = (
-        dry_runs.recovery(known, action.finding, recover)
+        dry_runs.advise_recovery(inputs, action.finding, recover)
         if action.is_reported
-        else dry_runs.failover(known, action.server)
+        else dry_runs.advise_failover(inputs, action.server)
     )
     replicas = NO_ADVICE if action.row is Row.REINSTALLED_PRIMARY else by_hand("start its unreachable replicas")
     return start | replicas | forced
 
 
-def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey, *promotion: AdviceStep) -> list[AdviceStep]:
-    """Return the steps that allow any loss for one promotion; none if the policy does already."""
-    policy, values = known.cluster.policy, dict[str, object]()
+def _build_loss_acceptance_steps(
+    inputs: DecisionInput, failed: InstanceKey, *promotion: AdviceStep
+) -> list[AdviceStep]:
+    """Return the steps that relax the policy for one promotion and restore it; none if it already allows any loss."""
+    policy, values = inputs.cluster.policy, dict[str, object]()
     if policy.is_strict:
         values["durability"] = Durability.ASYNC
     if policy.loss_rule is not LossRule.AVAILABILITY_FIRST:
@@ -195,106 +204,113 @@ def _acceptance_of_loss(known: DecisionInput, failed: InstanceKey, *promotion: A
     if not values:
         return []
     check = [fence_by_hand(failed)] if "fence_required" in values else []
-    since = known.cluster.degrade_time
+    since = inputs.cluster.degrade_time
     loss = (
         f"the writes since {moment(since)}, and any others that no replica has"
         if since
         else "the writes that no replica has"
     )
-    lowering = dry_runs.policy_change(known, **values).that(gives_up=loss)
-    if policy.is_strict and not check:  # It implies its loss rule, which would otherwise outlast it.
+    lowering = dry_runs.build_policy_request(inputs, **values).that(gives_up=loss)
+    if policy.is_strict and not check:  # Strict implies its loss rule, which must not be stored separately.
         values.pop("loss_rule", None)
-    return [*check, lowering, *promotion, *dry_runs.restoring(known, *values, "max_lost_transactions")]
+    return [
+        *check,
+        lowering,
+        *promotion,
+        *dry_runs.build_policy_restore_steps(inputs, *values, "max_lost_transactions"),
+    ]
 
 
-def _of_stopped_replica(known: DecisionInput, action: Action, plan: Plan) -> Advice:
-    """Return the advice for a refused failover in which an operator could name a stopped replica; else none."""
+def _advise_promoting_stopped_replica(inputs: DecisionInput, action: Action, plan: Plan) -> Advice:
+    """Advise promoting a stopped replica by name, because a failover never chooses it automatically."""
     stopped = [candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.NOT_REPLICATING]
     if not (stopped and plan.kind.counts_as_promotion):
         return NO_ADVICE
-    start, with_loss = outage.revival(known, action.server), NO_ADVICE
-    others = _of_loss(known, action) if _why_loss_refused(plan) else NO_ADVICE
+    start, with_loss = outage.advise_primary_restart(inputs, action.server), NO_ADVICE
+    others = _advise_refused_loss(inputs, action) if _why_loss_refused(plan) else NO_ADVICE
     for key in stopped:
         request = advised.failover_to(action.server, key)
         promotion = request.that(
             "applies its relay log, and promotes it", gives_up=f"the operator's stop of replication on {key}"
         )
-        requested = known.dry_run(RecoveryKind.FORCED_TAKEOVER, action.server, key)
+        requested = inputs.dry_run(RecoveryKind.FORCED_TAKEOVER, action.server, key)
         if requested.successor == key:
             return start | Advice.of(promotion) | others
         if _why_loss_refused(requested) and not (others or with_loss):
-            acceptance = _acceptance_of_loss(known, action.server, promotion)
+            acceptance = _build_loss_acceptance_steps(inputs, action.server, promotion)
             with_loss = start | (Advice.of(*acceptance) if acceptance else NO_ADVICE)
     return with_loss
 
 
-def _of_standby(known: DecisionInput, action: Action, plan: Plan) -> Advice:
-    """Return the advice for a failover for which only a standby is left; none for any other refusal.
+def _advise_only_standby_left(inputs: DecisionInput, action: Action, plan: Plan) -> Advice:
+    """Advise on a failover that is refused because only a standby is left.
 
-    Only an operator knows whether the primary will return, so its return has a condition, and both choices are shown.
+    Only an operator knows whether the primary will return, so both choices are shown.
     """
     banned = {candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.STANDBY}
-    successor = next((server for server in known.cluster.responding if server.key in banned), None)
+    successor = next((server for server in inputs.cluster.responding if server.key in banned), None)
     if successor is None or plan.refusal is not PlanRefusal.NO_PROMOTION_CANDIDATE:
         return NO_ADVICE
-    returns = outage.return_of_data(known, action.server)
-    if not (promotion := _promotion_of_standby(known, action.server, successor)):
+    returns = outage.advise_restarting_data_holder(inputs, action.server)
+    if not (promotion := _advise_standby_promotion(inputs, action.server, successor)):
         return returns
     first, others = Advice(returns.options[:1]), Advice(returns.options[1:])
     return first.when("its servers can return soon") | promotion | others.when("only some of them can return")
 
 
-def _promotion_of_standby(known: DecisionInput, failed: InstanceKey, successor: Member) -> Advice:
+def _advise_standby_promotion(inputs: DecisionInput, failed: InstanceKey, successor: Member) -> Advice:
     standby, kind = successor.record.subcluster, RecoveryKind.FORCED_FAILOVER
     request = advised.failover(failed, standby).that("promotes the standby, and states the loss")
-    if known.dry_run(kind, failed, successor.key).successor is not None:
+    if inputs.dry_run(kind, failed, successor.key).successor is not None:
         return Advice.of(request)
     # `--accept-loss` neither waives a fence, nor lets commits complete without a replica. The policy decides those.
-    needs_policy = known.cluster.policy.fence_required or _would_commits_wait(known, failed, successor.key)
-    if not needs_policy and known.dry_run(kind, failed, successor.key, accept_loss=True).successor is not None:
+    needs_policy = inputs.cluster.policy.fence_required or _would_commits_wait(inputs, failed, successor.key)
+    if not needs_policy and inputs.dry_run(kind, failed, successor.key, accept_loss=True).successor is not None:
         with_loss = advised.failover_with_loss(failed, standby)
         return Advice.of(with_loss.that("promotes the standby", gives_up="the writes that it has not received"))
-    acceptance = _acceptance_of_loss(known, failed, request)
+    acceptance = _build_loss_acceptance_steps(inputs, failed, request)
     return Advice.of(*acceptance) if acceptance else NO_ADVICE
 
 
-def _would_commits_wait(known: DecisionInput, failed: InstanceKey, successor: InstanceKey) -> bool:
-    """Return whether a member of a standby would have no semi-sync replica after its promotion, and would need one."""
-    situation = known.situation(failed)
+def _would_commits_wait(inputs: DecisionInput, failed: InstanceKey, successor: InstanceKey) -> bool:
+    """Return whether commits would hang on a promoted standby member, for lack of a semi-sync replica."""
+    situation = inputs.situation(failed)
     cluster = situation.cluster.for_successor(successor, automatic=False)
     replica_set = ReplicaSet.of(replace(situation, cluster=cluster, kind=RecoveryKind.FORCED_FAILOVER, automatic=False))
     named = (replica for replica in replica_set.replicas if replica.key == successor)
     return any(outcome(replica_set, replica).why_commits_wait for replica in named)
 
 
-def _of_replaced_primaries(known: DecisionInput, action: Action) -> Advice:
-    """Return how to keep what only a replaced primary has of a failed one; nothing if there is no such server."""
-    primary, is_failover = known.cluster.primary, action.kind is not None and action.kind.counts_as_promotion
-    holders = evidence.ahead_of_replicas(known) if is_failover and primary and primary.key == action.server else []
-    return outage.of_missing_replica(known, holders)[1] if holders else NO_ADVICE
+def _advise_former_primaries_ahead(inputs: DecisionInput, action: Action) -> Advice:
+    """Advise on a failover if only a former primary has some of the failed primary's transactions."""
+    primary, is_failover = inputs.cluster.primary, action.kind is not None and action.kind.counts_as_promotion
+    holders = evidence.ahead_of_replicas(inputs) if is_failover and primary and primary.key == action.server else []
+    return outage.explain_no_complete_replica(inputs, holders)[1] if holders else NO_ADVICE
 
 
-def _of_refused_reopening(known: DecisionInput, holders: Sequence[Member]) -> Advice:
-    """Return the choice between a read-only primary and the members that have what it lacks."""
-    best = split_brain.most_complete(holders)[0]
+def _advise_refused_reopening(inputs: DecisionInput, holders: Sequence[Member]) -> Advice:
+    """Advise choosing between a read-only primary and `holders`, the members that are ahead of it."""
+    best = split_brain.sort_by_completeness(holders)[0]
     names = ", ".join(str(holder.key) for holder in holders)
-    promotion = dry_runs.failover(known, known.primary.key) or dry_runs.adoption(known, best)
-    stop = ByHand(f"back up and stop {names}, which gives up the writes that {known.primary.key} lacks", cost=Cost.DATA)
+    promotion = dry_runs.advise_failover(inputs, inputs.primary.key) or dry_runs.advise_adoption(inputs, best)
+    stop = ByHand(
+        f"back up and stop {names}, which gives up the writes that {inputs.primary.key} lacks", cost=Cost.DATA
+    )
     return promotion | Advice.of(stop)
 
 
-def _of_failed_applier(known: DecisionInput, plan: Plan) -> Advice:
-    """Return how a replica whose applier has stopped with an error becomes a candidate; nothing if there is none."""
+def _advise_failed_applier(inputs: DecisionInput, plan: Plan) -> Advice:
+    """Advise repairing a replica whose applier has stopped with an error, so that it can be promoted."""
     failed = (candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.APPLIER_FAILED)
-    for replica in filter(None, map(known.cluster.snapshot.at, failed)):
+    for replica in filter(None, map(inputs.cluster.snapshot.at, failed)):
         for channel in replica.channels:
-            may_start = channel.sql_errno and not why_not_start(channel, replica, known)
-            if may_start and (start := dry_runs.start_channel(channel.name, replica, known)):
+            may_start = channel.sql_errno and not why_not_start(channel, replica, inputs)
+            if may_start and (start := dry_runs.advise_channel_start(channel.name, replica, inputs)):
                 return by_hand(stopped_thread_remedy(replica.key, channel)).then(*start.steps)
     return NO_ADVICE
 
 
-def _of_no_candidate(primary: InstanceKey) -> Advice:
+def _advise_no_candidate(primary: InstanceKey) -> Advice:
     return by_hand(
         f"repair or add a replica, or change the policy;"
         f" `primacy failover {primary} --if-failed --plan` shows each replica"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from services.recovery.core.advice import dry_runs, rejoin
-from services.recovery.core.advice.problem import Problem, is_primary, reported_channel
+from services.recovery.core.advice.problem import Problem, find_reported_channel, is_primary
 from services.recovery.core.cluster.member import is_receiving
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import DecisionInput
@@ -32,82 +32,84 @@ from services.shared.topology.role import REPLACED
 from services.shared.topology.server import Flavor
 
 
-def of_down(problem: Problem, server: Instance, _: DecisionInput) -> Advice:
-    return problem.manual | dry_runs.forgetting(server.key)
+def advise_down_server(problem: Problem, server: Instance, _: DecisionInput) -> Advice:
+    return problem.manual | dry_runs.advise_forget(server.key)
 
 
-def of_group_member(problem: Problem, server: Instance, _: DecisionInput) -> Advice:
-    forgetting = dry_runs.forgetting(server.key, "it has left the group for good")
+def advise_group_member(problem: Problem, server: Instance, _: DecisionInput) -> Advice:
+    forgetting = dry_runs.advise_forget(server.key, "it has left the group for good")
     return problem.manual | (forgetting if server.is_outside_group else NO_ADVICE)
 
 
-def of_stopped_channel(problem: Problem, replica: Instance, known: DecisionInput) -> Advice:
-    channel = reported_channel(problem, replica)
+def advise_stopped_channel(problem: Problem, replica: Instance, inputs: DecisionInput) -> Advice:
+    channel = find_reported_channel(problem, replica)
     if channel is None:  # Analysis has a newer reading.
         return problem.manual or Advice.of(WaitUntil("primacy has probed it again"))
-    source = known.cluster.snapshot.at(channel.source)
+    source = inputs.cluster.snapshot.at(channel.source)
     if channel.replicating:  # It lacks transactions that it skips, or that its source cannot send.
-        return rejoin.attachment(known, replica.key)
-    if reason := why_not_start(channel, replica, known):
+        return rejoin.advise_rejoin_or_rebuild(inputs, replica.key)
+    if reason := why_not_start(channel, replica, inputs):
         return by_hand(f"do not start it: {reason}")
     if source is not None and source.shares_uuid and source.server_uuid == replica.server_uuid:
         return by_hand(NEW_UUID.format(server=replica.key))
-    if source is not None and _is_useless_source(source, replica, channel, known):
-        return rejoin.attachment(known, replica.key)
+    if source is not None and _is_useless_source(source, replica, channel, inputs):
+        return rejoin.advise_rejoin_or_rebuild(inputs, replica.key)
 
     if channel.io_errno in ACCOUNT_ERRORS and problem.manual:
         return problem.manual.then(
-            advised.restart_replication(replica.key, dry_runs.channel_argument(channel.name, replica))
+            advised.restart_replication(replica.key, dry_runs.get_channel_argument(channel.name, replica))
         )
-    start = dry_runs.start_channel(channel.name, replica, known)
+    start = dry_runs.advise_channel_start(channel.name, replica, inputs)
     if problem.manual:
         return problem.manual.then(*start.steps)
     if problem.kind is not FindingKind.REPLICA_BROKEN:
         return start
-    if channel.io_errno in BINLOG_UNAVAILABLE and (copy := _copy_of(replica, channel, known)):
+    if channel.io_errno in BINLOG_UNAVAILABLE and (duplicate := _find_duplicate_replica(replica, channel, inputs)):
         # A source disconnects a replica when another one with its identity connects, so a start alone would swap them.
-        separate = f"stop replication on {copy}, or give it another server_id and UUID than {replica.key}"
+        separate = f"stop replication on {duplicate}, or give it another server_id and UUID than {replica.key}"
         return by_hand(separate).then(*start.steps)
     remedy = by_hand(stopped_thread_remedy(replica.key, channel)).then(*start.steps)
     if channel.sql_errno in MISSING_DATA:
-        rebuild = rejoin.rebuild(known, replica.key).when("those rows are gone, as those of a temporary table")
+        rebuild = rejoin.advise_rebuild(inputs, replica.key).when("those rows are gone, as those of a temporary table")
         return remedy.then(advised.verify(replica.key)) | rebuild
-    return remedy | _past_error(channel, replica, known)
+    return remedy | _advise_skip_or_rebuild(channel, replica, inputs)
 
 
-def _copy_of(replica: Instance, channel: ReplicationChannel, known: DecisionInput) -> InstanceKey | None:
-    """Return another replica of the channel's source that has the same server ID or UUID; None = none is known."""
-    for other in known.cluster.snapshot.direct_replicas(channel.source):
+def _find_duplicate_replica(
+    replica: Instance, channel: ReplicationChannel, inputs: DecisionInput
+) -> InstanceKey | None:
+    """Return another replica of the same source that has the same server ID or UUID, if any."""
+    for other in inputs.cluster.snapshot.direct_replicas(channel.source):
         has_same_uuid = bool(other.server_uuid) and other.server_uuid == replica.server_uuid
         if other.key != replica.key and is_receiving(other) and (has_same_uuid or other.server_id == replica.server_id):
             return other.key
     return None
 
 
-def why_not_start(channel: ReplicationChannel, replica: Instance, known: DecisionInput) -> str:
-    """Return why the start of a stopped channel would mix two histories; empty if nothing shows that."""
-    source = known.cluster.snapshot.at(channel.source)
+def why_not_start(channel: ReplicationChannel, replica: Instance, inputs: DecisionInput) -> str:
+    """Return why starting a stopped channel would mix two histories, or "" if nothing indicates that."""
+    source = inputs.cluster.snapshot.at(channel.source)
     if source is None:
         return ""
     if source.setback is not None and (channel.io_errno or channel.sql_errno):
         return f"the position of {source.key} went backwards, so their rows may differ"
-    if _has_lost_what_replica_has(source, replica, known):
+    if _is_ahead_of_read_only_primary(source, replica, inputs):
         return f"it has transactions that {source.key} has lost"
     return ""
 
 
-def _has_lost_what_replica_has(source: Instance, replica: Instance, known: DecisionInput) -> bool:
-    primary = known.cluster.primary
+def _is_ahead_of_read_only_primary(source: Instance, replica: Instance, inputs: DecisionInput) -> bool:
+    primary = inputs.cluster.primary
     if primary is None or primary.key != source.key or not primary.is_read_only:
         return False
-    return any(member.key == replica.key for member in evidence.ahead_of_primary(known))
+    return any(member.key == replica.key for member in evidence.ahead_of_primary(inputs))
 
 
-def _is_useless_source(source: Instance, replica: Instance, channel: ReplicationChannel, known: DecisionInput) -> bool:
-    """Return whether a start would not bring a replica up to date, while the primary could."""
-    if not known.cluster.is_led or is_primary(replica, known) or channel.io_state is ThreadState.ON:
+def _is_useless_source(source: Instance, replica: Instance, channel: ReplicationChannel, inputs: DecisionInput) -> bool:
+    """Return whether a replica could catch up from the primary, but not from its current source."""
+    if not inputs.cluster.is_led or is_primary(replica, inputs) or channel.io_state is ThreadState.ON:
         return False
-    if known.cluster.role_of(source.key) in REPLACED:
+    if inputs.cluster.role_of(source.key) in REPLACED:
         return True
     if not source.reading.last_check_valid or not channel.gtid_positioning:
         return False
@@ -117,51 +119,54 @@ def _is_useless_source(source: Instance, replica: Instance, channel: Replication
     return bool(is_ahead or why_cannot_catch_up(replica, source))
 
 
-def _past_error(channel: ReplicationChannel, replica: Instance, known: DecisionInput) -> Advice:
-    """Return the alternative to a start after an error."""
+def _advise_skip_or_rebuild(channel: ReplicationChannel, replica: Instance, inputs: DecisionInput) -> Advice:
+    """Advise the alternative to correcting a replication error: skip the transaction, or rebuild the replica."""
     if channel.sql_errno and not (replica.flavor is Flavor.MARIADB and channel.gtid_positioning):
-        return Advice.of(advised.skip_transaction(replica.key, dry_runs.channel_argument(channel.name, replica)))
+        return Advice.of(advised.skip_transaction(replica.key, dry_runs.get_channel_argument(channel.name, replica)))
     if channel.sql_errno:
-        return rejoin.rebuild(known, replica.key).when("its rows differ")
+        return rejoin.advise_rebuild(inputs, replica.key).when("its rows differ")
     if channel.io_errno in BINLOG_UNAVAILABLE:
-        return rejoin.rebuild(known, replica.key).when("its source no longer has the binary logs that it needs")
+        return rejoin.advise_rebuild(inputs, replica.key).when("its source no longer has the binary logs that it needs")
     return NO_ADVICE
 
 
-def of_stopped_replicas(problem: Problem, source: Instance, known: DecisionInput) -> Advice:
-    """Return the advice for the first replica of a server whose channel is stopped without an error."""
-    for replica in known.cluster.snapshot.direct_replicas(source.key):
+def advise_stopped_replicas(problem: Problem, source: Instance, inputs: DecisionInput) -> Advice:
+    """Advise on the first replica of `source` whose channel was stopped without an error."""
+    for replica in inputs.cluster.snapshot.direct_replicas(source.key):
         for channel in replica.channels if replica.reading.last_check_valid else ():
             if channel.source == source.key and is_stopped_by_hand(channel):
-                return of_stopped_channel(Problem(problem.kind, replica.key, channel.name), replica, known)
+                return advise_stopped_channel(Problem(problem.kind, replica.key, channel.name), replica, inputs)
     return problem.manual
 
 
-def of_stranded(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
-    return problem.manual | rejoin.attachment(known, server.key)
+def advise_stranded_replica(problem: Problem, server: Instance, inputs: DecisionInput) -> Advice:
+    return problem.manual | rejoin.advise_rejoin_or_rebuild(inputs, server.key)
 
 
-def of_detached(problem: Problem, server: Instance, known: DecisionInput) -> Advice:
-    attachment = rejoin.attachment(known, server.key)
+def advise_detached_replica(problem: Problem, server: Instance, inputs: DecisionInput) -> Advice:
+    attachment = rejoin.advise_rejoin_or_rebuild(inputs, server.key)
     if not server.channels:
-        return attachment | dry_runs.forgetting(server.key, "it was removed on purpose")
-    if dry_runs.why_refused(known, ChangeRequest(ChangeKind.REATTACH, server.key)):
+        return attachment | dry_runs.advise_forget(server.key, "it was removed on purpose")
+    if dry_runs.why_change_refused(inputs, ChangeRequest(ChangeKind.REATTACH, server.key)):
         return attachment
-    return dry_runs.on_channel(ChangeKind.REATTACH, advised.reattach, problem.channel, server, known) | attachment
+    return (
+        dry_runs.advise_channel_change(ChangeKind.REATTACH, advised.reattach, problem.channel, server, inputs)
+        | attachment
+    )
 
 
-def of_lag(problem: Problem, replica: Instance, known: DecisionInput) -> Advice:
+def advise_lag(problem: Problem, replica: Instance, inputs: DecisionInput) -> Advice:
     # An option file that suits every role enables this wait on replicas too. A durability disables it by itself.
-    if not (replica.read_only and replica.semi_sync.source_enabled and known.cluster.policy.durability is None):
+    if not (replica.read_only and replica.semi_sync.source_enabled and inputs.cluster.policy.durability is None):
         return problem.manual
     request = advised.stop_waiting_for_replicas(replica.key)
     return problem.manual | Advice.of(request, when="its applier waits for acknowledgements")
 
 
-def of_unfit(problem: Problem, replica: Instance, known: DecisionInput) -> Advice:
+def advise_unfit_replica(problem: Problem, replica: Instance, inputs: DecisionInput) -> Advice:
     has_gtids = all(channel.gtid_positioning for channel in replica.channels)
-    return problem.manual if has_gtids else Advice.of(advised.enable_gtid(dry_runs.cluster_name(known)))
+    return problem.manual if has_gtids else Advice.of(advised.enable_gtid(dry_runs.get_cluster_name(inputs)))
 
 
-def of_incomplete_gtids(_: Problem, __: Instance, known: DecisionInput) -> Advice:
-    return Advice.of(advised.enable_gtid(dry_runs.cluster_name(known)).that("completes the change to GTIDs"))
+def advise_incomplete_gtids(_: Problem, __: Instance, inputs: DecisionInput) -> Advice:
+    return Advice.of(advised.enable_gtid(dry_runs.get_cluster_name(inputs)).that("completes the change to GTIDs"))

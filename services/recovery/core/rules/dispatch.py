@@ -75,7 +75,7 @@ def refusal_of(action: Action, known: DecisionInput) -> Refused | None:
     plan = known.plan(action)
     if action.is_met_by(plan):
         return None
-    return Refused(blocked_by(action.finding, refusal.of_refusal(known, action, plan)), plan)
+    return Refused(blocked_by(action.finding, refusal.explain_refusal(known, action, plan)), plan)
 
 
 def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> BlockedFinding | None:
@@ -83,10 +83,10 @@ def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> Bloc
     gates = [gate for gate in gates_of(action) if gate.name != despite]
     blocked = first_blocker(action.finding, known.gate_context(action.finding), gates)
     if blocked is not None and blocked.blocker in _LONG_TERM_BLOCKERS:
-        return replace(blocked, advice=refusal.without_refused_bypass(known, action, blocked.advice))
+        return replace(blocked, advice=refusal.drop_refused_bypass(known, action, blocked.advice))
     if blocked is None or blocked.blocker is not BlockerKind.LAST_ATTEMPT_FAILED:
         return blocked
-    return replace(blocked, advice=refusal.of_failed_attempt(known, action, blocked))
+    return replace(blocked, advice=refusal.advise_failed_attempt(known, action, blocked))
 
 
 def _beside(running: Recovery, action: Action, known: DecisionInput, decision: Decision) -> None:
@@ -154,7 +154,7 @@ def _wait(action: Action, blocked: BlockedFinding | None, known: DecisionInput, 
         on_leader = _blocker(action, known, despite="lease") or blocked
     elif blocked.blocker is BlockerKind.POLICY and mode is Mode.ADVISE and action.is_reported:
         plan = known.plan(action) if finding.actionable and action.kind is not None else None
-        on_leader = blocked = replace(blocked, reason=f"{blocked.reason}; {refusal.planned(plan)}")
+        on_leader = blocked = replace(blocked, reason=f"{blocked.reason}; {refusal.describe_planned_recovery(plan)}")
     decision.waits.append(Wait(action.row, blocked, on_leader, action, _is_obsolete(finding, known.cluster)))
 
 

@@ -212,31 +212,31 @@ def advise_choice(row: Row, member: Member, known: DecisionInput) -> Iterator[Wa
     changing = {known.open.successor, *(step.instance for step in known.open.steps)} if known.open else set()
     contenders = (contender for contender in known.cluster.contenders if contender.key not in changing)
     if any(contender.role is Role.RIVAL or contender.state is not State.UNREAD for contender in contenders):
-        yield known.wait(row, None, member.key, *split_brain.of_rivals(known))
+        yield known.wait(row, None, member.key, *split_brain.explain_rivals(known))
 
 
 def advise_read_only(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait for an operator, and advise making the member read-only or declaring it the co-primary."""
-    yield known.wait(row, None, member.key, *split_brain.of_undeclared_writer(known, member))
+    yield known.wait(row, None, member.key, *split_brain.explain_undeclared_writer(known, member))
 
 
 def advise_adoption(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
     """Advise the operator to make the member with the most transactions the primary, with `primacy adopt`."""
-    remedy = outage.of_missing_replica(known, evidence.manual_candidates(known))
+    remedy = outage.explain_no_complete_replica(known, evidence.manual_candidates(known))
     yield known.wait(row, RecoveryKind.DEAD_PRIMARY, primary.key, *remedy)
 
 
 def advise_detachment(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait for an operator, and advise checking the primary's data and removing its channel from the other cluster."""
-    yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *outage.of_foreign_source(primary))
+    yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *outage.explain_foreign_source(primary))
 
 
 def advise_start(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
     """Advise the operator to start or remove the unreachable replicas that may be ahead of a restarted primary."""
-    remedy = outage.of_unreachable_replicas(primary, evidence.unreachable_replicas(known))
+    remedy = outage.explain_unreachable_replicas(primary, evidence.unreachable_replicas(known))
     yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *remedy)
 
 
 def advise_rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait for an operator, and advise a rebuild of the member."""
-    yield known.wait(row, RecoveryKind.REBUILD, member.key, *divergence.of_rebuild(known, member))
+    yield known.wait(row, RecoveryKind.REBUILD, member.key, *divergence.explain_needed_rebuild(known, member))

@@ -14,7 +14,7 @@ from services.analysis.core.kinds import NOTICES, RULE_KINDS, Notice, Severity
 from services.analysis.core.notices import Notices, check_cluster
 from services.analysis.core.registry import Consequences, EndedRecovery, RivalLoss
 from services.analysis.core.view import ClusterContext, ClusterView
-from services.recovery.core.advice.advise import AUTHORS
+from services.recovery.core.advice.advise import ADVISERS
 from services.shared.registry.observers import Observer, ObserverStanding
 from services.shared.registry.policy import Durability
 from services.shared.topology.channel import ApplierWorker, ReplicationChannel, ThreadState, Upstream, UpstreamState
@@ -70,7 +70,7 @@ def found(*instances: Instance, epoch: int = 1, context: ClusterContext = AROUND
     hosts: dict[FindingKind, list[str]] = {}
     for each in notices(*instances, epoch=epoch, context=context):
         assert each.seen
-        assert each.advice or each.kind in AUTHORS
+        assert each.advice or each.kind in ADVISERS
         assert each.cluster_id == "c1"
         hosts.setdefault(each.kind, []).append(each.instance.host)
     return hosts

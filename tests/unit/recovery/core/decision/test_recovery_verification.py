@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.advice.divergence import end_of_drift
+from services.recovery.core.advice.divergence import advise_verification
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.decision import verification as rules
 from services.recovery.core.model.planned_work import PlannedWork
@@ -91,7 +91,7 @@ def test_drift_ends_where_it_was_found(before: ClusterRecord, steps: Any, ends: 
 
 def test_drift_in_a_table_that_cannot_be_compared_needs_no_rebuild() -> None:
     cluster = cluster_with(IN_DOUBT, last=rules.ended(running(results=(UNCOMPARED,)), NOW))
-    check, confirmation = end_of_drift(cluster, cluster.others[0]).steps
+    check, confirmation = advise_verification(cluster, cluster.others[0]).steps
     assert check.text.startswith("compare d.t on a:3306")
     assert "--same-data" in confirmation.text
 
@@ -99,7 +99,7 @@ def test_drift_in_a_table_that_cannot_be_compared_needs_no_rebuild() -> None:
 def test_all_tables_are_advised_once_the_different_one_is_dropped() -> None:
     narrowed = running(tables=("d.t",), drift_located=True, drift_tables=("d.t",))
     cluster = cluster_with(IN_DOUBT, last=rules.ended(narrowed, NOW, "no table matches d.t"))
-    assert end_of_drift(cluster, cluster.others[0]).text.startswith("`primacy verify a:3306`")
+    assert advise_verification(cluster, cluster.others[0]).text.startswith("`primacy verify a:3306`")
 
 
 def test_long_keys_are_fewer_but_whole() -> None:
