@@ -24,8 +24,8 @@ from services.ctl.views.recoveries import recoveries_lines, result_lines, summar
 from services.ctl.views.status import health_lines
 from services.ctl.views.topology import topology_lines
 from services.recovery.health.sentences import Sentence
-from services.recovery.health.story import ClusterFacts, story_of
-from services.recovery.health.verdict import problem
+from services.recovery.health.story import ClusterFacts, summarize_cluster
+from services.recovery.health.verdict import build_problem
 from services.shared.advice.login import ROUTER_UNCHECKED
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.convert import snapshot_from_proto
@@ -420,10 +420,14 @@ def test_roles_from_before_a_promotion_are_not_told_as_a_second_writer(is_planne
         (writable,) = (cause for cause in health.conditions if cause.type == cause.TYPE_WRITABLE)
         assert cluster.record is not None
         for server in cluster.servers:
-            writable.CopyFrom(problem(writable.type, "unpublished-writer", "it is writable", "check it", server.key))
+            writable.CopyFrom(
+                build_problem(writable.type, "unpublished-writer", "it is writable", "check it", server.key)
+            )
             writable.pending = True
             is_involved = server.key in (former.key, cluster.record.endpoint)
-            assert story_of(health, facts).now == ("writes are resuming." if is_involved else "writes are not safe.")
+            assert summarize_cluster(health, facts).now == (
+                "writes are resuming." if is_involved else "writes are not safe."
+            )
 
     run(script, THREE, node_count=1)
 
@@ -435,9 +439,9 @@ def test_outdated_check_of_a_router_is_noted_without_an_alarm() -> None:
         health.CopyFrom(health_of(fleet))
         cluster = node.policies.cluster(health.cluster_id, node.policies.topology())
         (ready,) = (cause for cause in health.conditions if cause.type == cause.TYPE_FAILOVER_READY)
-        ready.CopyFrom(problem(ready.type, ROUTER_UNCHECKED, "the check is old", "repeat it", unknown=True))
+        ready.CopyFrom(build_problem(ready.type, ROUTER_UNCHECKED, "the check is old", "repeat it", unknown=True))
         ready.accepted = "it is not repeated"
-        story = story_of(health, ClusterFacts(cluster, cluster.policy, (), (), utc_now()))
+        story = summarize_cluster(health, ClusterFacts(cluster, cluster.policy, (), (), utc_now()))
         assert story.now == health.story.now
         assert list(story.why) == ["The check is old (it is not repeated).", *health.story.why]
 

@@ -16,7 +16,7 @@ from services.recovery.core.model.planned_work import Drill
 from services.recovery.core.procedures.planned_work.drains import DEFAULT_DOWNTIME, DrainOptions
 from services.recovery.core.procedures.planned_work.roll import RollOptions
 from services.recovery.health.monitor import HealthMonitor
-from services.recovery.health.story import failover_refusal
+from services.recovery.health.story import find_failover_refusal
 from services.recovery.messages.convert import roll_to_proto, verification_to_proto
 from services.recovery.messages.convert_requests import fields_from_request
 from services.recovery.ports import AdminLogin
@@ -135,7 +135,7 @@ class PlannedWorkServicer(planned_work_pb2_grpc.PlannedWorkServiceServicer):
             response.schemas.append(schemas.get(replica, unread))
         await self._health.refresh()
         health = self._health.clusters.get(cluster_id)
-        if health is not None and (refusal := failover_refusal(health)) is not None:
+        if health is not None and (refusal := find_failover_refusal(health)) is not None:
             response.failover_refusal.CopyFrom(refusal)
 
 

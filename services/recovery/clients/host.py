@@ -55,16 +55,16 @@ def _disk_problems(node: str, data_dir: Path, store_dirs: Sequence[Path]) -> Ite
             continue
         devices.add(device)
         if directory == data_dir and not os.access(directory, os.W_OK):
-            yield group.disk_read_only(node, str(directory))
+            yield group.report_disk_read_only(node, str(directory))
         elif usage.free < max(_MIN_FREE_BYTES, min(usage.total // 20, _AMPLE_FREE_BYTES)):
-            yield group.disk_nearly_full(node, str(directory), usage.free)
+            yield group.report_disk_nearly_full(node, str(directory), usage.free)
 
 
 def _file_problems(settings: RecoverySettings) -> Iterator[Condition]:
     """Yield the files that cannot be read. A running service keeps their last contents, so nothing else shows that."""
     for file in sorted({value for name, value in settings if name.endswith("_file") and isinstance(value, Path)}):
         if not os.access(file, os.R_OK):
-            yield group.file_unreadable(settings.node, str(file))
+            yield group.report_unreadable_file(settings.node, str(file))
 
 
 def _receiver_problems(node: str, hooks: Hooks) -> Iterator[Condition]:
@@ -77,4 +77,4 @@ def _receiver_problems(node: str, hooks: Hooks) -> Iterator[Condition]:
             port = url.port or (443 if url.scheme == "https" else 80)
             socket.create_connection((url.hostname, port), _CONNECT_S).close()
         except (OSError, ValueError) as error:
-            yield group.hook_unreachable(node, hook.subject, str(error))
+            yield group.report_unreachable_hook(node, hook.subject, str(error))

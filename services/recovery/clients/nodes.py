@@ -156,7 +156,7 @@ class GroupWatch:
         self._members: Sequence[consensus_pb2.Member] = ()
         """The other members, as last known."""
         self._reports: dict[str, node_report_pb2.NodeReport | None] = {}
-        self._problems = [group.service_down(node.name, "recovery")]
+        self._problems = [group.report_service_down(node.name, "recovery")]
         self._lost_data_centers: Sequence[analysis_pb2.LostDataCenter] = ()
         self._reach: node_report_pb2.Reach | None = None
         self._behind_since: tuple[datetime, float] | None = None
@@ -210,7 +210,7 @@ class GroupWatch:
     def _lacks_disk_space(self) -> bool:
         reports = filter(None, (self._reports.get(member.name) for member in self._members))
         peers = (report for report in reports if group.may_lead(report.node, self._status))
-        return group.should_leave_lead(self._host_problems, peers)
+        return group.should_transfer_leadership(self._host_problems, peers)
 
     @property
     def _may_lead(self) -> bool:
@@ -227,7 +227,7 @@ class GroupWatch:
         node, status, blindness = self._node, self._status or consensus_pb2.GetStatusResponse(), self._blindness()
         # By consensus: the copy in this process lapses for a moment whenever the event loop is busy.
         holds_lease = status.HasField("leader_lease_valid_for") and any(lease.name == LEASE for lease in status.leases)
-        of_member = list(group.member_problems(node.name, status))
+        of_member = list(group.find_member_problems(node.name, status))
         of_readings = self._cut_off_problem() or blindness
         if self._cut_off is not None or self._lacks_disk_space:  # That is why the member is not ready.
             of_member = [cause for cause in of_member if cause.reason != "member-not-ready"]
@@ -247,7 +247,7 @@ class GroupWatch:
             login_problems=self._logins.problems,
             routers=[report for port in self._routers for report in port.reports()],
             problems=[
-                *(group.service_down(node.name, service) for service in self._feeds.services_down),
+                *(group.report_service_down(node.name, service) for service in self._feeds.services_down),
                 *filter(None, [of_readings]),
                 *of_member,
                 *self._problems,
@@ -263,13 +263,13 @@ class GroupWatch:
     def _cut_off_problem(self) -> Condition | None:
         if self._cut_off is None:
             return None
-        return reach.cut_off_problem(self._node.name, self._cut_off, self._node.state.primaries)
+        return reach.report_cut_off(self._node.name, self._cut_off, self._node.state.primaries)
 
     async def _compare_with_peers(self) -> None:
         """Fetch the reports of the other nodes, and find out whether one that may lead reads more servers."""
         await self.read_reports()
         state, snapshot = self._node.state, self._node.state.snapshot
-        self._reach = reach.reach_of(snapshot, state.primaries.values()) if state.ready else None
+        self._reach = reach.measure_reach(snapshot, state.primaries.values()) if state.ready else None
         reports = filter(None, (self._reports.get(member.name) for member in self._members))
         peers = (report for report in reports if group.may_lead(report.node, self._status))
         if self._reach is None or (cut_off := reach.find_cut_off(self._reach, peers)) is None:
@@ -303,7 +303,7 @@ class GroupWatch:
         finally:
             self._status, self._reports = None, {}
             self._reach = self._behind_since = self._cut_off = None
-            self._problems = [group.service_down(self._node.name, "recovery")]
+            self._problems = [group.report_service_down(self._node.name, "recovery")]
             while self._channels:
                 await self._channels.popitem()[1].close()
 
@@ -339,11 +339,11 @@ class GroupWatch:
             in_thread(self._file_problems),
         )
         if not has_gateway:
-            problems.append(group.service_down(name, "gateway"))
+            problems.append(group.report_service_down(name, "gateway"))
         if probes is not None and probes.outdated_count:
-            problems.append(group.overloaded(name))
+            problems.append(group.report_overload(name))
         if probes is not None and probes.store_failing:
-            problems.append(group.store_failing(name))
+            problems.append(group.report_failing_store(name))
         self._problems = problems
         self._lost_data_centers = () if findings is None else findings.lost_data_centers
 
@@ -355,7 +355,7 @@ class GroupWatch:
         if self._settings.tls_enabled:
             authorities, _, chain = self._settings.tls_files
             expiries = {file: time and from_wall(time) for file, time in expiry_times(chain, authorities).items()}
-            problems += group.certificate_problems(self._node.name, expiries, utc_now())
+            problems += group.find_certificate_problems(self._node.name, expiries, utc_now())
         return problems
 
 
@@ -472,7 +472,7 @@ def hook_problems(node: str, hooks: Hooks) -> Iterator[Condition]:
             case RunProgram((program, *_), environment) if "{" not in program:  # A placeholder has no value yet.
                 if missing := _missing_program(program, environment.get("PATH")):
                     evidence = f"{missing}, the program of hook {hook.subject}, is missing or not executable on {node}"
-                    yield group.not_ready("hook-missing", evidence, "install it, or remove the hook")
+                    yield group.report_not_ready("hook-missing", evidence, "install it, or remove the hook")
             case _:
                 pass
 

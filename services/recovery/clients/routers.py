@@ -27,8 +27,8 @@ from services.recovery.core.model.recovery import AUTOMATIC
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.publish import RouteResult
-from services.recovery.health.agents import unmoved_addresses, unreachable_addresses
-from services.recovery.health.routers import refusals, route_times, unreachable
+from services.recovery.health.agents import find_address_problems, find_immovable_addresses
+from services.recovery.health.routers import find_route_refusals, find_unreachable_routers, list_route_times
 from services.recovery.ports import RouterPort
 from services.shared.mapping import duration_to_proto
 from services.shared.runtime.clock import monotonic_s, utc_now
@@ -82,8 +82,8 @@ class RouterChecks:
         answers = await self._ask_all(cluster_id, record.epoch, successor, within) if record else []
         after_promotion = Hooks((*parallel_hooks(hooks, kind), *hooks_after(hooks, kind, succeeded=True)))
         return [
-            *refusals(answers, successor, is_promoted=False),
-            *unmoved_addresses(self._agents(cluster_id), primary, successor),
+            *find_route_refusals(answers, successor, is_promoted=False),
+            *find_immovable_addresses(self._agents(cluster_id), primary, successor),
             *hook_problems(node.name, after_promotion),
         ]
 
@@ -97,15 +97,15 @@ class RouterChecks:
             self._await_addresses(recovery.cluster_id, recovery.successor, within),
         )
         # Routers fail together with the site of a primary. Health reports them until they follow.
-        absent = unreachable(answers) if recovery.kind is not RecoveryKind.SWITCHOVER else []
+        absent = find_unreachable_routers(answers) if recovery.kind is not RecoveryKind.SWITCHOVER else []
         answers = [answer for answer in answers if answer.name not in absent]
-        if problems := [*refusals(answers, recovery.successor, is_promoted=True), *addresses]:
+        if problems := [*find_route_refusals(answers, recovery.successor, is_promoted=True), *addresses]:
             more = and_more(len(problems) - 1, " ({})")
             error = f"{problems[0].evidence}{more}; {problems[0].advice.text}"
             return StepResult(command.step.number, StepState.FAILED, error=error)
         outcome = f"all known routers have {recovery.successor}"
         outcome += f", except for those that do not respond: {', '.join(absent)}" if absent else ""
-        route_time = max(filter(None, (*route_times(answers), move_time)), default=None)
+        route_time = max(filter(None, (*list_route_times(answers), move_time)), default=None)
         return RouteResult(command.step.number, StepState.DONE, outcome, route_time=route_time)
 
     async def await_drain(self, cluster_id: str, primary: InstanceKey, transaction_wait: timedelta) -> None:
@@ -125,7 +125,7 @@ class RouterChecks:
         """Return the problems of the virtual IPs, and the end of the wait for them if they were late."""
         began_s = monotonic_s()
         while True:
-            problems, waited_s = list(unreachable_addresses(self._agents(cluster_id), primary)), monotonic_s() - began_s
+            problems, waited_s = list(find_address_problems(self._agents(cluster_id), primary)), monotonic_s() - began_s
             if not problems or waited_s > within.total_seconds() + _TRANSPORT_S:  # Agents report once a second.
                 return problems, utc_now() if waited_s > _PROMPT_S else None
             await asyncio.sleep(_POLL_S)

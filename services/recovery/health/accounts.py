@@ -1,7 +1,7 @@
-"""Whether replicas could log in to a new primary, according to the account tables of the servers. Pure.
+"""Checks the account tables for whether replicas could log in to a new primary. Pure.
 
-A connection outlives any change of its account, so replication that runs proves nothing about the next login. No login
-is tried: these accounts are often limited to the hosts of the servers, and refused logins may lock them.
+A connection outlives changes to its account, so running replication does not prove that the next login will work.
+primacy does not try a login: these accounts are often limited to the database hosts, and failed logins may lock them.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.servers.replicate_from import configured_delay
-from services.recovery.health.group import not_ready
+from services.recovery.health.group import report_not_ready
 from services.shared.advice.login import ENCRYPT_PASSWORD
 from services.shared.mysql.account_hosts import LOCAL_HOSTS, admits_host
 from services.shared.mysql.auth_plugins import HAS_ACTIVE_PLUGIN
@@ -30,10 +30,10 @@ class ReplicationUser(NamedTuple):
     """An account that may replicate, has an active plugin, and is neither locked nor expired.
 
     Attributes:
-        digest: Equal for equal passwords; None: the hash has a salt, so it cannot be compared.
-        password_age_s: None: the server does not record it.
-        connection_age_s: That of the oldest connection with this name that reads the binary log; None: there is none.
-        requires_tls: The account or the server refuses a login without TLS.
+        digest: Equal passwords have equal digests. None if the hash is salted, and so cannot be compared.
+        password_age_s: None if the server does not record it.
+        connection_age_s: The age of this user's oldest binlog dump connection, or None if it has no such connection.
+        requires_tls: True if the account or the server refuses a login without TLS.
         host: The host part of the account.
     """
 
@@ -53,7 +53,7 @@ class ReplicationUser(NamedTuple):
         return cls(name, row["digest"], password_age_s, connection_age_s, bool(row["requires_tls"]), host)
 
 
-def select_replication_users(dialect: Dialect) -> str:
+def build_replication_users_query(dialect: Dialect) -> str:
     """Return the statement for `ReplicationUser.of`. An account with a role is assumed to have the privilege."""
     if dialect.mariadb:
         table = "mysql.user u JOIN mysql.global_priv USING (User, Host)"
@@ -66,8 +66,10 @@ def select_replication_users(dialect: Dialect) -> str:
             "account_locked = 'N'",
         )
         has_role = "u.User IN (SELECT TO_USER FROM mysql.role_edges)" if dialect.divides_super else "FALSE"
-    of_server = "OR @@GLOBAL.require_secure_transport"
-    requires_tls = f"LENGTH(ssl_type) > 0 {f'/*M!100502 {of_server} */' if dialect.mariadb else of_server}"
+    server_requires_tls = "OR @@GLOBAL.require_secure_transport"
+    requires_tls = (
+        f"LENGTH(ssl_type) > 0 {f'/*M!100502 {server_requires_tls} */' if dialect.mariadb else server_requires_tls}"
+    )
     # Columns are compared as bytes: those of MariaDB's view keep the collation of its installation.
     # A few digits of the digest show a difference, and are of no use for guessing the password.
     return (
@@ -83,7 +85,7 @@ def select_replication_users(dialect: Dialect) -> str:
     )
 
 
-def account_problems(
+def find_account_problems(
     servers: Sequence[Instance], users: Mapping[InstanceKey, Sequence[ReplicationUser]]
 ) -> Iterator[Condition]:
     """Yield why a replica could not log in to its source again, or to a sibling that may replace that source."""
@@ -97,14 +99,16 @@ def account_problems(
         for name in sorted({user for _, user in channels if user}):
             at_source = [user for user in users[source.key] if user.name == name]
             if not at_source:
-                yield _unusable(name, source.key, "create or unlock it there, and grant it REPLICATION SLAVE")
-            elif all(map(_changed_since_login, at_source)):  # With several hosts, the one in use is not known.
+                yield _report_unusable_account(
+                    name, source.key, "create or unlock it there, and grant it REPLICATION SLAVE"
+                )
+            elif all(map(_has_changed_since_login, at_source)):  # With several hosts, the one in use is not known.
                 is_salted = any(user.digest is None for user in at_source)  # As with `caching_sha2_password`.
                 lacks_key = any(_cannot_encrypt(replica, source.key) for replica, user in channels if user == name)
-                yield _password_changed(name, source.key, needs_key=is_salted and lacks_key)
+                yield _report_changed_password(name, source.key, needs_key=is_salted and lacks_key)
             sources = [source.key, *(replica.key for replica, _ in channels if _may_become_source(replica))]
             for replica in (replica for replica, user in channels if user == name):
-                yield from _tls_problems(replica, name, sources, users)
+                yield from _find_tls_problems(replica, name, sources, users)
             clients = {replica.key for replica, user in channels if user == name}
             copy = f"copy it from {source.key} (SHOW CREATE USER, SHOW GRANTS), with sql_log_bin = 0"
             for candidate, _ in channels:
@@ -113,13 +117,13 @@ def account_problems(
                 digests = {user.digest for user in users[candidate.key] if user.name == name}
                 expected = {user.digest for user in at_source}
                 if not digests:
-                    yield _unusable(name, candidate.key, copy)
+                    yield _report_unusable_account(name, candidate.key, copy)
                 elif expected and None not in digests | expected and digests.isdisjoint(expected):
                     evidence = f"replication account {name} has another password on {candidate.key} than on its source"
-                    yield not_ready("replication-password-differs", evidence, copy, candidate.key)
+                    yield report_not_ready("replication-password-differs", evidence, copy, candidate.key)
 
 
-def rejoin_problems(
+def find_rejoin_problems(
     servers: Sequence[Instance], users: Mapping[InstanceKey, Sequence[ReplicationUser]], configured_user: str = ""
 ) -> Iterator[Condition]:
     """Yield a problem for each possible successor whose replication account does not admit the primary's host.
@@ -133,31 +137,31 @@ def rejoin_problems(
             channel = successor.channels[0]
             name = configured_user or (channel.settings.user if channel.settings else "")
             patterns = [user.host for user in users.get(successor.key, ()) if user.name == name]
-            if channel.source == primary.key and _admit_only_replicas(patterns, primary, replicas):
-                yield _rejoin_refused(name, primary, successor.key)
+            if channel.source == primary.key and _admits_only_replicas(patterns, primary, replicas):
+                yield _report_refused_rejoin(name, primary, successor.key)
 
 
-def _admit_only_replicas(patterns: Sequence[str], primary: Instance, replicas: Sequence[Instance]) -> bool:
-    """Return whether the hosts of an account are known to be those of replicas, and not that of the primary.
+def _admits_only_replicas(patterns: Sequence[str], primary: Instance, replicas: Sequence[Instance]) -> bool:
+    """Return whether an account's host patterns are known to match only replicas, and not the primary.
 
-    A server may connect from an address that primacy does not know, as with NAT or a separate network for replication.
-    So a host that matches no replica may be the primary's. A whole domain may also include it under an unknown name.
+    A server may connect from an address that primacy does not know, as with NAT or a separate replication network. So a
+    pattern that matches no replica may match the primary. So may a pattern for a whole domain.
     """
-    if any(admits_host(pattern, _hosts_of(primary)) or pattern.startswith("%") for pattern in patterns):
+    if any(admits_host(pattern, _list_hosts(primary)) or pattern.startswith("%") for pattern in patterns):
         return False
-    of_replicas = {host for replica in replicas for host in _hosts_of(replica)}
+    replica_hosts = {host for replica in replicas for host in _list_hosts(replica)}
     remote = [pattern for pattern in patterns if pattern not in LOCAL_HOSTS]
-    return bool(remote) and all(admits_host(pattern, of_replicas) for pattern in remote)
+    return bool(remote) and all(admits_host(pattern, replica_hosts) for pattern in remote)
 
 
-def _hosts_of(server: Instance) -> set[str]:
+def _list_hosts(server: Instance) -> set[str]:
     endpoints = (server.key, *server.other_endpoints)
     return {server.hostname, *server.addresses, *(endpoint.host for endpoint in endpoints)} - {""}
 
 
-def _rejoin_refused(name: str, primary: Instance, successor: InstanceKey) -> Condition:
+def _report_refused_rejoin(name: str, primary: Instance, successor: InstanceKey) -> Condition:
     account = f"{literal(name)}@{literal((primary.address or primary.key).host)}"
-    return not_ready(
+    return report_not_ready(
         "rejoin-login-refused",
         f"after a failover, {primary.key} could not rejoin: on {successor}, the account {name} admits only replicas",
         f"on {primary.key}, with the password of {name}: `CREATE USER {account} IDENTIFIED BY 'PASSWORD'`, then"
@@ -166,19 +170,22 @@ def _rejoin_refused(name: str, primary: Instance, successor: InstanceKey) -> Con
     )
 
 
-def _tls_problems(
-    replica: Instance, name: str, sources: Sequence[InstanceKey], users: Mapping[InstanceKey, Sequence[ReplicationUser]]
+def _find_tls_problems(
+    replica: Instance,
+    user_name: str,
+    sources: Sequence[InstanceKey],
+    users: Mapping[InstanceKey, Sequence[ReplicationUser]],
 ) -> Iterator[Condition]:
-    """Yield a problem if a channel without TLS would be refused by one of `sources`; the first is its present one."""
+    """Yield a problem if one of `sources` would refuse the channel without TLS. The first is its current source."""
     if all(channel.tls for channel in replica.channels_in_use if channel.source == sources[0]):
         return
     for source in sources:
-        accounts = [user for user in users.get(source, ()) if user.name == name]
+        accounts = [user for user in users.get(source, ()) if user.name == user_name]
         if source != replica.key and accounts and all(user.requires_tls for user in accounts):
             option = "MASTER_SSL" if replica.flavor is Flavor.MARIADB else "SOURCE_SSL"
-            yield not_ready(
+            yield report_not_ready(
                 "replication-tls-required",
-                f"{source} admits {name} only with TLS, which the channel of {replica.key} does not use",
+                f"{source} admits {user_name} only with TLS, which the channel of {replica.key} does not use",
                 f"on {replica.key}: stop replication, give the channel {option} = 1, and start it again",
                 replica.key,
             )
@@ -186,12 +193,12 @@ def _tls_problems(
 
 
 def _may_become_source(replica: Instance) -> bool:
-    """Return whether its accounts matter; those of a delayed replica are out of date on purpose."""
+    """Return whether a replica's accounts matter. Those on a delayed replica are out of date on purpose."""
     is_allowed = replica.promotion_rule is not PromotionRule.MUST_NOT and len(replica.channels) == 1
     return is_allowed and bool(replica.log_bin) and not configured_delay(replica)
 
 
-def _changed_since_login(user: ReplicationUser) -> bool:
+def _has_changed_since_login(user: ReplicationUser) -> bool:
     return user.password_age_s is not None and user.password_age_s + _ROUNDING_S < (user.connection_age_s or 0)
 
 
@@ -204,23 +211,23 @@ def _cannot_encrypt(replica: Instance, source: InstanceKey) -> bool:
     )
 
 
-def _unusable(name: str, server: InstanceKey, advice: str) -> Condition:
+def _report_unusable_account(user_name: str, server: InstanceKey, advice: str) -> Condition:
     cause = "is missing, locked, expired or not privileged, or its plugin is not active"
-    evidence = f"replicas could not log in to {server}: account {name} {cause}"
-    return not_ready("replication-account-unusable", evidence, advice, server)
+    evidence = f"replicas could not log in to {server}: account {user_name} {cause}"
+    return report_not_ready("replication-account-unusable", evidence, advice, server)
 
 
-def _password_changed(name: str, source: InstanceKey, *, needs_key: bool) -> Condition:
+def _report_changed_password(user: str, source: InstanceKey, *, needs_key: bool) -> Condition:
     change = "store the current password" + (f", {ENCRYPT_PASSWORD}" if needs_key else " in the channel")
-    return not_ready(
+    return report_not_ready(
         "replication-password-changed",
-        f"the password of {name} was set after a replica connected to {source}; its channel may still have the old one",
+        f"the password of {user} was set after a replica connected to {source}; its channel may still have the old one",
         f"on one replica at a time: stop replication, {change}, start it again, and check that it connects",
         source,
     )
 
 
-def select_password_hashes(dialect: Dialect, user: str) -> str:
+def build_password_hashes_query(dialect: Dialect, user: str) -> str:
     """Return the statement for `has_other_password`. A secondary password or method counts as an unknown hash."""
     table, has_second = "mysql.user", "User_attributes LIKE '%additional_password%'" if dialect.divides_super else "0"
     if dialect.mariadb:

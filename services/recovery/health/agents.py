@@ -1,6 +1,6 @@
-"""What the agents of a cluster mean for its health. Pure.
+"""Derives health problems from the reports of a cluster's agents. Pure.
 
-A missing agent is no problem: it is optional. A virtual IP is a router, so applications depend on it.
+Agents are optional, so a missing agent is not a problem. A virtual IP is different: applications depend on it.
 """
 
 from __future__ import annotations
@@ -17,8 +17,8 @@ from services.recovery.core.servers.copies import (
     CopyHosts,
     why_agents_cannot_copy,
 )
-from services.recovery.health.group import not_ready
-from services.recovery.health.verdict import problem
+from services.recovery.health.group import report_not_ready
+from services.recovery.health.verdict import build_problem
 from services.shared.registry.policy import Policy
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -26,75 +26,81 @@ from services.shared.topology.key import InstanceKey
 Reports = Mapping[InstanceKey, AgentReport]
 
 
-def agent_problems(reports: Reports, primary: InstanceKey, candidate: InstanceKey | None) -> Iterator[Condition]:
-    """Yield what keeps applications from the primary now, or from its successor after a failover."""
-    own = reports.get(primary, AgentReport(silent=True))
-    if own.gate_closed and own.running and not own.silent:
-        yield _unreachable("gate-closed", f"the agent of {primary} refuses the connections of applications", primary)
-    yield from _misplaced_addresses(reports, primary)
-    yield from unmoved_addresses(reports, primary, candidate)
+def find_agent_problems(reports: Reports, primary: InstanceKey, candidate: InstanceKey | None) -> Iterator[Condition]:
+    """Yield the reasons why applications cannot reach the primary, or could not reach its successor."""
+    primary_report = reports.get(primary, AgentReport(silent=True))
+    if primary_report.gate_closed and primary_report.running and not primary_report.silent:
+        yield _report_unreachable(
+            "gate-closed", f"the agent of {primary} refuses the connections of applications", primary
+        )
+    yield from _find_misplaced_addresses(reports, primary)
+    yield from find_immovable_addresses(reports, primary, candidate)
 
 
-def unwatched_servers(reports: Reports, members: Sequence[Instance]) -> Iterator[Condition]:
+def find_unwatched_servers(reports: Reports, members: Sequence[Instance]) -> Iterator[Condition]:
     """Yield a problem for each running server whose agent cannot or would not fence, rescue or copy it."""
     for member in members:
         report = reports.get(member.key)
         if report and report.leader_refusal and not report.silent:
             evidence = f"the agent of {member.key} refuses the leader: {report.leader_refusal}"
             advice = f"run `primacy access invite --agent {member.key.host}`, and the printed command on that host"
-            yield not_ready("agent-refuses-leader", evidence, advice, member.key)
+            yield report_not_ready("agent-refuses-leader", evidence, advice, member.key)
         elif report and report.problems and not (report.silent or report.running) and member.reading.last_check_valid:
             evidence = f"the agent of {member.key} {'; '.join(report.problems)}"
-            yield not_ready("agent-not-watching", evidence, f"correct that on {member.key.host}", member.key)
+            yield report_not_ready("agent-not-watching", evidence, f"correct that on {member.key.host}", member.key)
 
 
-def _misplaced_addresses(reports: Reports, primary: InstanceKey) -> Iterator[Condition]:
-    for address in _addresses(reports):
+def _find_misplaced_addresses(reports: Reports, primary: InstanceKey) -> Iterator[Condition]:
+    for address in _list_addresses(reports):
         holders = [key for key, report in reports.items() if report.virtual_ips.get(address) and not report.silent]
         if stray := [key for key in holders if key != primary]:
-            yield _unreachable("virtual-ip-misplaced", f"{stray[0]} has {address}, and is not the primary", stray[0])
-        elif not reports.get(primary, AgentReport()).virtual_ips.get(address) and _are_recent(reports):
-            yield _unreachable("virtual-ip-missing", f"{primary} does not have {address}", primary)
+            yield _report_unreachable(
+                "virtual-ip-misplaced", f"{stray[0]} has {address}, and is not the primary", stray[0]
+            )
+        elif not reports.get(primary, AgentReport()).virtual_ips.get(address) and _has_recent_report(reports):
+            yield _report_unreachable("virtual-ip-missing", f"{primary} does not have {address}", primary)
 
 
-def unmoved_addresses(reports: Reports, *servers: InstanceKey | None) -> Iterator[Condition]:
-    """Yield a problem for each virtual IP that could not move from or to one of some servers."""
-    for address in _addresses(reports):
+def find_immovable_addresses(reports: Reports, *servers: InstanceKey | None) -> Iterator[Condition]:
+    """Yield a problem for each virtual IP that could not move from or to one of `servers`."""
+    for address in _list_addresses(reports):
         for server in filter(None, servers):
             report = reports.get(server, AgentReport())
             if report.silent or address not in report.virtual_ips or any(address in text for text in report.problems):
                 evidence = f"{address} would not move: {server} has no responding agent that can manage it"
-                yield not_ready("virtual-ip-unmanaged", evidence, _advice(server), server)
+                yield report_not_ready("virtual-ip-unmanaged", evidence, _advise_agent_check(server), server)
 
 
-def unreachable_addresses(reports: Reports, primary: InstanceKey) -> Iterator[Condition]:
-    """Yield why a virtual IP is not known to be on the primary alone."""
-    yield from _misplaced_addresses(reports, primary)
-    yield from unmoved_addresses(reports, primary)
+def find_address_problems(reports: Reports, primary: InstanceKey) -> Iterator[Condition]:
+    """Yield the reasons why a virtual IP may not be on the primary, or may also be on another server."""
+    yield from _find_misplaced_addresses(reports, primary)
+    yield from find_immovable_addresses(reports, primary)
 
 
-def _are_recent(reports: Reports) -> bool:
-    """Return whether any agent reports to this node. An address stays where it is while its agent is silent."""
+def _has_recent_report(reports: Reports) -> bool:
+    """Return whether any agent reports to this node. A virtual IP stays in place while its agent is silent."""
     return any(not report.silent for report in reports.values())
 
 
-def _addresses(reports: Reports) -> list[str]:
+def _list_addresses(reports: Reports) -> list[str]:
     return sorted({address for report in reports.values() for address in report.virtual_ips})
 
 
-def _unreachable(reason: str, evidence: str, server: InstanceKey) -> Condition:
-    return problem(Condition.TYPE_FAILOVER_READY, reason, evidence, _advice(server), server, critical=True)
+def _report_unreachable(reason: str, evidence: str, server: InstanceKey) -> Condition:
+    return build_problem(
+        Condition.TYPE_FAILOVER_READY, reason, evidence, _advise_agent_check(server), server, critical=True
+    )
 
 
-def _advice(server: InstanceKey) -> str:
+def _advise_agent_check(server: InstanceKey) -> str:
     return f"check agent.toml and `journalctl --unit primacy-agent` on {server.host}"
 
 
-def agents_summary(reports: Reports, primary: InstanceKey, members: Sequence[Instance], policy: Policy) -> str:
-    """Return what the agents change for a failover of a primary; empty if the cluster has none."""
-    own = reports.get(primary)
-    is_unwatched = any(cause.instance == str(primary) for cause in unwatched_servers(reports, members))
-    if own is None or own.silent or not own.process or is_unwatched:
+def summarize_agents(reports: Reports, primary: InstanceKey, members: Sequence[Instance], policy: Policy) -> str:
+    """Return a clause on how the agents would help a failover, or "" if the cluster has no agents."""
+    primary_report = reports.get(primary)
+    is_unwatched = any(cause.instance == str(primary) for cause in find_unwatched_servers(reports, members))
+    if primary_report is None or primary_report.silent or not primary_report.process or is_unwatched:
         return f"{primary} has no working agent, so a failover runs without one" if reports else ""
     fence = "while its host is up, they can fence the primary"
     replicas = [member for member in members if primary in member.sources]
@@ -110,20 +116,20 @@ def agents_summary(reports: Reports, primary: InstanceKey, members: Sequence[Ins
 
 
 def _why_no_rescue(replica: Instance, primary: InstanceKey, reports: Reports) -> str:
-    of_primary, of_replica = reports[primary], reports.get(replica.key, AgentReport())
+    primary_report, replica_report = reports[primary], reports.get(replica.key, AgentReport())
     if reason := why_cannot_fetch(replica, primary):
         return reason
-    if verification_of(replica) and not of_primary.has_rescue_certificate:
+    if verification_of(replica) and not primary_report.has_rescue_certificate:
         return f"verifies its source; set rescue_cert_file and rescue_key_file in agent.toml on {primary.host}"
-    if of_replica.rescue_blocked and not of_replica.silent:
-        return f"does not reach port {of_primary.rescue_port} of {primary.host}; open it in the firewall"
+    if replica_report.rescue_blocked and not replica_report.silent:
+        return f"does not reach port {primary_report.rescue_port} of {primary.host}; open it in the firewall"
     return ""
 
 
 def why_no_copy(
     reports: Reports, hosts: CopyHosts, primary: Instance, members: Sequence[Instance], policy: Policy
 ) -> str:
-    """Return why a rebuild that agents or the policy provide for would fail without a hook; empty if it would not."""
+    """Return why a rebuild would fail without a hook, or "" if it would work or none is expected."""
     if may_use_agents(primary, policy) and any(report.HasField("copy") for report in reports.values()):
         running = (member for member in members if member.reading.last_check_valid)
         return next(filter(None, (why_agents_cannot_copy(member, primary, hosts) for member in running)), "")

@@ -1,6 +1,6 @@
 """Estimates how long a failover would wait for the new primary to apply its relay log. Pure.
 
-The lag does not tell: it is the age of a transaction, and an applier that falls behind is slower than the primary was.
+Lag does not predict that: it is the age of a transaction, and a lagging applier is slower than the primary was.
 So the estimate is the backlog divided by the measured speed. Example:
 
 1. The primary commits 100 transactions per second, and db2 applies 30.
@@ -17,26 +17,26 @@ from services.recovery.core.servers.positions import channel_from, executed, una
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
-NOTABLE: Final = timedelta(seconds=3)
+MIN_NOTABLE_WAIT: Final = timedelta(seconds=3)
 """A shorter wait is not mentioned."""
 _MIN_WINDOW: Final = timedelta(seconds=2)
 
 
-def applier_lag(replica: Instance, source: InstanceKey) -> timedelta:
+def get_applier_lag(replica: Instance, source: InstanceKey) -> timedelta:
     """Return the lag that a replica reports, without its configured delay; zero if it reports none."""
     channel = channel_from(replica, source)
     return timedelta() if channel is None or channel.lag is None else max(channel.lag - channel.sql_delay, timedelta())
 
 
 class ApplierSpeed:
-    """The speed of the replica that a failover of one cluster would promote, measured while it has a backlog."""
+    """Measures the apply rate of a cluster's promotion candidate while it has a backlog."""
 
     def __init__(self) -> None:
         self._earlier: Instance | None = None
         self._per_s = 0.0
 
-    def time_to_apply(self, replica: Instance, source: InstanceKey) -> timedelta | None:
-        """Take the newest reading of a lagging replica, and return the estimate; None: its speed is not known yet."""
+    def estimate_apply_time(self, replica: Instance, source: InstanceKey) -> timedelta | None:
+        """Record a lagging replica's reading, and return its catch-up time, or None if its rate is unknown."""
         backlog, earlier, read_time = unapplied(replica, source), self._earlier, replica.reading.last_seen_time
         if backlog is None or read_time is None:
             return None

@@ -11,7 +11,7 @@ from services.shared.runtime.clock import monotonic_s
 SHARE: Final = 0.05
 """The share of the elapsed time by which a budget grows."""
 BURST_S: Final = 0.5
-"""The most that can be saved up; a new budget has this much."""
+"""The capacity of a budget. A new budget is full."""
 
 
 class Budget:
@@ -22,8 +22,8 @@ class Budget:
         self._clock_s = clock_s
         self._left_s, self._refill_time_s = BURST_S, monotonic_s()
 
-    def exceeds(self, reserve_s: float = 0.0) -> bool:
-        """Return whether more than a reserve is left."""
+    def has_more_than(self, reserve_s: float) -> bool:
+        """Return whether more than `reserve_s` is left."""
         now_s = monotonic_s()
         self._left_s = min(BURST_S, self._left_s + (now_s - self._refill_time_s) * SHARE)
         self._refill_time_s = now_s

@@ -1,4 +1,4 @@
-"""What the disks and the binary logs of its servers mean for the health of a cluster. Pure."""
+"""Derives health problems from the disks and the binary logs of a cluster's servers. Pure."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from services.recovery.core.model.binary_logs import LogUsage
 from services.recovery.core.procedures.changes.purge import ON_FULL_DISK
 from services.recovery.core.safety.binary_logs import LOW_PERCENT, NEARLY_FULL_PERCENT
 from services.recovery.health.agents import Reports
-from services.recovery.health.group import not_ready
-from services.recovery.health.verdict import causes_of
+from services.recovery.health.group import report_not_ready
+from services.recovery.health.verdict import list_causes
 from services.shared.advice.advice import NO_ADVICE, Advice, FreeDisk, StartServer, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.policy import Policy
@@ -24,12 +24,14 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 
-def disk_problems(server: Instance, report: AgentReport, usage: LogUsage | None, policy: Policy) -> Iterator[Condition]:
-    """Yield a warning if a disk of a server is nearly full, or if its binary logs are about to fill it.
+def find_disk_problems(
+    server: Instance, report: AgentReport, usage: LogUsage | None, policy: Policy
+) -> Iterator[Condition]:
+    """Yield a warning if a server's disk is nearly full, or if its binary logs are about to fill it.
 
     Args:
-        report: That of its agent; empty = it has none.
-        usage: None: its binary logs were not listed.
+        report: The report of the server's agent; an empty message if it has no agent.
+        usage: None if its binary logs have not been listed.
     """
     key, free = server.key, {} if report.silent else report.free_percent
     percent, directory = min(((percent, name) for name, percent in free.items()), default=(100, ""))
@@ -43,64 +45,68 @@ def disk_problems(server: Instance, report: AgentReport, usage: LogUsage | None,
         elif 4 * (usage.purgeable_bytes + usage.kept_bytes) <= free_bytes:
             evidence += f", and a purge would not help: its binary logs take only {size_text(usage.total_bytes)}"
         else:
-            evidence += f", and its binary logs take {size_text(usage.total_bytes)}{_details(usage)}"
-            advice = _purge(key, usage) | advice
-        yield not_ready("disk-nearly-full", evidence, advice, key)
+            evidence += f", and its binary logs take {size_text(usage.total_bytes)}{_describe_kept_logs(usage)}"
+            advice = _advise_purge(key, usage) | advice
+        yield report_not_ready("disk-nearly-full", evidence, advice, key)
     elif usage is not None and policy.max_log_size and stuck_bytes > policy.max_log_size:
         sizes = f"{size_text(usage.total_bytes)}, more than {size_text(policy.max_log_size)}"
-        advice = _purge(key, usage) | by_hand("let the server that needs them catch up, or raise max-log-size")
-        yield not_ready("binary-logs-too-large", f"the binary logs of {key} take {sizes}{_details(usage)}", advice, key)
+        advice = _advise_purge(key, usage) | by_hand("let the server that needs them catch up, or raise max-log-size")
+        yield report_not_ready(
+            "binary-logs-too-large", f"the binary logs of {key} take {sizes}{_describe_kept_logs(usage)}", advice, key
+        )
     elif policy.purges_logs and server.log_bin and not (policy.max_log_size or report.size_bytes or report.silent):
         evidence = f"the binary logs of {key} are never purged, because no agent reports the size of its disk"
         advice = by_hand(f"run an agent of this version on {key.host}, or set max-log-size in the policy")
-        yield not_ready("binary-logs-unwatched", evidence, advice, key)
+        yield report_not_ready("binary-logs-unwatched", evidence, advice, key)
 
 
-def _details(usage: LogUsage) -> str:
+def _describe_kept_logs(usage: LogUsage) -> str:
     kept = f"; {size_text(usage.kept_bytes)} are kept for {usage.kept_for}" if usage.kept_for else ""
     return kept + (f"; primacy does not purge, because {usage.obstacle}" if usage.obstacle else "")
 
 
-def _purge(server: InstanceKey, usage: LogUsage) -> Advice:
+def _advise_purge(server: InstanceKey, usage: LogUsage) -> Advice:
     """Return the command that purges safely, unless it would free little or is known to fail."""
     if usage.is_purged or usage.obstacle or 4 * usage.purgeable_bytes <= usage.kept_bytes:
         return NO_ADVICE
     return Advice.of(advised.purge_logs(server).that(f"frees {size_text(usage.purgeable_bytes)} that no member needs"))
 
 
-def given_up_members(cluster: Cluster) -> Iterator[Condition]:
-    """Yield a warning for each absent member whose transactions a purge has deleted."""
+def find_given_up_members(cluster: Cluster) -> Iterator[Condition]:
+    """Yield a warning for each absent member that needs binary logs which were purged."""
     for member in cluster.others:
         if member.record.is_given_up and member.is_absent:
             evidence = (
                 f"{member.key} may need a rebuild: binary logs that it needs were purged to keep a disk from filling"
             )
             advice = by_hand(f"start {member.key}; it needs a rebuild if the primary lacks these logs too")
-            yield not_ready("server-given-up", evidence, advice, member.key)
+            yield report_not_ready("server-given-up", evidence, advice, member.key)
 
 
-def with_full_disks(conditions: Sequence[Condition], reports: Reports, servers: Sequence[Instance]) -> list[Condition]:
-    """Return the conditions of analysis with the advice to free a disk, where a full one explains a problem.
+def add_full_disk_advice(
+    conditions: Sequence[Condition], reports: Reports, servers: Sequence[Instance]
+) -> list[Condition]:
+    """Return the conditions with the advice to free space, wherever a full disk explains the problem.
 
     A mysqld with a full disk runs but does not respond or acknowledge, so analysis suspects the network or the process.
     """
-    full = _full_disks(reports, servers)
+    full = _find_full_disks(reports, servers)
     if not full:
         return list(conditions)
     conditions = deepcopy(conditions)
-    for cause in causes_of(conditions):
-        is_of_writes = cause.type == Condition.TYPE_WRITABLE
-        if culprits := [key for key in full if is_of_writes or str(key) == cause.instance]:
+    for cause in list_causes(conditions):
+        is_write_outage = cause.type == Condition.TYPE_WRITABLE
+        if culprits := [key for key in full if is_write_outage or str(key) == cause.instance]:
             disks = ", ".join(f"{key} in {full[key]}" for key in culprits)
             cause.evidence += f"; the disk is full on {disks}"
             options = advice_from_proto(cause.advice).options
-            others = (one for one in options if not any(_restarts(step, full) for step in one.steps))
+            others = (option for option in options if not any(_is_start_of(step, full) for step in option.steps))
             cause.advice.CopyFrom(advice_to_proto(Advice((*Advice.of(*map(FreeDisk, culprits)).options, *others))))
     return list(conditions)
 
 
-def _full_disks(reports: Reports, servers: Sequence[Instance]) -> dict[InstanceKey, str]:
-    """Return the full directory of each running server. Less than 1 % of a large disk may still be enough."""
+def _find_full_disks(reports: Reports, servers: Sequence[Instance]) -> dict[InstanceKey, str]:
+    """Return the full directory of each server that shows symptoms: on a large disk, under 1 % free may be enough."""
     has_waits = any(server.commit_wait for server in servers)
     suspects = (server.key for server in servers if has_waits or server.reading.has_failed or not server.steady)
     return {
@@ -112,5 +118,5 @@ def _full_disks(reports: Reports, servers: Sequence[Instance]) -> dict[InstanceK
     }
 
 
-def _restarts(step: object, servers: Mapping[InstanceKey, str]) -> bool:
+def _is_start_of(step: object, servers: Mapping[InstanceKey, str]) -> bool:
     return isinstance(step, StartServer) and step.instance in servers

@@ -20,9 +20,9 @@ from primacy.recovery.v1.node_report_pb2 import NodeReport, RouterReport
 from services.recovery.core.decision.earlier_recoveries import CIRCUIT_BREAKER_RESET
 from services.recovery.core.model import advised
 from services.recovery.health.reach import NODE_CUT_OFF
-from services.recovery.health.routers import uninformed_routers, unreachable, update_problems
-from services.recovery.health.sentences import names_text
-from services.recovery.health.verdict import DATA_CENTER_LOST, NODE_DOWN, condition_of, problem
+from services.recovery.health.routers import find_uninformed_routers, find_unreachable_routers, find_update_problems
+from services.recovery.health.sentences import format_names
+from services.recovery.health.verdict import DATA_CENTER_LOST, NODE_DOWN, build_problem, combine_problems
 from services.shared.advice.advice import Advice, Request, RunSql, by_hand
 from services.shared.advice.convert import advice_from_proto
 from services.shared.registry.items import Registry, author, moment
@@ -33,9 +33,9 @@ NO_QUORUM: Final = "no-quorum"
 _DISK_NEARLY_FULL: Final = "node-disk-nearly-full"
 RENEW_WITHIN: Final = timedelta(days=14)
 
-not_ready: Final = partial(problem, Condition.TYPE_FAILOVER_READY)
-_not_monitored: Final = partial(problem, Condition.TYPE_MONITORED)
-_not_serving: Final = partial(problem, Condition.TYPE_SERVICES)
+report_not_ready: Final = partial(build_problem, Condition.TYPE_FAILOVER_READY)
+_report_not_monitored: Final = partial(build_problem, Condition.TYPE_MONITORED)
+_report_not_serving: Final = partial(build_problem, Condition.TYPE_SERVICES)
 
 _QUORUM: Final = by_hand("start or reconnect a majority of the nodes")
 _BACKEND: Final = by_hand("make the shared backend reachable and writable; if it has lost commits, create a new group")
@@ -56,14 +56,14 @@ _MEMBER_BLOCKERS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class GroupView:
-    """What one node knows about the group.
+    """One node's view of the group.
 
     Attributes:
-        status: That of the local member; None: it does not respond.
-        peers: The recent report of each other member, by name; None: there is none.
-        blindness: Why this node has no recent readings; None: it has some.
-        rebuild_refusals: What this node's logins have found that would stop a rebuild, by cluster ID.
-        cut_off_sites, cut_off_routers: See `with_cut_off_sites`. These routers are no problem of their own.
+        status: The status of the local consensus member, or None if it does not respond.
+        peers: The report of each other member by name, or None for a member without a recent report.
+        blindness: Why this node has no recent readings, or None if it has some.
+        rebuild_refusals: The obstacles to a rebuild that this node's login checks have found, by cluster ID.
+        cut_off_sites, cut_off_routers: Set by `mark_cut_off_sites`. These routers raise no separate alarm.
     """
 
     local: NodeReport
@@ -102,7 +102,7 @@ class GroupView:
 
     @property
     def reports_lost_quorum(self) -> bool:
-        """Whether this node is the one to send the message: the first of those in contact, none of which leads."""
+        """Whether this node sends the alert: it is the first by name of those in contact, and none leads."""
         return self.reports[0] is self.local and not any(report.holds_lease for report in self.reports)
 
 
@@ -114,13 +114,14 @@ def may_lead(node: str, status: consensus_pb2.GetStatusResponse | None) -> bool:
     )
 
 
-def with_cut_off_sites(view: GroupView, servers: Collection[Instance]) -> GroupView:
-    """Return the view with the routers that have fallen silent together with all nodes and servers of a site.
+def mark_cut_off_sites(view: GroupView, servers: Collection[Instance]) -> GroupView:
+    """Return the view with each site whose nodes, servers and routers have all become unreachable together.
 
-    A router that declares no site is taken to be in that one. Without a quorum, this node may be the one cut off.
+    A silent router that declares no site is assumed to be in that site. Nothing is marked without a quorum, because
+    this node may then be the one that is cut off.
     """
     status, routers = view.status, view.routers
-    if status is None or status.quorum_have < status.quorum_need or not (silent := unreachable(routers)):
+    if status is None or status.quorum_have < status.quorum_need or not (silent := find_unreachable_routers(routers)):
         return view
     responding = {report.node for report in view.reports}
     sites = {member.site for member in status.members if member.site} & {server.data_center for server in servers}
@@ -131,46 +132,42 @@ def with_cut_off_sites(view: GroupView, servers: Collection[Instance]) -> GroupV
     return replace(view, cut_off_sites=sorted(sites), cut_off_routers=absent) if sites and absent else view
 
 
-def without_quorum(advice: Advice, restore: Advice) -> Advice:
-    """Return advice that changes nothing: no request can succeed, and a leader elsewhere may have another primary.
-
-    Args:
-        restore: The result of `quorum_advice`, which takes the place of the options that are left out.
-    """
+def restrict_advice_without_quorum(advice: Advice, restore: Advice) -> Advice:
+    """Return advice without commands or SQL: commands would fail, and a majority elsewhere may have another primary."""
     kept = (option for option in advice.options if not any(isinstance(step, Request | RunSql) for step in option.steps))
     harmless = Advice(tuple(kept))
     return advice if harmless == advice else restore | harmless
 
 
-def service_down(node: str, service: str) -> Condition:
-    return _not_serving("service-down", f"{service} on {node} is not serving", "start it, or see its log")
+def report_service_down(node: str, service: str) -> Condition:
+    return _report_not_serving("service-down", f"{service} on {node} is not serving", "start it, or see its log")
 
 
 def why_blind(node: str, services_down: Collection[str], staleness: timedelta | None) -> Condition | None:
     """Return why a node has no recent readings of servers; None if it has some."""
     for service in ("discovery", "analysis"):
         if service in services_down:
-            return service_down(node, service)
+            return report_service_down(node, service)
     if staleness is not None and staleness <= STALE_AFTER:
         return None
     evidence = f"{node} has no recent reading of any server"
-    return _not_monitored("no-readings", evidence, "see the log of discovery on that node", unknown=True)
+    return _report_not_monitored("no-readings", evidence, "see the log of discovery on that node", unknown=True)
 
 
-def overloaded(node: str) -> Condition:
+def report_overload(node: str) -> Condition:
     evidence = f"{node} cannot read all servers in time"
-    return _not_monitored("old-readings", evidence, "give discovery more CPU, or raise its poll interval")
+    return _report_not_monitored("old-readings", evidence, "give discovery more CPU, or raise its poll interval")
 
 
-def disk_nearly_full(node: str, directory: str, free_bytes: int) -> Condition:
+def report_disk_nearly_full(node: str, directory: str, free_bytes: int) -> Condition:
     evidence = f"{node} has only {free_bytes >> 20} MiB free in {directory}; with a full disk, it cannot vote or lead"
-    return _not_serving(_DISK_NEARLY_FULL, evidence, f"free space in {directory} on {node}")
+    return _report_not_serving(_DISK_NEARLY_FULL, evidence, f"free space in {directory} on {node}")
 
 
-def should_leave_lead(own_problems: Iterable[Condition], peers: Iterable[NodeReport]) -> bool:
-    """Return whether a node is short of disk space, and one of the peers that may lead is fit to do so.
+def should_transfer_leadership(own_problems: Iterable[Condition], peers: Iterable[NodeReport]) -> bool:
+    """Return whether this node is short of disk space, and a healthy peer could lead instead.
 
-    On a database host, the server that fills the disk is the one that must be replaced. The leader would then fail at
+    On a database host, the server that fills the disk is the one that needs a failover. The leader would then fail at
     its first write, in the middle of that failover. If all nodes are short of space, a transfer would not help.
     """
     return any(cause.reason == _DISK_NEARLY_FULL for cause in own_problems) and any(
@@ -179,38 +176,40 @@ def should_leave_lead(own_problems: Iterable[Condition], peers: Iterable[NodeRep
     )
 
 
-def disk_read_only(node: str, directory: str) -> Condition:
+def report_disk_read_only(node: str, directory: str) -> Condition:
     advice = "check the owner of that directory, and whether its file system is mounted read-only"
-    return _not_serving("node-disk-read-only", f"{node} cannot write to {directory}", advice)
+    return _report_not_serving("node-disk-read-only", f"{node} cannot write to {directory}", advice)
 
 
-def store_failing(node: str) -> Condition:
+def report_failing_store(node: str) -> Condition:
     advice = by_hand(f"check the disk of {node}; the log of discovery has the error")
     advice |= by_hand("stop the node, delete discovery.db*, and start it").when("that cache is damaged")
-    return _not_serving("store-failing", f"discovery on {node} cannot write to its store", advice)
+    return _report_not_serving("store-failing", f"discovery on {node} cannot write to its store", advice)
 
 
-def file_unreadable(node: str, file: str) -> Condition:
+def report_unreadable_file(node: str, file: str) -> Condition:
     evidence = f"{file} is missing or not readable on {node}, whose services would not start again"
-    return _not_serving("file-unreadable", evidence, "restore that file, or its permissions")
+    return _report_not_serving("file-unreadable", evidence, "restore that file, or its permissions")
 
 
-def hook_unreachable(node: str, hook: str, error: str) -> Condition:
+def report_unreachable_hook(node: str, hook: str, error: str) -> Condition:
     evidence = f"{node} cannot connect to the receiver of hook {hook} ({error})"
-    return not_ready("hook-unreachable", evidence, "start that receiver, or correct the address of the hook")
+    return report_not_ready("hook-unreachable", evidence, "start that receiver, or correct the address of the hook")
 
 
-def member_problems(node: str, status: consensus_pb2.GetStatusResponse) -> Iterator[Condition]:
+def find_member_problems(node: str, status: consensus_pb2.GetStatusResponse) -> Iterator[Condition]:
     names = {number: name.removeprefix("BLOCKER_") for name, number in consensus_pb2.Blocker.items()}
     for blocker in status.blockers:
         name = names.get(blocker, "BLOCKED")
         evidence, advice = _MEMBER_BLOCKERS.get(name, ("is blocked", "see its log"))
-        yield _not_serving(f"member-{name.lower().replace('_', '-')}", f"consensus on {node} {evidence}", advice)
+        yield _report_not_serving(f"member-{name.lower().replace('_', '-')}", f"consensus on {node} {evidence}", advice)
 
 
-def certificate_problems(node: str, expiry_times: Mapping[str, datetime | None], now: datetime) -> Iterator[Condition]:
+def find_certificate_problems(
+    node: str, expiry_times: Mapping[str, datetime | None], now: datetime
+) -> Iterator[Condition]:
     """Yield a problem for each file whose certificate expires soon, or cannot be read (None)."""
-    invalid = partial(problem, Condition.TYPE_CERTIFICATES, advice="replace the file; services need no restart")
+    invalid = partial(build_problem, Condition.TYPE_CERTIFICATES, advice="replace the file; services need no restart")
     for file, expiry in expiry_times.items():
         if expiry is None:
             yield invalid("certificate-unreadable", f"{file} on {node} has no readable certificate")
@@ -220,25 +219,29 @@ def certificate_problems(node: str, expiry_times: Mapping[str, datetime | None],
             yield invalid("certificate-expires", f"{file} on {node} expires at {moment(expiry)}")
 
 
-def group_conditions(
+def assess_group(
     view: GroupView, leader: str, cluster_ids: Collection[str], registry: Registry, paused_until: datetime | None
 ) -> list[Condition]:
     """Return the conditions of the group, in the order of their types.
 
     Args:
-        leader: The current leader, which is newer than the status in the view; empty: there is none.
-        paused_until: Until when the circuit breaker is tripped; None: it is not.
+        leader: The current leader, or "" if there is none. It is newer than the status in `view`.
+        paused_until: When the tripped circuit breaker resets, or None if it has not tripped.
     """
-    no_quorum = _quorum_problem(view, leader)
+    no_quorum = _find_quorum_problem(view, leader)
     problems = [
-        *((no_quorum, not_ready(no_quorum.reason, no_quorum.evidence, quorum_advice(view))) if no_quorum else ()),
-        *_coverage_problems(view, cluster_ids),
-        *_automation_problems(view, leader, registry, paused_until),
+        *(
+            (no_quorum, report_not_ready(no_quorum.reason, no_quorum.evidence, advise_quorum(view)))
+            if no_quorum
+            else ()
+        ),
+        *_find_coverage_problems(view, cluster_ids),
+        *_find_automation_problems(view, leader, registry, paused_until),
         *(reported for report in view.reports for reported in report.problems),
-        *(cause for report in view.reports for cause in update_problems(report.node, view.routers_of(report))),
-        *uninformed_routers(view.routers),
-        *_silent_nodes(view),
-        *_differences(view.reports),
+        *(cause for report in view.reports for cause in find_update_problems(report.node, view.routers_of(report))),
+        *find_uninformed_routers(view.routers),
+        *_find_silent_nodes(view),
+        *_find_node_differences(view.reports),
     ]
     led = "through the shared backend" if view.has_shared_backend else "a majority of the voters"
     proofs = {
@@ -249,59 +252,63 @@ def group_conditions(
         Condition.TYPE_CERTIFICATES: f"no certificate in use expires within {RENEW_WITHIN.days} days",
         Condition.TYPE_VERSIONS: f"all nodes run version {view.local.version}",
     }
-    return [condition_of(condition_type, problems, proof) for condition_type, proof in proofs.items()]
+    return [combine_problems(condition_type, problems, proof) for condition_type, proof in proofs.items()]
 
 
-def _quorum_problem(view: GroupView, leader: str) -> Condition | None:
+def _find_quorum_problem(view: GroupView, leader: str) -> Condition | None:
     status = view.status
     if status is None:
-        down = service_down(view.local.node, "consensus")
-        return problem(Condition.TYPE_QUORUM, down.reason, down.evidence, advice_from_proto(down.advice), unknown=True)
+        down = report_service_down(view.local.node, "consensus")
+        return build_problem(
+            Condition.TYPE_QUORUM, down.reason, down.evidence, advice_from_proto(down.advice), unknown=True
+        )
     if leader and status.quorum_have >= status.quorum_need:
         return None
     evidence = f"{view.local.node} sees no leader with a quorum of primacy's nodes; failovers need one"
     if status.backend_problem:
         evidence = f"{view.local.node} cannot use the shared backend, and starts no failover: {status.backend_problem}"
-    return problem(Condition.TYPE_QUORUM, NO_QUORUM, evidence, quorum_advice(view), critical=True)
+    return build_problem(Condition.TYPE_QUORUM, NO_QUORUM, evidence, advise_quorum(view), critical=True)
 
 
-def quorum_advice(view: GroupView) -> Advice:
+def advise_quorum(view: GroupView) -> Advice:
     return _BACKEND if view.has_shared_backend else _QUORUM
 
 
-def _coverage_problems(view: GroupView, cluster_ids: Collection[str]) -> Iterator[Condition]:
+def _find_coverage_problems(view: GroupView, cluster_ids: Collection[str]) -> Iterator[Condition]:
     for lost in view.lost_data_centers:
         evidence = (
             f"data center {lost.name} is lost: {lost.unreachable_count} of {lost.server_count} servers do not respond"
         )
-        yield _not_monitored(DATA_CENTER_LOST, evidence, "check the power and the network there", critical=True)
+        yield _report_not_monitored(DATA_CENTER_LOST, evidence, "check the power and the network there", critical=True)
     node, advice = view.local.node, "add a server with `primacy discover HOST:PORT`"
     if not cluster_ids:
-        yield _not_monitored("no-clusters", f"{node} knows no cluster", advice, unknown=True)
+        yield _report_not_monitored("no-clusters", f"{node} knows no cluster", advice, unknown=True)
     for report in filter(None, view.peers.values()):
         if missing := set(report.checked_cluster_ids).difference(cluster_ids):
             evidence = f"{report.node} manages cluster {min(missing)}, which {node} does not know"
-            yield _not_monitored("cluster-missing", evidence, advice, unknown=True)
+            yield _report_not_monitored("cluster-missing", evidence, advice, unknown=True)
     if view.blindness is not None:
         cause = view.blindness
-        yield _not_monitored(cause.reason, cause.evidence, advice_from_proto(cause.advice), unknown=True)
+        yield _report_not_monitored(cause.reason, cause.evidence, advice_from_proto(cause.advice), unknown=True)
 
 
-def _automation_problems(
+def _find_automation_problems(
     view: GroupView, leader: str, registry: Registry, paused_until: datetime | None
 ) -> Iterator[Condition]:
     if (switch := registry.recoveries_off) is not None:
         evidence = f"automatic recoveries are switched off by {author(switch.written)}"
-        yield not_ready("recoveries-off", evidence, Advice.of(advised.enable_recoveries()))
+        yield report_not_ready("recoveries-off", evidence, Advice.of(advised.enable_recoveries()))
     if paused_until is not None:
         evidence = f"automatic recoveries are paused until {moment(paused_until)}, because too many have run recently"
-        yield not_ready("brake", evidence, CIRCUIT_BREAKER_RESET)
+        yield report_not_ready("brake", evidence, CIRCUIT_BREAKER_RESET)
     if not any(report.holds_lease for report in view.reports):
         evidence = "no recovery can start until a node holds the leader's lease"
-        yield not_ready("no-lease", evidence, f"see the logs of recovery and consensus on {leader}", unknown=True)
+        yield report_not_ready(
+            "no-lease", evidence, f"see the logs of recovery and consensus on {leader}", unknown=True
+        )
 
 
-def _silent_nodes(view: GroupView) -> Iterator[Condition]:
+def _find_silent_nodes(view: GroupView) -> Iterator[Condition]:
     if names := ", ".join(sorted(name for name, report in view.peers.items() if report is None)):
         why = (
             NODE_DOWN,
@@ -309,27 +316,27 @@ def _silent_nodes(view: GroupView) -> Iterator[Condition]:
             "start the node, or check the network and the recovery endpoint of its member",
         )
         if view.cut_off_sites:
-            sites = names_text(view.cut_off_sites)
+            sites = format_names(view.cut_off_sites)
             evidence = (
                 f"site {sites} is cut off or down, and the other sites route to the primary: its servers, "
-                f"recovery on {names}, and the router {names_text(view.cut_off_routers)} do not respond"
+                f"recovery on {names}, and the router {format_names(view.cut_off_routers)} do not respond"
             )
             why = NODE_DOWN, evidence, f"check the network and the power of {sites}"
-        yield _not_serving(*why)
-        yield problem(Condition.TYPE_CERTIFICATES, *why, unknown=True)
-        yield problem(Condition.TYPE_VERSIONS, *why, unknown=True)
+        yield _report_not_serving(*why)
+        yield build_problem(Condition.TYPE_CERTIFICATES, *why, unknown=True)
+        yield build_problem(Condition.TYPE_VERSIONS, *why, unknown=True)
 
 
-def _differences(reports: Sequence[NodeReport]) -> Iterator[Condition]:
+def _find_node_differences(reports: Sequence[NodeReport]) -> Iterator[Condition]:
     for first, second in combinations(reports, 2):
         comparable = first.applied_index == second.applied_index and first.state_digest and second.state_digest
         if comparable and first.state_digest != second.state_digest:
             evidence = f"{first.node} and {second.node} have applied the same log entries, but their states differ"
             advice = "keep copies of both stores, and replace the member that differs from the majority"
-            yield _not_serving("states-differ", evidence, advice, critical=True)
+            yield _report_not_serving("states-differ", evidence, advice, critical=True)
         if first.version != second.version:
             evidence = f"{first.node} runs version {first.version}, {second.node} runs {second.version}"
-            yield problem(Condition.TYPE_VERSIONS, "versions-differ", evidence, "complete the upgrade")
+            yield build_problem(Condition.TYPE_VERSIONS, "versions-differ", evidence, "complete the upgrade")
         if first.mode != second.mode:
             evidence = f"{first.node} runs in mode {first.mode}, {second.node} in mode {second.mode}"
-            yield not_ready("modes-differ", evidence, "give all nodes the same recovery.policy")
+            yield report_not_ready("modes-differ", evidence, "give all nodes the same recovery.policy")

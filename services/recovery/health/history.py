@@ -27,7 +27,7 @@ class MinuteSeries:
 
     def record(self, now: datetime, value: float | None, *, keep_highest: bool = True) -> None:
         """Record a value for the minute of `now`. None only lets older minutes expire."""
-        minute, size = _minute_of(now), len(self._values)
+        minute, size = _to_minute(now), len(self._values)
         if minute < self._newest_minute:
             return
         for skipped in range(max(self._newest_minute, minute - size) + 1, minute + 1):
@@ -63,7 +63,7 @@ class ClusterHistory:
 
     def record(self, now: datetime, members: Sequence[Instance], primary: Instance | None) -> None:
         """Record the present readings."""
-        lags_s = {member.key: _lag_s(member) for member in members}
+        lags_s = {member.key: _get_lag_s(member) for member in members}
         known_lags_s = [lag_s for lag_s in lags_s.values() if lag_s is not None]
         self.highest_lag_s.record(now, max(known_lags_s, default=None))
         self.replica_lags_s = {
@@ -73,9 +73,9 @@ class ClusterHistory:
         }
         for key, series in self.replica_lags_s.items():
             series.record(now, lags_s[key])
-        self.transactions_per_s.record(now, self._write_rate(primary), keep_highest=False)
+        self.transactions_per_s.record(now, self._measure_write_rate(primary), keep_highest=False)
 
-    def _write_rate(self, primary: Instance | None) -> float | None:
+    def _measure_write_rate(self, primary: Instance | None) -> float | None:
         """Return the transactions per second since the baseline. A promotion keeps the count, so it needs no reset."""
         if primary is None or not primary.reading.last_check_valid or primary.allows_anonymous:
             return None
@@ -85,7 +85,7 @@ class ClusterHistory:
             count = parse_gtid_set(primary.flavor, primary.served_gtid_set).count()
         except ValueError:  # A chart must not cost the verdict of a server that sends nonsense.
             return None
-        if self._last_reading is None or _minute_of(self._last_reading[0]) < _minute_of(read_time):
+        if self._last_reading is None or _to_minute(self._last_reading[0]) < _to_minute(read_time):
             self._baseline = self._last_reading or (read_time, count)
         self._last_reading = read_time, count
         assert self._baseline is not None
@@ -93,12 +93,12 @@ class ClusterHistory:
         return written / elapsed.total_seconds() if timedelta() < elapsed <= _MAX_READING_GAP and written >= 0 else None
 
 
-def _lag_s(server: Instance) -> float | None:
+def _get_lag_s(server: Instance) -> float | None:
     """Return the highest lag of a server's channels beyond their configured delay; None if it reports none."""
     channels = server.channels_in_use if server.reading.last_check_valid else ()
     lags_s = [(channel.lag - channel.sql_delay).total_seconds() for channel in channels if channel.lag is not None]
     return max(0.0, *lags_s) if lags_s else None
 
 
-def _minute_of(moment: datetime) -> int:
+def _to_minute(moment: datetime) -> int:
     return int(moment.timestamp() // 60)

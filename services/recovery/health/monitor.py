@@ -1,9 +1,11 @@
-"""Keeps the verdict on health up to date; the rules are in the other modules of this package.
+"""Keeps the health verdict up to date. The rules are in the other modules of this package.
 
-A cluster is assessed when its evidence changes, and at its deadline, because gates open and alarms begin without an
-event. New positions are no evidence. A dry run takes milliseconds, so dry runs have a budget of CPU time and pause
-for failovers and first publications. A cluster that waits for its dry run is not ready. Dry runs for advice have a
-budget of their own, for the time in which they block the event loop.
+A cluster is assessed when its evidence changes. It is also assessed at a deadline, because gates open and alarms begin
+without an event. A new replication position does not count as a change.
+
+A failover dry run takes milliseconds, so dry runs have a CPU budget, and pause during failovers and first publications.
+A cluster is not `FailoverReady` while it waits for its dry run. Dry runs for advice have a separate budget, which
+limits how long they block the event loop.
 """
 
 from __future__ import annotations
@@ -37,33 +39,39 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.servers.positions import read_from
 from services.recovery.health import readiness
-from services.recovery.health.agents import Reports, agent_problems, agents_summary, unwatched_servers, why_no_copy
-from services.recovery.health.apply_time import NOTABLE, ApplierSpeed, applier_lag
+from services.recovery.health.agents import (
+    Reports,
+    find_agent_problems,
+    find_unwatched_servers,
+    summarize_agents,
+    why_no_copy,
+)
+from services.recovery.health.apply_time import MIN_NOTABLE_WAIT, ApplierSpeed, get_applier_lag
 from services.recovery.health.budget import BURST_S, Budget
-from services.recovery.health.disks import disk_problems, given_up_members, with_full_disks
+from services.recovery.health.disks import add_full_disk_advice, find_disk_problems, find_given_up_members
 from services.recovery.health.group import (
     NO_QUORUM,
     GroupView,
-    group_conditions,
-    not_ready,
-    quorum_advice,
-    with_cut_off_sites,
-    without_quorum,
+    advise_quorum,
+    assess_group,
+    mark_cut_off_sites,
+    report_not_ready,
+    restrict_advice_without_quorum,
 )
 from services.recovery.health.history import ClusterHistory
-from services.recovery.health.next_step import Installation, next_step
+from services.recovery.health.next_step import Installation, advise_next_step
 from services.recovery.health.readiness import DryRun
-from services.recovery.health.replicas import replica_verdicts
-from services.recovery.health.routers import doubtful_routes, listed_routers, misrouted
-from services.recovery.health.story import ClusterFacts, story_of
+from services.recovery.health.replicas import list_replica_verdicts
+from services.recovery.health.routers import find_misrouted, list_routers, select_doubtful_routes
+from services.recovery.health.story import ClusterFacts, summarize_cluster
 from services.recovery.health.verdict import (
-    analysed_conditions,
-    causes_of,
-    cluster_health,
-    dated,
-    despite_harmless_errant,
-    fleet_health,
-    with_degradation,
+    accept_harmless_errant,
+    add_degradation,
+    add_transition_time,
+    build_cluster_health,
+    build_fleet_health,
+    complete_analysis_conditions,
+    list_causes,
 )
 from services.recovery.messages.convert import (
     closure_to_proto,
@@ -97,9 +105,9 @@ _TURNS_PER_TICK: Final = 8
 _SLICE_S: Final = 0.003
 """Time after which other tasks may run."""
 _LONG_PAUSE_S: Final = 0.03
-"""The least pause after a slice while more urgent work is running. On a starved node, a slice takes much longer."""
+"""The minimum pause after a slice while more urgent work is running. On a starved node, a slice takes much longer."""
 _DRY_RUN_INTERVAL_S, _DRY_RUN_INTERVAL_S_PER_SERVER = 5.0, 0.18
-"""Least interval of dry runs while only positions change: in a small fleet, and in a large one."""
+"""The minimum interval between dry runs while only positions change: for a small fleet, and for a large one."""
 _FAILOVER: Final = RecoveryKind.DEAD_PRIMARY
 _MAX_UNREAD: Final = 120
 _NO_DRY_RUN: Final = Advice.of(WaitUntil("primacy has checked its advice in a dry run"))
@@ -118,7 +126,7 @@ class _Interval(float, enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class _SharedEvidence:
-    """What the assessments of all clusters depend on."""
+    """The inputs that the assessments of all clusters share."""
 
     blindness: Condition | None = None
     refusals: Sequence[Condition] = ()
@@ -132,7 +140,7 @@ class _SharedEvidence:
 
 @dataclass(frozen=True, slots=True)
 class _Assessed:
-    """The evidence of an assessment, since when it is unchanged, and the deadline; times are monotonic."""
+    """An assessment's evidence, the time since which that is unchanged, and its deadline. Times are monotonic."""
 
     evidence: object
     since_s: float
@@ -142,10 +150,10 @@ class _Assessed:
 
 @dataclass(frozen=True, slots=True)
 class _CachedDryRun:
-    """A dry run, with the version of the cluster and the monotonic time at which it was made.
+    """A dry run, with the cluster's version and the monotonic time at which it was made.
 
     Attributes:
-        subject: What it is about: the policy, the primary, and the replicas of that which respond.
+        subject: The policy, the primary and its responding replicas at that time.
     """
 
     version: tuple[int, int]
@@ -156,11 +164,11 @@ class _CachedDryRun:
 
 
 class HealthMonitor:
-    """The verdict of this node.
+    """This node's health verdict.
 
     Attributes:
-        clusters: By ID. They change together with `fleet`, and with the message to watchers.
-        assessment_count, dry_run_count: How often a cluster was assessed, and had a failover dry run.
+        clusters: The health of each cluster by ID. It changes together with `fleet` and the message to watchers.
+        assessment_count, dry_run_count: The numbers of assessments and of failover dry runs so far.
     """
 
     def __init__(
@@ -170,7 +178,7 @@ class HealthMonitor:
         now: Callable[[], datetime] = utc_now,
         hook_failures: Mapping[str, str] = MappingProxyType({}),
     ) -> None:
-        """Create it; `hook_failures` is `RebuildHookChecks.failures`."""
+        """Create the monitor. `hook_failures` is `RebuildHookChecks.failures`."""
         self._hook_failures = hook_failures
         self._app = app
         self._state = app.node.state
@@ -184,15 +192,15 @@ class HealthMonitor:
         self._is_late = False
         self._refreshing = asyncio.Lock()
         self._shared = _SharedEvidence()
-        self._of_group: tuple[Sequence[Condition], Sequence[Condition]] = (), ()
+        self._group_conditions: tuple[Sequence[Condition], Sequence[Condition]] = (), ()
         """The last conditions of the group, without and with their transition times."""
         self._logins: Mapping[str, Condition] = {}
         self._rebuild_refusals: Mapping[str, str] = {}
         self._blocked: Mapping[str, Sequence[BlockedFinding]] = {}
         self._held: Mapping[str, Sequence[BlockedFinding]] = {}
-        """Those of `_blocked` that have a recovery or need a decision, and are not about to be handled."""
+        """The entries of `_blocked` that have a recovery or need a decision, and are not about to be handled."""
         self._waits: Mapping[str, Sequence[Wait]] = {}
-        self._unadvised: dict[str, None] = {}
+        self._awaiting_advice: dict[str, None] = {}
         """Clusters whose advice had no dry run, because a failover was running or the budget was spent."""
         self._rejoining: dict[str, tuple[object, Sequence[InstanceKey]]] = {}
         """The servers whose rejoin has passed its last dry run, with the version of their cluster."""
@@ -203,9 +211,9 @@ class HealthMonitor:
         self._dry_runs: dict[str, _CachedDryRun] = {}
         self._histories = defaultdict[str, ClusterHistory](ClusterHistory)
         self._speeds: dict[str, ApplierSpeed] = {}
-        """For the clusters whose successor lags."""
+        """The apply rate in each cluster whose promotion candidate lags."""
         self._lag_turns: deque[str] = deque()
-        self._waiting: dict[str, None] = {}
+        self._awaiting_dry_run: dict[str, None] = {}
         """Clusters that wait for a dry run, longest first."""
         self._dry_run_budget, self._advice_budget = Budget(thread_cpu_s), Budget(monotonic_s)
 
@@ -239,7 +247,7 @@ class HealthMonitor:
 
     def routers(self) -> list[pb.Router]:
         """Return the routers that any node knows, by name."""
-        return list(listed_routers(self._router_reports, self._state.registry.routers))
+        return list(list_routers(self._router_reports, self._state.registry.routers))
 
     def lag_history(self, cluster_id: str) -> list[pb.LagSample]:
         """Return the lag of a known cluster in each minute of the last day, oldest first."""
@@ -259,14 +267,14 @@ class HealthMonitor:
         return [pb.WriteSample(begin_time=time_to_proto(begin), transactions_per_second=rate) for begin, rate in rates]
 
     async def advise(self, problems: Sequence[tuple[str, Problem]]) -> list[Advice]:
-        """Return the advice for problems, each with the ID of its cluster; empty = that of its server.
+        """Return the advice for each problem. Its cluster ID may be "", which stands for the cluster of its server.
 
-        While no dry run is possible, the advice is the work by hand that analysis knows of, or else to wait.
+        While no dry run is possible, the advice is the manual work that analysis suggests, or else to wait.
         """
         advice = []
-        for named, problem in problems:
+        for given_cluster_id, problem in problems:
             server = self._state.snapshot.at(problem.server)
-            cluster_id = named or (server.cluster_id if server is not None else "")
+            cluster_id = given_cluster_id or (server.cluster_id if server is not None else "")
             if cluster_id not in self.clusters:
                 advice.append(problem.manual or Advice.of(WaitUntil("primacy has read its cluster")))
             elif self._state.is_failing_over(self._now()):
@@ -275,17 +283,17 @@ class HealthMonitor:
                 advice += self._app.decisions.advice_for(cluster_id, [problem], self._waits.get(cluster_id, ()))
             await asyncio.sleep(0)
         restore = self._shared.restore_quorum
-        return advice if restore is None else [without_quorum(options, restore) for options in advice]
+        return advice if restore is None else [restrict_advice_without_quorum(options, restore) for options in advice]
 
     def end_watches(self) -> None:
         self._watchers.end()
 
     async def refresh(self, *, is_requested: bool = True) -> None:
-        """Bring the verdict up to date with everything that this node knows.
+        """Bring the verdict up to date.
 
         Args:
-            is_requested: A client waits for it. Then a few clusters are assessed before their deadlines, and with
-                advice whatever the budget is: in a small fleet, these are all.
+            is_requested: True if a client is waiting. A few clusters are then assessed before their deadlines, and get
+                advice regardless of the budget. In a small fleet, that covers all clusters.
         """
         async with self._refreshing:
             try:
@@ -300,12 +308,12 @@ class HealthMonitor:
         topology = self._app.node.policies.topology()
         conditions = self._assess_group(topology)
         clusters = topology.clusters if "topology" in state.synced else {}  # Until then the verdict is unknown anyway.
-        evidence = {cluster_id: self._evidence(cluster) for cluster_id, cluster in clusters.items()}
+        evidence = {cluster_id: self._collect_evidence(cluster) for cluster_id, cluster in clusters.items()}
         unchanged = {key: last for key, last in self._assessed.items() if last.evidence == evidence.get(key)}
         affected = (cluster_id for cluster_id in evidence if cluster_id not in unchanged)
         due = [
             key
-            for key in dict.fromkeys((*requested, *self._turns(), *self._newly_lagging(), *affected))
+            for key in dict.fromkeys((*requested, *self._pick_due_clusters(), *self._find_newly_lagging(), *affected))
             if key in evidence
         ]
 
@@ -325,7 +333,7 @@ class HealthMonitor:
         self.clusters.update((health.cluster_id, health) for health in changed)
         for cluster_id in due:
             self._set_deadline(cluster_id, evidence[cluster_id], unchanged.get(cluster_id))
-        self.fleet = fleet_health(conditions, self.clusters.values())
+        self.fleet = build_fleet_health(conditions, self.clusters.values())
         self.fleet.node = self._app.node.name
         if state.staleness is not None:
             self.fleet.staleness.FromTimedelta(state.staleness)
@@ -335,30 +343,33 @@ class HealthMonitor:
             )
 
     def _must_wait(self) -> bool:
-        """Return whether a failover or the first publication of clusters needs the processor, or it is scarce."""
+        """Return whether dry runs must pause, for a failover, a first publication, or an overloaded processor."""
         return self._is_late or self._app.has_new_clusters or self._state.is_failing_over(self._now())
 
     def _forget(self, cluster_id: str) -> None:
         for results in (self.clusters, self._assessed, self._dry_runs, self._rejoining, self._histories):
             results.pop(cluster_id, None)
         self._speeds.pop(cluster_id, None)
-        for queue in (self._waiting, self._unadvised):
+        for queue in (self._awaiting_dry_run, self._awaiting_advice):
             queue.pop(cluster_id, None)
 
     def _set_deadline(self, cluster_id: str, evidence: object, unchanged: _Assessed | None) -> None:
-        """Record an assessment. It stands for as long as its evidence is old, within the limits of `_Interval`."""
+        """Record an assessment. The older its evidence is, the later it is due again, up to its `_Interval`."""
         now_s, health = monotonic_s(), self.clusters[cluster_id]
-        interval = _Interval.CHANGING if self._state.open_record(cluster_id) else _interval_of(health)
+        interval = _Interval.CHANGING if self._state.open_record(cluster_id) else _choose_interval(health)
         since_s = now_s if unchanged is None else unchanged.since_s
         wait_s = min(interval.value, max(_Interval.TROUBLED.value, now_s - since_s))
         self._assessed.pop(cluster_id, None)
         self._assessed[cluster_id] = _Assessed(evidence, since_s, interval, now_s + wait_s)
 
-    def _turns(self) -> Iterator[str]:
+    def _pick_due_clusters(self) -> Iterator[str]:
         """Yield a few clusters of each kind that are due although their evidence has not changed."""
-        if (self._waiting or self._unadvised) and not self._must_wait():
-            for queue, budget in ((self._waiting, self._dry_run_budget), (self._unadvised, self._advice_budget)):
-                yield from islice(queue, _TURNS_PER_TICK if budget.exceeds() else 0)
+        if (self._awaiting_dry_run or self._awaiting_advice) and not self._must_wait():
+            for queue, budget in (
+                (self._awaiting_dry_run, self._dry_run_budget),
+                (self._awaiting_advice, self._advice_budget),
+            ):
+                yield from islice(queue, _TURNS_PER_TICK if budget.has_more_than(0) else 0)
         now_s, overdue = monotonic_s(), defaultdict[_Interval, list[tuple[float, str]]](list)
         for cluster_id, last in self._assessed.items():
             if last.due_s <= now_s:
@@ -366,14 +377,16 @@ class HealthMonitor:
         for interval in sorted(overdue):
             yield from (cluster_id for _, cluster_id in heapq.nsmallest(_TURNS_PER_TICK, overdue[interval]))
 
-    def _newly_lagging(self) -> Iterator[str]:
-        """Check a few clusters in turn, and yield those whose successor has begun to lag: positions are no evidence."""
+    def _find_newly_lagging(self) -> Iterator[str]:
+        """Yield the clusters whose promotion candidate has begun to lag. Lag sends no event, so this polls a few."""
         self._lag_turns = self._lag_turns or deque(self._dry_runs)
         for _ in range(min(_TURNS_PER_TICK, len(self._lag_turns))):
-            if (cluster_id := self._lag_turns.popleft()) not in self._speeds and self._lagging_successor(cluster_id):
+            if (cluster_id := self._lag_turns.popleft()) not in self._speeds and self._find_lagging_successor(
+                cluster_id
+            ):
                 yield cluster_id
 
-    def _lagging_successor(self, cluster_id: str) -> tuple[Instance, InstanceKey] | None:
+    def _find_lagging_successor(self, cluster_id: str) -> tuple[Instance, InstanceKey] | None:
         """Return the replica that the last dry run has promoted, and its source, if its lag is notable."""
         cached = self._dry_runs.get(cluster_id)
         plan = cached.dry_run.plan if cached else None
@@ -381,34 +394,36 @@ class HealthMonitor:
         if plan is None or successor is None or not successor.reading.last_check_valid:
             return None
         source = read_from(successor, plan.failed)
-        return (successor, source) if applier_lag(successor, source) > NOTABLE else None
+        return (successor, source) if get_applier_lag(successor, source) > MIN_NOTABLE_WAIT else None
 
     def _add_apply_time(self, health: pb.ClusterHealth) -> None:
-        if (lagging := self._lagging_successor(health.cluster_id)) is None:
+        if (lagging := self._find_lagging_successor(health.cluster_id)) is None:
             self._speeds.pop(health.cluster_id, None)
             return
-        estimate = self._speeds.setdefault(health.cluster_id, ApplierSpeed()).time_to_apply(*lagging)
+        estimate = self._speeds.setdefault(health.cluster_id, ApplierSpeed()).estimate_apply_time(*lagging)
         if health.rehearsal.successor:
-            health.rehearsal.successor_lag.FromTimedelta(applier_lag(*lagging))
+            health.rehearsal.successor_lag.FromTimedelta(get_applier_lag(*lagging))
             if estimate is not None:
                 health.rehearsal.apply_duration.FromTimedelta(estimate)
 
     def _assess_group(self, topology: TopologySnapshot) -> Sequence[Condition]:
-        """Return the conditions of the group, and update what follows from it for clusters."""
-        state, view, now = self._state, with_cut_off_sites(self._view(), topology.instances.values()), self._now()
+        """Return the conditions of the group, and update the inputs that the assessments of clusters share."""
+        state, view, now = self._state, mark_cut_off_sites(self._view(), topology.instances.values()), self._now()
         paused_until = self._app.node.policies.circuit_breaker.until(state.records.values(), now)
-        conditions = group_conditions(view, state.leadership.leader, topology.clusters, state.registry, paused_until)
+        conditions = assess_group(view, state.leadership.leader, topology.clusters, state.registry, paused_until)
         refusals = [cause for cause in conditions if cause.type == Condition.TYPE_FAILOVER_READY and cause.reason]
         if (blindness := view.blindness) is not None:
             refusals.append(
-                not_ready(blindness.reason, blindness.evidence, advice_from_proto(blindness.advice), unknown=True)
+                report_not_ready(
+                    blindness.reason, blindness.evidence, advice_from_proto(blindness.advice), unknown=True
+                )
             )
         observers = [
             Observer(name, ObserverStanding.AGREES if report and report.has_readings else ObserverStanding.SILENT)
             for name, report in sorted({**view.peers, view.local.node: view.local}.items())
         ]
         without_hook = [report.node for report in view.reports if not report.has_fencing_hook]
-        restore_quorum = quorum_advice(view) if any(cause.reason == NO_QUORUM for cause in conditions) else None
+        restore_quorum = advise_quorum(view) if any(cause.reason == NO_QUORUM for cause in conditions) else None
         shared = _SharedEvidence(
             blindness, refusals, observers, without_hook, state.ready, restore_quorum, view.voter_count
         )
@@ -416,10 +431,10 @@ class HealthMonitor:
             self._shared = shared  # An unchanged value keeps its identity, which is quick to compare for each cluster.
         # A node without readings does not lead, and the group's conditions report it.
         leaders = [report for report in view.reports if report.has_readings and view.may_lead(report.node)]
-        self._logins = readiness.login_problems(leaders, topology.clusters)
+        self._logins = readiness.find_login_problems(leaders, topology.clusters)
         self._rebuild_refusals = {**self._hook_failures, **view.rebuild_refusals}
         self._router_reports = [router for report in view.reports for router in report.routers]
-        self._routes = doubtful_routes(view.routers)
+        self._routes = select_doubtful_routes(view.routers)
         self._blocked = blocked = defaultdict[str, list[BlockedFinding]](list)
         self._held = held = defaultdict[str, list[BlockedFinding]](list)
         self._waits = waits = defaultdict[str, list[Wait]](list)
@@ -432,12 +447,15 @@ class HealthMonitor:
         self._agents = agents = defaultdict[str, dict[InstanceKey, pb.AgentReport]](dict)
         for key, report in self._app.node.agents.reports().items():
             agents[topology.instances[key].cluster_id][key] = copy(report)
-        undated, earlier = self._of_group
-        if conditions != undated or any(cause.pending for cause in causes_of(earlier)):
-            self._of_group = conditions, [dated(condition, earlier, now) for condition in conditions]
-        return self._of_group[1]
+        undated, earlier = self._group_conditions
+        if conditions != undated or any(cause.pending for cause in list_causes(earlier)):
+            self._group_conditions = (
+                conditions,
+                [add_transition_time(condition, earlier, now) for condition in conditions],
+            )
+        return self._group_conditions[1]
 
-    def _evidence(self, cluster: DiscoveredCluster) -> object:
+    def _collect_evidence(self, cluster: DiscoveredCluster) -> object:
         """Return a value that changes when a cluster must be assessed again."""
         state, cluster_id = self._state, cluster.cluster_id
         return (
@@ -472,45 +490,49 @@ class HealthMonitor:
         policy = self._app.node.policies.policy(cluster_id, primary.key if primary else None)
         gates = self._app.gates_ahead(primary, Observation(shared.observers)) if primary else ()
         refusals = (
-            *(misrouted(self._routes.get(cluster_id, ()), published.endpoint) if published else ()),
+            *(find_misrouted(self._routes.get(cluster_id, ()), published.endpoint) if published else ()),
             *filter(None, [self._logins.get(cluster_id)]),
-            *readiness.gate_problems(self._blocked.get(cluster_id, ()), gates),
+            *readiness.find_gate_problems(self._blocked.get(cluster_id, ()), gates),
             *shared.refusals,
-            *(readiness.overdue_drains(published.planned_work, now) if published else ()),
-            *readiness.fence_problems(policy, shared.nodes_without_fencing_hook),
-            *readiness.rebuild_hook_problems(self._hook_failures.get(cluster_id, "")),
+            *(readiness.find_overdue_drains(published.planned_work, now) if published else ()),
+            *readiness.find_fence_problems(policy, shared.nodes_without_fencing_hook),
+            *readiness.find_rebuild_hook_problems(self._hook_failures.get(cluster_id, "")),
         )
         cached = None
         if primary and len(members) > 1 and not is_group_member(primary) and state.ready and shared.blindness is None:
-            cached = self._cached_dry_run(cluster_id, primary, policy, topology)
+            cached = self._get_dry_run(cluster_id, primary, policy, topology)
         else:
-            self._waiting.pop(cluster_id, None)
+            self._awaiting_dry_run.pop(cluster_id, None)
         dry_run = cached.dry_run if cached else None
         reports = self._agents.get(cluster_id, {})
         if primary and reports:
             candidate = dry_run.plan.successor if dry_run and dry_run.plan else None
-            refusals += (*agent_problems(reports, primary.key, candidate), *unwatched_servers(reports, members))
+            refusals += (
+                *find_agent_problems(reports, primary.key, candidate),
+                *find_unwatched_servers(reports, members),
+            )
         for server in members if reports or state.log_usage else ():
-            report, of_server = (
+            report, server_policy = (
                 reports.get(server.key, pb.AgentReport()),
                 self._app.node.policies.policy(cluster_id, server.key),
             )
-            refusals += tuple(disk_problems(server, report, state.log_usage.get(server.key), of_server))
-        refusals += tuple(given_up_members(cluster))
-        ready = readiness.failover_ready(cluster, primary, policy, refusals, dry_run)
+            refusals += tuple(find_disk_problems(server, report, state.log_usage.get(server.key), server_policy))
+        refusals += tuple(find_given_up_members(cluster))
+        ready = readiness.assess_failover_readiness(cluster, primary, policy, refusals, dry_run)
 
         earlier = self.clusters[cluster_id].conditions if cluster_id in self.clusters else ()
-        analysed = analysed_conditions(state.conditions.get(cluster_id, ()), shared.blindness, earlier, now)
+        analysed = complete_analysis_conditions(state.conditions.get(cluster_id, ()), shared.blindness, earlier, now)
         harmless = [str(server.key) for server in members if is_harmless(server, state.errant_content(server))]
-        analysed = [despite_harmless_errant(condition, harmless) for condition in analysed]
-        analysed = [with_degradation(condition, cluster, earlier, now) for condition in analysed]
-        self._unadvised.pop(cluster_id, None)
-        budget = advice_budget if advice_budget.exceeds() else None  # Asked once, or rejoins might never have a turn.
-        analysed = self._with_advice(cluster_id, analysed, earlier, budget)
-        analysed = with_full_disks(analysed, reports, members)
+        analysed = [accept_harmless_errant(condition, harmless) for condition in analysed]
+        analysed = [add_degradation(condition, cluster, earlier, now) for condition in analysed]
+        self._awaiting_advice.pop(cluster_id, None)
+        # The budget is checked once for both uses, or the dry runs of rejoins might never get a turn.
+        budget = advice_budget if advice_budget.has_more_than(0) else None
+        analysed = self._add_advice(cluster_id, analysed, earlier, budget)
+        analysed = add_full_disk_advice(analysed, reports, members)
         name = state.stable_alias(cluster_id, discovered.alias) or cluster_id
-        ready = readiness.with_restart_advice(ready, cluster, state.snapshot.scope_argument(cluster_id))
-        health = cluster_health(cluster_id, name, [*analysed, dated(ready, earlier, now, analysed)])
+        ready = readiness.add_restart_advice(ready, cluster, state.snapshot.scope_argument(cluster_id))
+        health = build_cluster_health(cluster_id, name, [*analysed, add_transition_time(ready, earlier, now, analysed)])
         health.rebuild_obstacle = self._rebuild_refusals.get(cluster_id, "")
         if primary and not (health.rebuild_obstacle or self._app.node.side_effects.hooks.at(HookPoint.REBUILD)):
             health.rebuild_obstacle = why_no_copy(reports, self._app.node.agents.copy_host, primary, members, policy)
@@ -532,8 +554,8 @@ class HealthMonitor:
         for key, report in reports.items():
             health.agents[str(key)].CopyFrom(report)
         if primary:
-            health.replicas.extend(replica_verdicts(cluster, primary))
-            health.agents_summary = agents_summary(reports, primary.key, members, policy)
+            health.replicas.extend(list_replica_verdicts(cluster, primary))
+            health.agents_summary = summarize_agents(reports, primary.key, members, policy)
         if shared.blindness is None:
             self._histories[cluster_id].record(now, members, primary)
         history = state.history_of(cluster_id)
@@ -546,37 +568,43 @@ class HealthMonitor:
         rejoining = self._dry_run_rejoins(cluster_id, budget) if cluster.replaced else ()
         held, has_account = self._held.get(cluster_id, ()), self._app.node.has_replication_account
         if (restore := shared.restore_quorum) is not None:
-            held = [replace(wait, advice=without_quorum(wait.advice, restore)) for wait in held]
-            for cause in causes_of(health.conditions):
-                cause.advice.CopyFrom(advice_to_proto(without_quorum(advice_from_proto(cause.advice), restore)))
+            held = [replace(wait, advice=restrict_advice_without_quorum(wait.advice, restore)) for wait in held]
+            for cause in list_causes(health.conditions):
+                cause.advice.CopyFrom(
+                    advice_to_proto(restrict_advice_without_quorum(advice_from_proto(cause.advice), restore))
+                )
         facts = ClusterFacts(cluster, policy, history, held, now, rejoining, has_account, state.findings)
-        health.story.CopyFrom(story_of(health, facts))
+        health.story.CopyFrom(summarize_cluster(health, facts))
         if primary and (
-            step := next_step(health, Situation(cluster, primary.key, now), self._installation(cluster_id))
+            step := advise_next_step(
+                health, Situation(cluster, primary.key, now), self._describe_installation(cluster_id)
+            )
         ):
             health.next_step.CopyFrom(advice_to_proto(step))
         return health
 
-    def _installation(self, cluster_id: str) -> Installation:
+    def _describe_installation(self, cluster_id: str) -> Installation:
         handlers = self._app.node.side_effects
         hooks = (*parallel_hooks(handlers.hooks, _FAILOVER), *hooks_after(handlers.hooks, _FAILOVER, succeeded=True))
         return Installation(
             self._shared.voter_count, bool(hooks or handlers.stores or handlers.routers.exist(cluster_id))
         )
 
-    def _with_advice(
+    def _add_advice(
         self, cluster_id: str, conditions: list[Condition], earlier: Sequence[Condition], budget: Budget | None
     ) -> list[Condition]:
-        """Return the conditions of analysis with what primacy can do; without a dry run, they keep their advice."""
-        if not any(cause.instance for cause in causes_of(conditions)):
+        """Return the conditions with primacy's commands in their advice. Without a dry run, the old advice stays."""
+        if not any(cause.instance for cause in list_causes(conditions)):
             return conditions
         conditions = deepcopy(conditions)
-        causes = [cause for cause in causes_of(conditions) if cause.instance]
+        causes = [cause for cause in list_causes(conditions) if cause.instance]
         if budget is None or self._must_wait():
-            self._unadvised[cluster_id] = None
-            known = {(cause.type, cause.reason, cause.instance): cause.advice for cause in causes_of(earlier)}
+            self._awaiting_advice[cluster_id] = None
+            earlier_advice = {
+                (cause.type, cause.reason, cause.instance): cause.advice for cause in list_causes(earlier)
+            }
             for cause in causes:
-                cause.advice.CopyFrom(known.get((cause.type, cause.reason, cause.instance), cause.advice))
+                cause.advice.CopyFrom(earlier_advice.get((cause.type, cause.reason, cause.instance), cause.advice))
                 if cause.severity == SEVERITY_CRITICAL and not cause.advice.options:  # It always has an action.
                     cause.advice.CopyFrom(advice_to_proto(_NO_DRY_RUN))
             return conditions
@@ -596,22 +624,22 @@ class HealthMonitor:
         return conditions
 
     def _dry_run_rejoins(self, cluster_id: str, budget: Budget | None) -> Sequence[InstanceKey]:
-        """Return the servers that would rejoin by themselves. A promise ends when its cluster changes."""
+        """Return the servers that would rejoin automatically. An earlier result expires when the cluster changes."""
         version = self._state.shape_version_of(cluster_id)
         if budget is not None:
             with budget.charged():
                 self._rejoining[cluster_id] = version, self._app.decisions.rejoining(cluster_id)
         else:
-            self._unadvised[cluster_id] = None
+            self._awaiting_advice[cluster_id] = None
         dry_run_version, servers = self._rejoining.get(cluster_id, (None, ()))
         return servers if dry_run_version == version else ()
 
-    def _cached_dry_run(
+    def _get_dry_run(
         self, cluster_id: str, primary: Instance, policy: Policy, topology: TopologySnapshot
     ) -> _CachedDryRun | None:
-        """Return a valid dry run, a new one if the budget allows.
+        """Return a valid failover dry run, and renew it if it is due and the budget allows.
 
-        A refusal stands until the next dry run, unless it is about another policy or other servers.
+        A refusal stays valid until the next dry run, unless the policy or the servers have changed.
         """
         version, now_s = self._state.shape_version_of(cluster_id), monotonic_s()
         interval_s = max(_DRY_RUN_INTERVAL_S, len(topology.instances) * _DRY_RUN_INTERVAL_S_PER_SERVER)
@@ -623,32 +651,32 @@ class HealthMonitor:
         subject = policy, primary.key, {replica.key for replica in replicas if not replica.reading.has_failed}
         is_valid = age_s < 3 * max(interval_s, _Interval.HEALTHY.value)
         reserve_s = BURST_S / 2 if is_valid else 0  # Clusters that have changed come first.
-        if self._dry_run_budget.exceeds(reserve_s) and not self._must_wait():
+        if self._dry_run_budget.has_more_than(reserve_s) and not self._must_wait():
             self.dry_run_count += 1
             earlier = last.dry_run if last and last.version == version else None
             with self._dry_run_budget.charged():
-                dry_run = self._dry_run(cluster_id, primary, earlier)
+                dry_run = self._run_dry_run(cluster_id, primary, earlier)
                 summary = rehearsal_to_proto(dry_run.plan) if dry_run.plan else None
-            self._waiting.pop(cluster_id, None)
+            self._awaiting_dry_run.pop(cluster_id, None)
             self._dry_runs[cluster_id] = _CachedDryRun(version, subject, now_s, dry_run, summary)
             return self._dry_runs[cluster_id]
         if is_valid:
             return last
-        self._waiting[cluster_id] = None
+        self._awaiting_dry_run[cluster_id] = None
         return replace(last, summary=None) if last and last.dry_run.refusal and last.subject == subject else None
 
-    def _dry_run(self, cluster_id: str, primary: Instance, earlier: DryRun | None) -> DryRun:
+    def _run_dry_run(self, cluster_id: str, primary: Instance, earlier: DryRun | None) -> DryRun:
         try:
             situation = self._app.node.situation(primary.key, automatic=True)
             return readiness.dry_run_failover(situation, self._app.side_effects(cluster_id, primary.key), earlier)
         except Exception as error:  # The data of one cluster must not end the verdict on the others.
             log.exception("recovery.no_dry_run", extra={"cluster": cluster_id})
             evidence = f"the dry run of a failover ended with an internal error: {type(error).__name__}"
-            return DryRun(None, not_ready("rehearsal-failed", evidence, "see the log of recovery"))
+            return DryRun(None, report_not_ready("rehearsal-failed", evidence, "see the log of recovery"))
 
 
-def _interval_of(health: pb.ClusterHealth) -> _Interval:
-    causes = causes_of(health.conditions)
+def _choose_interval(health: pb.ClusterHealth) -> _Interval:
+    causes = list_causes(health.conditions)
     has_outage = health.story.writes not in (pb.Story.WRITES_WORK, pb.Story.WRITES_CLOSED)
     if has_outage or any(cause.pending for cause in causes):
         return _Interval.CHANGING

@@ -1,7 +1,7 @@
-"""The next step of the installation, for a healthy cluster that is not protected and routed yet. Pure.
+"""Advises the next installation step for a healthy cluster that is not yet protected and routed. Pure.
 
-It is no condition, so it changes no verdict and raises no alert. What an operator has chosen needs no step: any
-durability, a mode other than `act`, a pause, or planned work.
+The step is not a condition, so it changes no verdict and raises no alert. An operator's explicit choice suppresses it:
+any durability, a mode other than `act`, a pause, or planned work.
 """
 
 from __future__ import annotations
@@ -25,23 +25,19 @@ from services.shared.topology.server import Flavor
 
 @dataclass(frozen=True, slots=True)
 class Installation:
-    """What the set-up has besides the cluster's servers.
+    """The parts of the installation besides the cluster's servers.
 
     Attributes:
-        voter_count: The voting nodes of the group; None = not known, or it needs no majority.
-        is_routed: A router, a virtual IP, a key-value store or a hook follows each promotion.
+        voter_count: The number of voting nodes, or None if it is unknown or a shared backend replaces the majority.
+        is_routed: True if a router, a virtual IP, a key-value store or a hook follows each promotion.
     """
 
     voter_count: int | None
     is_routed: bool
 
 
-def next_step(health: pb.ClusterHealth, situation: Situation, installation: Installation) -> Advice:
-    """Return the next step, with the policy that hides it as the alternative; no advice if none is left.
-
-    Args:
-        situation: That of the cluster's primary.
-    """
+def advise_next_step(health: pb.ClusterHealth, situation: Situation, installation: Installation) -> Advice:
+    """Return the next step, with the policy that hides it as the alternative. `situation` describes the primary."""
     cluster, policy = situation.cluster, situation.policy
     is_wanted = policy.next_steps and policy.mode is Mode.ACT and cluster.group_version >= GroupVersion.V0_3
     is_managed = cluster.record is not None and len(situation.servers) > 1 and situation.primary.group is None
@@ -50,14 +46,16 @@ def next_step(health: pb.ClusterHealth, situation: Situation, installation: Inst
     if not (is_wanted and is_managed) or is_excused or has_work or health.verdict != pb.VERDICT_HEALTHY:
         return NO_ADVICE
     name = situation.snapshot.scope_argument(cluster.cluster_id)
-    if (step := next(_steps(health, situation, installation, name), None)) is None:
+    if (step := next(_list_missing_steps(health, situation, installation, name), None)) is None:
         return NO_ADVICE
     hide = advised.set_policy(Scope(cluster.cluster_id), name, next_steps=False)
     return step | Advice.of(hide, when="the cluster is meant to stay as it is")
 
 
-def _steps(health: pb.ClusterHealth, situation: Situation, installation: Installation, name: str) -> Iterator[Advice]:
-    """Yield what is missing. The agents precede the durability, so that they can write its settings."""
+def _list_missing_steps(
+    health: pb.ClusterHealth, situation: Situation, installation: Installation, cluster_name: str
+) -> Iterator[Advice]:
+    """Yield the missing steps. Agents come before the durability, so that they can write its settings."""
     cluster, servers = situation.cluster, situation.servers
     if situation.primary.flavor is Flavor.MARIADB and situation.policy.durability is None:
         for server in servers:
@@ -67,9 +65,9 @@ def _steps(health: pb.ClusterHealth, situation: Situation, installation: Install
                     f" `primacy access invite --agent {server.key.host}`"
                 )
     if situation.policy.durability is None:
-        yield from _durability_steps(situation, name)
+        yield from _list_durability_steps(situation, cluster_name)
     if any(file.needs_restart(server) for server in servers if (file := option_file_of(cluster, server))):
-        yield roll_advice(name)
+        yield roll_advice(cluster_name)
     if installation.voter_count is not None and installation.voter_count < 3:
         yield by_hand(
             "add nodes until there are three, so that failovers survive the loss of one: `primacy access invite`"
@@ -80,14 +78,16 @@ def _steps(health: pb.ClusterHealth, situation: Situation, installation: Install
         )
 
 
-def _durability_steps(situation: Situation, name: str) -> Iterator[Advice]:
+def _list_durability_steps(situation: Situation, cluster_name: str) -> Iterator[Advice]:
     """Yield the step to a strict durability, unless the cluster cannot have one."""
     primary = situation.primary
     if any(server.version_numbers < (8, 0) for server in situation.servers):
         return
     if primary.flavor is Flavor.MYSQL and primary.allows_anonymous:
-        yield Advice.of(advised.enable_gtid(name).that("enables GTIDs, which a failover without loss needs"))
+        yield Advice.of(advised.enable_gtid(cluster_name).that("enables GTIDs, which a failover without loss needs"))
     elif not why_unattainable(situation.with_policy(replace(situation.policy, durability=Durability.STRICT))):
-        of_pair = {"degrade_after": RECOMMENDED_DEGRADE_AFTER} if len(situation.direct_replicas) == 1 else {}
-        request = advised.set_policy(Scope(situation.cluster_id), name, durability=Durability.STRICT, **of_pair)
+        pair_settings = {"degrade_after": RECOMMENDED_DEGRADE_AFTER} if len(situation.direct_replicas) == 1 else {}
+        request = advised.set_policy(
+            Scope(situation.cluster_id), cluster_name, durability=Durability.STRICT, **pair_settings
+        )
         yield Advice.of(request.that("makes commits wait for a replica, so that no failover loses a write"))

@@ -18,8 +18,8 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.node_report_pb2 import NodeReport, Reach
 
 from services.recovery.core.servers.record import ClusterRecord
-from services.recovery.health.sentences import names_text
-from services.recovery.health.verdict import problem
+from services.recovery.health.sentences import format_names
+from services.recovery.health.verdict import build_problem
 from services.shared.topology.instance import Instance
 from services.shared.topology.snapshot import TopologySnapshot
 
@@ -30,31 +30,33 @@ CONFIRM_AFTER_S: Final = 5.0
 
 @dataclass(frozen=True, slots=True)
 class CutOff:
-    """What a node cannot read, although `peer` can.
+    """The clusters that a node cannot read, although `peer` can.
 
     Attributes:
-        cluster_ids: The clusters in which it reads no server. Empty: it reads no server at all.
+        cluster_ids: The clusters in which the node reads no server. Empty if it reads no server at all.
     """
 
     peer: str
     cluster_ids: frozenset[str] = frozenset()
 
 
-def reach_of(snapshot: TopologySnapshot, records: Iterable[ClusterRecord]) -> Reach:
-    """Return what a node reads. A server whose probe is merely late counts as read."""
-    unread = (record for record in records if all(server.reading.has_failed for server in _members(snapshot, record)))
+def measure_reach(snapshot: TopologySnapshot, records: Iterable[ClusterRecord]) -> Reach:
+    """Return which clusters a node can read. A server whose probe is merely late counts as read."""
+    unread = (
+        record for record in records if all(server.reading.has_failed for server in _list_members(snapshot, record))
+    )
     return Reach(
         reads_servers=not all(server.reading.has_failed for server in snapshot.instances.values()),
         unread_cluster_ids=sorted(record.cluster_id for record in unread),
     )
 
 
-def find_cut_off(own: Reach, peers: Iterable[NodeReport]) -> CutOff | None:
-    """Return how a node compares with the first peer that reads all of its clusters and more; None if none does."""
-    unread = frozenset(own.unread_cluster_ids)
+def find_cut_off(own_reach: Reach, peers: Iterable[NodeReport]) -> CutOff | None:
+    """Return the first peer that reads all of this node's clusters and more, with those extra clusters; else None."""
+    unread = frozenset(own_reach.unread_cluster_ids)
     for peer in peers:
         if peer.has_readings and peer.reach.reads_servers:  # Nodes of 0.2.0 do not report it.
-            if not own.reads_servers:
+            if not own_reach.reads_servers:
                 return CutOff(peer.node)
             if unread > set(peer.reach.unread_cluster_ids):
                 return CutOff(peer.node, unread.difference(peer.reach.unread_cluster_ids))
@@ -64,27 +66,29 @@ def find_cut_off(own: Reach, peers: Iterable[NodeReport]) -> CutOff | None:
 def was_probed_since(
     cut_off: CutOff, snapshot: TopologySnapshot, records: Mapping[str, ClusterRecord], since: datetime
 ) -> bool:
-    """Return whether each server in question was probed after a time.
+    """Return whether each server that the node cannot read was probed after `since`.
 
     Probes of dead servers back off to 15 s. After a power cut, a node may notice their return that much later than its
     peers, without being cut off.
     """
     servers: Collection[Instance] = snapshot.instances.values()
     if cut_off.cluster_ids:
-        servers = [server for cluster_id in cut_off.cluster_ids for server in _members(snapshot, records[cluster_id])]
+        servers = [
+            server for cluster_id in cut_off.cluster_ids for server in _list_members(snapshot, records[cluster_id])
+        ]
     return all((server.reading.last_checked_time or since) >= since for server in servers)
 
 
-def cut_off_problem(node: str, cut_off: CutOff, records: Mapping[str, ClusterRecord]) -> Condition:
+def report_cut_off(node: str, cut_off: CutOff, records: Mapping[str, ClusterRecord]) -> Condition:
     names = sorted(record.alias for cluster_id in cut_off.cluster_ids if (record := records.get(cluster_id)))
-    of_clusters = f" of {names_text(names)}" if names else ""
+    of_clusters = f" of {format_names(names)}" if names else ""
     evidence = f"{node} cannot read any server{of_clusters}, although {cut_off.peer} can, so it does not lead"
     advice = (
         f"see the log of discovery on {node}, and check its firewall, DNS and password; if it should only vote, run"
         f" `primacy node update {node} --preference 0`"
     )
-    return problem(Condition.TYPE_MONITORED, NODE_CUT_OFF, evidence, advice)
+    return build_problem(Condition.TYPE_MONITORED, NODE_CUT_OFF, evidence, advice)
 
 
-def _members(snapshot: TopologySnapshot, record: ClusterRecord) -> Iterable[Instance]:
+def _list_members(snapshot: TopologySnapshot, record: ClusterRecord) -> Iterable[Instance]:
     return filter(None, map(snapshot.at, (record.endpoint, *(member.endpoint for member in record.members))))

@@ -35,9 +35,9 @@ from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.core.safety.startup_options import STARTS_WRITABLE, is_ended_by_restart
 from services.recovery.core.servers.option_files import roll_advice
-from services.recovery.health.group import not_ready
-from services.recovery.health.replicas import no_ready_replica, server_problems
-from services.recovery.health.verdict import condition_of
+from services.recovery.health.group import report_not_ready
+from services.recovery.health.replicas import check_for_ready_replica, find_server_problems
+from services.recovery.health.verdict import combine_problems
 from services.shared.advice.advice import NO_ADVICE, Advice, RunSql, WaitUntil, by_hand
 from services.shared.advice.convert import advice_to_proto
 from services.shared.advice.login import own_login_remedy
@@ -51,15 +51,15 @@ from services.shared.wording import and_more
 
 _OVERDUE: Final = "drain-overdue"
 _MAX_EVENTS: Final = 20
-"""The most that one advice enables; the next one has the others."""
+"""The advice enables at most this many events at a time."""
 RECOVERY_BLOCKED: Final = "recovery-blocked"
-_NO_DRY_RUN: Final = not_ready(
+_NO_DRY_RUN: Final = report_not_ready(
     "not-rehearsed",
     "failover readiness has not been checked since the cluster or its policy changed",
     Advice.of(WaitUntil("primacy has checked it again")),
     unknown=True,
 )
-_NOT_PUBLISHED: Final = not_ready(
+_NOT_PUBLISHED: Final = report_not_ready(
     "no-primary",
     "primacy has not identified the cluster's primary yet",
     "make exactly one server writable, with a running replica",
@@ -84,11 +84,12 @@ _REASONS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class WorstCases:
-    """The part of a dry run that assumes the worst, and therefore does not depend on the present positions.
+    """The worst-case part of a dry run, which does not depend on the current replication positions.
 
     Attributes:
-        inputs: What it depends on and can change while the version of the cluster stays the same.
-        silence: Why a primary that hangs or is cut off would not be replaced; None: it would.
+        inputs: The inputs that can change without a new version of the cluster. The result is reused while they are
+            equal.
+        silence: Why a primary that hangs or is cut off would not be replaced, or None if it would be.
     """
 
     inputs: object
@@ -98,11 +99,11 @@ class WorstCases:
 
 @dataclass(frozen=True, slots=True)
 class DryRun:
-    """The result of a dry run.
+    """The result of a failover dry run.
 
     Attributes:
-        plan: The failover after a crash; None: no replica would be promoted.
-        refusal: Why a crashed or a silent primary would not be replaced; None: both would.
+        plan: The failover after a crash, or None if no replica would be promoted.
+        refusal: Why a crashed or hung primary would not be replaced, or None if both would be.
     """
 
     plan: Plan | None
@@ -128,8 +129,10 @@ def dry_run_failover(situation: Situation, side_effects: SideEffects, earlier: D
     crash = plan(situation, side_effects)
     if crash.successor is None:
         evidence = f"a failover would be refused, because {why_refused(crash)}"
-        return DryRun(None, not_ready("failover-refused", evidence, advise_refused_dry_run(situation, crash), primary))
-    worst = _worst_cases(situation, side_effects, crash, earlier.worst if earlier else None)
+        return DryRun(
+            None, report_not_ready("failover-refused", evidence, advise_refused_dry_run(situation, crash), primary)
+        )
+    worst = _examine_worst_cases(situation, side_effects, crash, earlier.worst if earlier else None)
     loss = crash.loss
     for weakness in worst.weaknesses if loss.state is LossState.PROVEN_NONE else ():
         if weakness.kind is WeaknessKind.WRITE_LOST:
@@ -137,7 +140,9 @@ def dry_run_failover(situation: Situation, side_effects: SideEffects, earlier: D
     return DryRun(replace(crash, steps=(), loss=loss), worst.silence, worst)  # Thousands of results are kept.
 
 
-def _worst_cases(situation: Situation, side_effects: SideEffects, crash: Plan, known: WorstCases | None) -> WorstCases:
+def _examine_worst_cases(
+    situation: Situation, side_effects: SideEffects, crash: Plan, earlier: WorstCases | None
+) -> WorstCases:
     replica_set = ReplicaSet.of(situation)
     inputs = (
         (crash.successor, crash.lost_replicas, crash.loss.state, replica_set.failed.semi_sync.clients),
@@ -147,13 +152,13 @@ def _worst_cases(situation: Situation, side_effects: SideEffects, crash: Plan, k
             for replica in replica_set.replicas
         ],
     )
-    if known is not None and known.inputs == inputs:
-        return known
+    if earlier is not None and earlier.inputs == inputs:
+        return earlier
     weak_points = weaknesses(replica_set) if situation.kind is RecoveryKind.DEAD_PRIMARY else ()
-    return WorstCases(inputs, weak_points, _silence_problem(situation, side_effects))
+    return WorstCases(inputs, weak_points, _check_hung_primary(situation, side_effects))
 
 
-def _silence_problem(situation: Situation, side_effects: SideEffects) -> Condition | None:
+def _check_hung_primary(situation: Situation, side_effects: SideEffects) -> Condition | None:
     if situation.policy.loss_rule is LossRule.AVAILABILITY_FIRST:  # It differs from a crash only in the loss.
         return None
     silence = plan(situation, side_effects, until_writable=True, hangs=True)
@@ -161,21 +166,23 @@ def _silence_problem(situation: Situation, side_effects: SideEffects) -> Conditi
         return None
     evidence = f"a primary that hangs or is cut off would not be replaced, because {why_refused(silence)}"
     advice = "set the durability to strict, require fencing by a hook, or relax loss_rule"
-    return not_ready("silent-primary-refused", evidence, advice, situation.failed)
+    return report_not_ready("silent-primary-refused", evidence, advice, situation.failed)
 
 
-def _broken_promises(cluster: Cluster, failover: Plan, weak_points: Iterable[Weakness]) -> Iterator[Condition]:
+def _report_weaknesses(cluster: Cluster, failover: Plan, weak_points: Iterable[Weakness]) -> Iterator[Condition]:
     for kind, server, text in weak_points:
         if kind in _REASONS and not (kind is WeaknessKind.REPLICA_LOST and server in failover.lost_replicas):
             reason, work = _REASONS[kind]
             advice = (
                 advise_relocation_for_semi_sync(cluster, failover) if kind is WeaknessKind.COMMITS_WAIT else NO_ADVICE
             )
-            yield not_ready(reason, text, advice | by_hand(work.format(primary=failover.failed, server=server)), server)
+            yield report_not_ready(
+                reason, text, advice | by_hand(work.format(primary=failover.failed, server=server)), server
+            )
 
 
-def _lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Condition]:
-    """Yield the replicas that work now and would not after a failover; other conditions report the rest."""
+def _find_lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Condition]:
+    """Yield the replicas that work now but would be left behind by a failover. Other conditions report broken ones."""
     reasons = {candidate.instance: candidate.reason for candidate in failover.candidates}
     for replica in members:
         is_excused = replica.downtime or replica.reading.has_failed
@@ -183,68 +190,68 @@ def _lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator[Cond
             why = reasons.get(replica.key, "").rpartition("; lost: ")[2]
             evidence = f"a failover to {failover.successor} would leave {replica.key} without a source ({why})"
             reason, advice = _REASONS[WeaknessKind.REPLICA_LOST]
-            yield not_ready(reason, evidence, advice.format(primary=failover.failed), replica.key)
+            yield report_not_ready(reason, evidence, advice.format(primary=failover.failed), replica.key)
 
 
-def failover_ready(
+def assess_failover_readiness(
     cluster: Cluster, primary: Instance | None, policy: Policy, refusals: Iterable[Condition], dry_run: DryRun | None
 ) -> Condition:
-    """Return the condition of a cluster.
+    """Return the condition `FailoverReady` of a cluster.
 
     Args:
-        policy: That of the primary.
-        refusals: The problems that a dry run cannot find: gates, logins, and those of the group.
-        dry_run: None: there is no valid one.
+        policy: The policy of the primary.
+        refusals: The problems that a dry run cannot find, such as closed gates, failed logins or a lost quorum.
+        dry_run: None if the cluster has no valid dry run.
     """
     members, problems, proof = cluster.servers, list(refusals), ""
-    accepted = _acceptance(primary, policy)
+    accepted = _why_failover_is_off(primary, policy)
     if primary is not None and is_group_member(primary):
         proof = "its Galera cluster or replication group replaces a failed member by itself"
-        problems = list(_group_problems(members))
+        problems = list(_find_group_problems(members))
     elif len(members) == 1:
-        problems = [not_ready("no-replica", f"{members[0].key} has no replica", "add a replica", members[0].key)]
+        problems = [report_not_ready("no-replica", f"{members[0].key} has no replica", "add a replica", members[0].key)]
         accepted = accepted or "it is a lone server"
     elif cluster.record is None or primary is None:
         problems.append(_NOT_PUBLISHED)
     elif dry_run is None or dry_run.plan is None or dry_run.refusal is not None:
         problems.append((dry_run and dry_run.refusal) or _NO_DRY_RUN)
     else:
-        problems += _broken_promises(cluster, dry_run.plan, dry_run.worst.weaknesses if dry_run.worst else ())
-        problems += _lost_replicas(dry_run.plan, members)
-        problems += no_ready_replica(cluster, primary)
+        problems += _report_weaknesses(cluster, dry_run.plan, dry_run.worst.weaknesses if dry_run.worst else ())
+        problems += _find_lost_replicas(dry_run.plan, members)
+        problems += check_for_ready_replica(cluster, primary)
         lost = ", ".join(map(str, dry_run.plan.lost_replicas))
         proof = f"a dry run promotes {dry_run.plan.successor}" + (
             f"; {lost} could not replicate from it" if lost else ""
         )
-    problems += server_problems(cluster, primary) if primary is not None else ()
+    problems += find_server_problems(cluster, primary) if primary is not None else ()
     for server in members:  # A drain takes a candidate or an acknowledging replica away, as its operator knows.
         if server.downtime is not None and server.downtime.is_drain:
-            problems = [_despite_drain(cause, server.key, server.downtime.owner) for cause in problems]
-    condition = condition_of(Condition.TYPE_FAILOVER_READY, problems, proof)
+            problems = [_excuse_by_drain(cause, server.key, server.downtime.owner) for cause in problems]
+    condition = combine_problems(Condition.TYPE_FAILOVER_READY, problems, proof)
     if problems and accepted and condition.severity != SEVERITY_CRITICAL:  # That is an outage now.
         condition.accepted = accepted
     return condition
 
 
-def _despite_drain(cause: Condition, drained: InstanceKey, owner: str) -> Condition:
-    of_dry_run = (_NO_DRY_RUN.reason, "no-ready-replica", *(reason for reason, _ in _REASONS.values()))
-    if cause.severity == SEVERITY_CRITICAL or (cause.reason not in of_dry_run and cause.instance != str(drained)):
+def _excuse_by_drain(cause: Condition, drained: InstanceKey, owner: str) -> Condition:
+    dry_run_reasons = (_NO_DRY_RUN.reason, "no-ready-replica", *(reason for reason, _ in _REASONS.values()))
+    if cause.severity == SEVERITY_CRITICAL or (cause.reason not in dry_run_reasons and cause.instance != str(drained)):
         return cause
     excused = copy(cause)
     excused.accepted = "" if cause.reason == _OVERDUE else f"{drained} is drained by {owner}"
     return excused
 
 
-def overdue_drains(work: PlannedWork, now: datetime) -> Iterator[Condition]:
-    """Yield the drains that outlast their downtime: a forgotten one must not hide that a replica is missing."""
+def find_overdue_drains(work: PlannedWork, now: datetime) -> Iterator[Condition]:
+    """Yield the drains that have outlasted their downtime. A forgotten drain must not hide a missing replica."""
     for server in work.drained:
         if now >= server.end_time:
             evidence = f"{server.endpoint} is still drained by {server.owner} ({server.reason}), longer than planned"
-            yield not_ready(_OVERDUE, evidence, Advice.of(advised.undrain(server.endpoint)), server.endpoint)
+            yield report_not_ready(_OVERDUE, evidence, Advice.of(advised.undrain(server.endpoint)), server.endpoint)
 
 
-def _acceptance(primary: Instance | None, policy: Policy) -> str:
-    """Return how an operator has excluded a primary from automatic failovers; empty if none has."""
+def _why_failover_is_off(primary: Instance | None, policy: Policy) -> str:
+    """Return how an operator has excluded a primary from automatic failovers, or "" if it is not excluded."""
     if policy.mode is not Mode.ACT:
         return f"the mode is {policy.mode.value}"
     if primary is not None and primary.downtime is not None:
@@ -252,40 +259,40 @@ def _acceptance(primary: Instance | None, policy: Policy) -> str:
     return ""
 
 
-def _group_problems(members: Sequence[Instance]) -> Iterator[Condition]:
+def _find_group_problems(members: Sequence[Instance]) -> Iterator[Condition]:
     """Yield a problem unless a majority of a Galera cluster or replication group would remain after a failure."""
     groups = [server.group for server in members if server.group is not None and not server.reading.has_failed]
     online = sum(group.state is GroupMemberState.ONLINE for group in groups)
     if online < 3:
         evidence = f"its group needs three online members to keep a majority after a failure, and has {online}"
-        yield not_ready("group-without-spare", evidence, "start or add a member")
+        yield report_not_ready("group-without-spare", evidence, "start or add a member")
 
 
-def gate_problems(blocked: Iterable[BlockedFinding], gates: Iterable[Closed]) -> Iterator[Condition]:
+def find_gate_problems(blocked: Iterable[BlockedFinding], gates: Iterable[Closed]) -> Iterator[Condition]:
     """Yield the recoveries that are blocked now, then the gates that would block a failover."""
     for finding in blocked:
         if finding.blocker not in _EXPECTED_BLOCKERS:
             evidence = f"{finding.instance} is not recovered yet, because {finding.reason}"
-            yield not_ready(RECOVERY_BLOCKED, evidence, finding.advice, finding.instance)
+            yield report_not_ready(RECOVERY_BLOCKED, evidence, finding.advice, finding.instance)
     for gate in gates:
-        yield not_ready(gate.blocker.value.replace("_", "-"), gate.reason, gate.advice)
+        yield report_not_ready(gate.blocker.value.replace("_", "-"), gate.reason, gate.advice)
 
 
-def rebuild_hook_problems(check_failure: str) -> Iterator[Condition]:
+def find_rebuild_hook_problems(check_failure: str) -> Iterator[Condition]:
     if check_failure:
         advice = "correct what the check reports; it runs again each minute"
-        yield not_ready("hook-check-failed", f"a rebuild would fail: {check_failure}", advice)
+        yield report_not_ready("hook-check-failed", f"a rebuild would fail: {check_failure}", advice)
 
 
-def fence_problems(policy: Policy, nodes_without_hook: Sequence[str]) -> Iterator[Condition]:
+def find_fence_problems(policy: Policy, nodes_without_hook: Sequence[str]) -> Iterator[Condition]:
     if policy.fence_required and nodes_without_hook:
         evidence = f"the policy requires fencing, but no fencing hook is configured on {', '.join(nodes_without_hook)}"
-        yield not_ready(
+        yield report_not_ready(
             "no-fencing-hook", evidence, "configure [[hooks.fence]] on every node, or stop requiring fencing"
         )
 
 
-def login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[str]) -> dict[str, Condition]:
+def find_login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[str]) -> dict[str, Condition]:
     """Return a problem for each cluster unless every node has logged in there: any node may lead at the failure."""
     problems: dict[str, Condition] = {}
     for report in reversed(reports):
@@ -294,23 +301,23 @@ def login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[str]) 
         evidence = f"{report.node} has not checked recovery's account in this cluster yet"
         advice = Advice.of(WaitUntil(f"{report.node} has checked the account"))
         advice |= by_hand("check that it knows the cluster").when("it persists")
-        unchecked = not_ready("login-unchecked", evidence, advice, unknown=True)
+        unchecked = report_not_ready("login-unchecked", evidence, advice, unknown=True)
         problems |= dict.fromkeys(unchecked_ids, unchecked)
     for report in reversed(reports):
         problems.update(report.login_problems)
     return problems
 
 
-def starts_writable(server: InstanceKey) -> Condition:
+def report_writable_start(server: InstanceKey) -> Condition:
     evidence = f"{server} starts writable, so after a restart it may acknowledge commits without a replica"
     advice = by_hand(
         f"give it `read_only = ON` and the other options of the policy with `primacy preflight {server} --apply`",
     ).then(*roll_advice(str(server)).steps)
-    return not_ready(STARTS_WRITABLE, evidence, advice, server)
+    return report_not_ready(STARTS_WRITABLE, evidence, advice, server)
 
 
-def with_restart_advice(condition: Condition, cluster: Cluster, name: str) -> Condition:
-    """Return `FailoverReady` with a roll as the advice for each cause that the option file of an agent will end."""
+def add_restart_advice(condition: Condition, cluster: Cluster, name: str) -> Condition:
+    """Return `FailoverReady` with a roll as the advice wherever a restart with the agent's option file would help."""
     if not cluster.option_files:
         return condition
     condition = deepcopy(condition)
@@ -321,53 +328,57 @@ def with_restart_advice(condition: Condition, cluster: Cluster, name: str) -> Co
     return condition
 
 
-def login_failed(node: str, server: InstanceKey, error: str, file: Path | None, number: int | None = None) -> Condition:
-    """Return the problem of a failed login; `number` is that of the `MysqlError`, if it was one."""
+def report_failed_login(
+    node: str, server: InstanceKey, error: str, file: Path | None, number: int | None = None
+) -> Condition:
+    """Return the problem of a failed login. `number` is the MySQL error number, if there is one."""
     advice = f"check the password in {file or 'mysql.password_file'} on {node}, and recovery's account on {server}"
     if number is not None:
         advice = own_login_remedy(number, server) or advice
-    return not_ready("login-failed", f"recovery on {node} cannot log in to {server}: {error}", advice, server)
+    return report_not_ready("login-failed", f"recovery on {node} cannot log in to {server}: {error}", advice, server)
 
 
-def password_wrong(node: str, server: InstanceKey, user: str, file: Path) -> Condition:
+def report_wrong_password(node: str, server: InstanceKey, user: str, file: Path) -> Condition:
     evidence = f"the account {user} on {server} has another password than {file} on {node}"
-    return not_ready("password-wrong", evidence, f"put the current password of {user} into its file on {node}", server)
+    return report_not_ready(
+        "password-wrong", evidence, f"put the current password of {user} into its file on {node}", server
+    )
 
 
-def key_changed(node: str, server: InstanceKey) -> Condition:
+def report_changed_key(node: str, server: InstanceKey) -> Condition:
     evidence = f"recovery on {node} does not send its password to {server}, whose key is not the pinned one"
     advice = Advice.of(advised.delete_server_key(server), when="the server was rebuilt or got a new key")
-    return not_ready("key-changed", evidence, advice, server)
+    return report_not_ready("key-changed", evidence, advice, server)
 
 
-def privileges_missing(server: InstanceKey, privileges: Sequence[str], grants: tuple[str, ...]) -> Condition:
+def report_missing_privileges(server: InstanceKey, privileges: Sequence[str], grants: tuple[str, ...]) -> Condition:
     evidence = f"recovery's account lacks {', '.join(privileges)} on {server}"
-    return not_ready("privileges-missing", evidence, Advice.of(RunSql(server, grants)), server)
+    return report_not_ready("privileges-missing", evidence, Advice.of(RunSql(server, grants)), server)
 
 
-def events_would_stop(primary: Instance, cluster_name: str, event: str, grant: str) -> Condition:
+def report_events_would_stop(primary: Instance, cluster_name: str, event: str, grant: str) -> Condition:
     evidence = f"scheduled events such as {event} would not run on a new primary: recovery may not enable them"
     by_operator = advised.set_policy(Scope(primary.cluster_id), cluster_name, move_events=False)
     advice = Advice.of(RunSql(primary.key, (grant,))) | Advice.of(by_operator, when="you enable them yourself")
-    return not_ready("events-would-stop", evidence, advice, primary.key)
+    return report_not_ready("events-would-stop", evidence, advice, primary.key)
 
 
-def events_stopped(primary: Instance, events: Sequence[EnableEvent]) -> Condition:
+def report_stopped_events(primary: Instance, events: Sequence[EnableEvent]) -> Condition:
     first, more = events[0], and_more(len(events) - 1)
     evidence = f"scheduled events are still disabled on {primary.key} as on a replica: {first.database}.{first.name}"
     enable = RunSql(primary.key, sql_of(events[:_MAX_EVENTS], dialect_of(primary)))
     advice = Advice.of(enable, when="they are meant to run")
     advice |= by_hand("disable or drop it on the primary").when("one is not meant to run")
-    return not_ready("events-stopped", evidence + more, advice, primary.key)
+    return report_not_ready("events-stopped", evidence + more, advice, primary.key)
 
 
-def upstream_password_unusable(node: str, problem: str, advice: str) -> Condition:
+def report_unusable_upstream_password(node: str, problem: str, advice: str) -> Condition:
     evidence = f"an import might not continue on a new primary: on {node}, {problem}"
-    return not_ready("upstream-password", evidence, f"on {node}, {advice}")
+    return report_not_ready("upstream-password", evidence, f"on {node}, {advice}")
 
 
-def replication_account_missing(node: str, server: InstanceKey) -> Condition:
-    return not_ready(
+def report_missing_replication_account(node: str, server: InstanceKey) -> Condition:
+    return report_not_ready(
         "no-replication-account",
         f"{server} has no stored replication account (START REPLICA USER=…), and recovery on {node} knows none:"
         " it could not connect to a new primary",

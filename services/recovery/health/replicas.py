@@ -1,4 +1,4 @@
-"""What the readiness of its replicas means for the health of a cluster. Pure."""
+"""Derives health problems from the readiness of a cluster's replicas. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import ReplicaVerdict
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.health.group import not_ready
+from services.recovery.health.group import report_not_ready
 from services.shared.replication.readiness import Grade, MismatchSeverity, Readiness, any_by_gtid, reasons_of, text_of
 from services.shared.topology.instance import Instance
 from services.shared.topology.shortfall import Lack
@@ -20,7 +20,7 @@ def _assess_replicas(cluster: Cluster, primary: Instance) -> Sequence[tuple[Inst
     return [(replica, cluster.readiness_of(replica, primary, by_gtid=by_gtid)) for replica in replicas]
 
 
-def replica_verdicts(cluster: Cluster, primary: Instance) -> Iterator[ReplicaVerdict]:
+def list_replica_verdicts(cluster: Cluster, primary: Instance) -> Iterator[ReplicaVerdict]:
     for replica, readiness in _assess_replicas(cluster, primary):
         yield ReplicaVerdict(
             endpoint=str(replica.key),
@@ -29,8 +29,8 @@ def replica_verdicts(cluster: Cluster, primary: Instance) -> Iterator[ReplicaVer
         )
 
 
-def no_ready_replica(cluster: Cluster, primary: Instance) -> Iterator[Condition]:
-    """Yield a problem unless a replica is ready, or would be once the problems that have their own alarm have ended."""
+def check_for_ready_replica(cluster: Cluster, primary: Instance) -> Iterator[Condition]:
+    """Yield a problem if no replica is ready for promotion. Obstacles that raise their own alarm are ignored."""
     candidates = [
         (readiness.severity, replica, [reason for reason in readiness.objections if reason.effect.work])
         for replica, readiness in _assess_replicas(cluster, primary)
@@ -39,16 +39,19 @@ def no_ready_replica(cluster: Cluster, primary: Instance) -> Iterator[Condition]
     if candidates and all(reasons for _, _, reasons in candidates):
         _, best, reasons = min(candidates, key=lambda candidate: (len(candidate[2]), candidate[0]))
         evidence = f"no replica is ready to serve applications ({best.key}: {text_of(reasons)})"
-        yield not_ready("no-ready-replica", evidence, reasons[0].work_on(best), best.key)
+        yield report_not_ready("no-ready-replica", evidence, reasons[0].work_on(best), best.key)
 
 
-def server_problems(cluster: Cluster, primary: Instance) -> Iterator[Condition]:
-    """Yield the certificates to renew, and the settings of a promoted last resort; `Writable` reports its accounts."""
+def find_server_problems(cluster: Cluster, primary: Instance) -> Iterator[Condition]:
+    """Yield expiring certificates, and the differing settings of a primary that was promoted as a last resort.
+
+    The condition `Writable` reports the missing accounts of such a primary.
+    """
     for server in sorted(cluster.servers, key=lambda server: server.key != primary.key):  # Few causes are kept.
         for reason in reasons_of(() if server.downtime or server.reading.has_failed else server.shortfalls):
             if reason.kind in (Lack.CERTIFICATE_EXPIRES, Lack.CERTIFICATE_EXPIRED):
                 evidence = f"{server.key} needs a new certificate, because {reason.text}"
-                yield not_ready(f"server-{reason.kind.value}", evidence, reason.work_on(server), server.key)
+                yield report_not_ready(f"server-{reason.kind.value}", evidence, reason.work_on(server), server.key)
             elif server.key == primary.key and reason.effect.severity is MismatchSeverity.OTHER_BEHAVIOUR:
                 evidence = f"{server.key} was promoted although {reason.text}"
-                yield not_ready("primary-differs", evidence, reason.work_on(server), server.key)
+                yield report_not_ready("primary-differs", evidence, reason.work_on(server), server.key)

@@ -1,6 +1,6 @@
-"""Every sentence of the summary of a cluster, by slot. Pure.
+"""The sentences of a cluster's summary, ordered by its parts. Pure.
 
-A sentence is whole, and is never joined to another one. `evidence` and `reason` are clauses of conditions and blockers.
+Each template is a whole sentence. `evidence` and `reason` are clauses that come from conditions and blockers.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ class Sentence(enum.Enum):
 
 
 class LossPhrase(enum.Enum):
-    """What a promotion has lost."""
+    """The data loss of a promotion, as the end of a sentence."""
 
     NOTHING = "nothing lost"
     NONE_FOUND = "no loss found"
@@ -95,8 +95,8 @@ class LossPhrase(enum.Enum):
     LATER_WRITES = "but {former} has writes that the primary lacks"
 
 
-def span_text(span: timedelta, *, with_tenths: bool = False) -> str:
-    """Return a duration in its largest unit, and never zero; `with_tenths`: a short one has tenths of a second."""
+def format_span(span: timedelta, *, with_tenths: bool = False) -> str:
+    """Return a duration in its largest unit, never as zero. `with_tenths` adds a decimal below 10 s."""
     seconds = span.total_seconds()
     if seconds < 10 and with_tenths:
         return f"{max(seconds, 0.1):.1f} s"
@@ -105,15 +105,15 @@ def span_text(span: timedelta, *, with_tenths: bool = False) -> str:
     return f"{seconds // 60:.0f} min" if seconds < 7200 else f"{seconds // 3600:.0f} h"
 
 
-def age_text(age: timedelta) -> str:
-    """Return when something happened. It changes at most once a minute, because watchers receive each change."""
+def format_age(age: timedelta) -> str:
+    """Return an age such as "5 min ago". It changes at most once a minute, because watchers receive each change."""
     if age < timedelta(minutes=1):
         return "just now"
-    return "1 min ago" if age < timedelta(minutes=2) else f"{span_text(age)} ago"
+    return "1 min ago" if age < timedelta(minutes=2) else f"{format_span(age)} ago"
 
 
-def names_text(names: Sequence[str]) -> str:
-    """Return names as in `a, b and c`; of many, the first few and the number of the others."""
+def format_names(names: Sequence[str]) -> str:
+    """Return names as in `a, b and c`. A long list is cut to the first few and a count."""
     if len(names) > _MAX_NAMES:
         return first_few(names, _MAX_NAMES - 1)
     return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))

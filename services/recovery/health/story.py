@@ -1,7 +1,14 @@
-"""The summary of a cluster, in fixed slots with the present first: now, why, to do, earlier. Pure.
+"""Builds the summary of a cluster that `primacy status` and the console show. Pure.
 
-The conditions have the evidence, and `sentences.py` has the wording. This module only selects and orders, and adds what
-the record and the journal know. Ids, timestamps and codes are left out.
+A summary has four parts, in this order:
+
+    now      writes FAIL for 12 s.
+    why      The primary db1 is down. Recovery is on hold, because db1 has no replica.
+    to do    start mysqld at db1:3306
+    earlier  failed over 2 min ago, db2 -> db1, nothing lost.
+
+The conditions supply the evidence, and `sentences.py` the wording. This module selects and orders them, and adds facts
+from the cluster record and the journal. It leaves out IDs, timestamps and codes.
 """
 
 from __future__ import annotations
@@ -26,10 +33,15 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.procedures.rebuild import uses_clone_plugin
 from services.recovery.core.safety.loss import with_actual_loss
-from services.recovery.health.apply_time import NOTABLE
+from services.recovery.health.apply_time import MIN_NOTABLE_WAIT
 from services.recovery.health.readiness import RECOVERY_BLOCKED
-from services.recovery.health.sentences import LossPhrase, Sentence, age_text, names_text, span_text
-from services.recovery.health.verdict import PENDING_FOR, cause_of, causes_of, is_accepted_without_failover
+from services.recovery.health.sentences import LossPhrase, Sentence, format_age, format_names, format_span
+from services.recovery.health.verdict import (
+    PENDING_FOR,
+    find_worst_condition,
+    is_accepted_without_failover,
+    list_causes,
+)
 from services.shared.advice.advice import NO_ADVICE, Advice, Cost, FreeDisk, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.advice.login import ROUTER_UNCHECKED
@@ -41,24 +53,24 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 from services.shared.topology.role import Role
 
-_NEWS_FOR: Final = timedelta(days=1)
+_PROMOTION_SHOWN_FOR: Final = timedelta(days=1)
 """How long a promotion is part of the summary."""
 _MAX_PROBLEMS: Final = 4
 _DOWN: Final = (FailureKind.UNREACHABLE, FailureKind.TIMEOUT, FailureKind.LOST)
 _SECOND_WRITER: Final = (FindingKind.SEVERAL_PRIMARIES.code, FindingKind.UNPUBLISHED_WRITER.code)
 _PREVENT_FAILOVER: Final = ("failover-refused", "no-quorum")
-_HOLD: Final = "anti-flapping"
+_COOLDOWN: Final = "anti-flapping"
 _EXPIRED: Final = "server-certificate-expired"
 _TRANSIENT: Final = ("no-quorum", "no-primary", "observers", "recovery-open", "router-failing", "router-silent")
 """The causes of `FailoverReady` that an election or a new connection ends. Most others follow from settings."""
-_OF_DRY_RUN: Final = ("failover-refused", "silent-primary-refused", "commits-would-wait", "replica-would-be-lost")
+_DRY_RUN_REASONS: Final = ("failover-refused", "silent-primary-refused", "commits-would-wait", "replica-would-be-lost")
 _PERMANENT: Final = (
     FindingKind.REPLICA_BROKEN,
     FindingKind.PROBER_REFUSED,
     FindingKind.UPSTREAM_NOT_ACCEPTED,
     FindingKind.DETACHED,
 )
-"""The findings that no restart or switchover explains, besides those of `Consistent`."""
+"""Findings that a restart or a switchover cannot cause. The same holds for all causes of `Consistent`."""
 _LACK_OF_REPLICAS: Final = ("failover-refused", "commits-would-wait")
 _PROCEDURES: Final = {
     RecoveryKind.SWITCHOVER: "switchover",
@@ -84,21 +96,21 @@ _ORDER: Final = (
     Condition.TYPE_DURABLE,
     Condition.TYPE_FAILOVER_READY,
 )
-"""Of equally severe problems, the one that matters more to applications comes first."""
+"""The order of equally severe problems: by their effect on applications."""
 _WAIT: Final = by_hand("wait a few seconds, because this has just begun and may end by itself")
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterFacts:
-    """What the summary needs besides the verdict.
+    """The inputs of a summary, besides the conditions.
 
     Attributes:
-        policy: That of its primary, which may differ from that of the cluster.
-        history: Its recoveries in the journal, oldest first.
-        blocked: The recoveries that writes or a failover depend on, and that wait for an operator or a gate.
+        policy: The policy of the primary, which may differ from the cluster's.
+        history: The cluster's recoveries in the journal, oldest first.
+        blocked: The recoveries that wait for an operator or a gate, and that writes or a failover depend on.
         rejoining: The servers that are down, and whose rejoin has passed its dry run.
-        has_replication_account: The settings of this node have one.
-        findings: Those of analysis, by server.
+        has_replication_account: True if this node's settings name a replication account.
+        findings: The findings of analysis, by server.
     """
 
     cluster: Cluster
@@ -129,47 +141,47 @@ class ClusterFacts:
     def running(self) -> Recovery | None:
         return next((recovery for recovery in self.history if recovery.state is RecoveryState.RUNNING), None)
 
-    def down(self, endpoint: str) -> Instance | None:
+    def find_down_server(self, endpoint: str) -> Instance | None:
         """Return the server at `host:port` if it used to respond, and no longer does."""
         failed = (server for server in self.cluster.servers if not server.reading.last_check_valid)
         down = (server for server in failed if server.reading.failure_kind in _DOWN and server.reading.last_seen_time)
         return next((server for server in down if str(server.key) == endpoint), None)
 
     def is_replaced(self, endpoint: str) -> bool:
-        """Return whether the last promotion has replaced a server, which has not been fenced since."""
+        """Return whether a server is the former primary of the last promotion, and has not been fenced yet."""
         promotion = self.promotion
         if self.cluster.record is None or promotion is None or str(promotion.failed) != endpoint:
             return False
         member = self.cluster.record.member(promotion.failed_server_uuid)
         return member is not None and member.role is Role.DEPOSED
 
-    def rejoin_error(self, endpoint: str) -> str:
-        """Return why the last rejoin of a server has failed, if it is still to rejoin; else empty."""
+    def get_rejoin_error(self, endpoint: str) -> str:
+        """Return the error of a server's last rejoin if it still needs to rejoin, and otherwise ""."""
         members = self.cluster.record.members if self.cluster.record else ()
         if not any(str(member.endpoint) == endpoint and member.role in (Role.FENCED, Role.LEFT) for member in members):
             return ""
         ended = [recovery for recovery in self.history if str(recovery.failed) == endpoint and recovery.end_time]
         has_failed = ended and (ended[-1].kind, ended[-1].state) == (RecoveryKind.REJOIN, RecoveryState.FAILED)
-        return ended[-1].error if has_failed and self.down(endpoint) is None else ""
+        return ended[-1].error if has_failed and self.find_down_server(endpoint) is None else ""
 
-    def name(self, server: InstanceKey) -> str:
+    def format_name(self, server: InstanceKey) -> str:
         """Return the host of a server, with its port only if that host has several."""
         is_shared = any(other.key.host == server.host and other.key != server for other in self.cluster.servers)
         return str(server) if is_shared else server.host
 
-    def name_and_site(self, server: Instance) -> str:
-        return self.name(server.key) + (f" (site {server.data_center})" if server.data_center else "")
+    def format_name_and_site(self, server: Instance) -> str:
+        return self.format_name(server.key) + (f" (site {server.data_center})" if server.data_center else "")
 
 
 _Source = Condition | BlockedFinding | Recovery
 
 
 class _Problem(NamedTuple):
-    """One part of the slot "why".
+    """One entry of the part "why".
 
     Attributes:
-        source: Where its advice comes from; None: it has none.
-        is_optional: It ends without an operator.
+        source: The condition, blocker or recovery that supplies its advice, if any.
+        is_optional: True if the problem ends without an operator.
     """
 
     sentences: Sequence[str]
@@ -178,7 +190,7 @@ class _Problem(NamedTuple):
 
 
 class _Present(NamedTuple):
-    """The slots "now" and "why".
+    """The parts "now" and "why".
 
     Attributes:
         by_urgency: The problems in the order in which their advice is recommended.
@@ -190,33 +202,35 @@ class _Present(NamedTuple):
     by_urgency: Sequence[_Problem]
 
 
-def story_of(health: pb.ClusterHealth, facts: ClusterFacts) -> pb.Story:
+def summarize_cluster(health: pb.ClusterHealth, facts: ClusterFacts) -> pb.Story:
     """Return the summary of a cluster, given its six conditions and its dry run."""
-    causes = causes_of(health.conditions)
-    present = _with_closure(_without_writes(health, causes, facts) or _with_writes(health, causes, facts), facts)
+    causes = list_causes(health.conditions)
+    present = _add_write_freeze(
+        _describe_outage(health, causes, facts) or _describe_working_writes(health, causes, facts), facts
+    )
     story = pb.Story(writes=present.writes, now=present.now)
     subject = _add_to_do(story, health, present.by_urgency, facts)
-    why = _with_subject_first(present.why, subject) if story.writes == pb.Story.WRITES_WORK else present.why
+    why = _move_subject_first(present.why, subject) if story.writes == pb.Story.WRITES_WORK else present.why
     story.why.extend(dict.fromkeys(sentence for problem in why for sentence in problem.sentences))
     _add_earlier(story, facts)
     if story.writes == pb.Story.WRITES_WORK:
-        down = (cause.instance for cause in causes if not cause.accepted and _is_about_down(cause, facts))
+        down = (cause.instance for cause in causes if not cause.accepted and _is_about_down_server(cause, facts))
         promised = {server for server in down if _will_rejoin(server, facts) and _would_be_cloned(server, facts)}
         story.rejoining.extend(sorted(promised))
     return story
 
 
-def failover_refusal(health: pb.ClusterHealth) -> Condition | None:
-    """Return why the dry run of a failover promotes no replica; None: it promotes one, or has not run."""
-    refusals = (cause for cause in causes_of(health.conditions) if cause.reason == "failover-refused")
+def find_failover_refusal(health: pb.ClusterHealth) -> Condition | None:
+    """Return why the failover dry run promotes no replica, or None if it promotes one or has not run."""
+    refusals = (cause for cause in list_causes(health.conditions) if cause.reason == "failover-refused")
     return None if health.rehearsal.successor else next(refusals, None)
 
 
 # Now.
 
 
-def _with_closure(present: _Present, facts: ClusterFacts) -> _Present:
-    """Return the present of a cluster whose writes an operator may have closed. Only a second writer matters more."""
+def _add_write_freeze(present: _Present, facts: ClusterFacts) -> _Present:
+    """Return the summary with an operator's write freeze as its headline, unless there is a second writer."""
     record = facts.cluster.record
     if record is None or record.closure is None or present.writes == pb.Story.WRITES_UNSAFE:
         return present
@@ -226,51 +240,55 @@ def _with_closure(present: _Present, facts: ClusterFacts) -> _Present:
     return _Present(pb.Story.WRITES_CLOSED, now, why, present.by_urgency)
 
 
-def _with_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts: ClusterFacts) -> _Present:
+def _describe_working_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts: ClusterFacts) -> _Present:
     alarms = [cause for cause in causes if not cause.accepted and cause.reason != RECOVERY_BLOCKED]
-    false = sorted((cause for cause in alarms if _is_certain(cause, facts)), key=lambda cause: _urgency(cause, facts))
-    problems, waits = _problems(false, facts), list(_waits(facts))
-    if all(cause.reason == _HOLD for cause in false):  # Missing evidence counts only if nothing explains it.
-        problems += [_evidence(cause) for cause in alarms if cause not in false][:1]
-    if failover_refusal(health) in false and false[0].reason == FindingKind.DATA_DRIFT.code:
+    certain_causes = sorted(
+        (cause for cause in alarms if _is_certain(cause, facts)), key=lambda cause: _rank_urgency(cause, facts)
+    )
+    problems, waits = _describe_causes(certain_causes, facts), list(_describe_blocked_recoveries(facts))
+    if all(
+        cause.reason == _COOLDOWN for cause in certain_causes
+    ):  # Missing evidence counts only if nothing explains it.
+        problems += [_quote_evidence(cause) for cause in alarms if cause not in certain_causes][:1]
+    if find_failover_refusal(health) in certain_causes and certain_causes[0].reason == FindingKind.DATA_DRIFT.code:
         sentence = Sentence.WITHOUT_FAILOVER
-    elif false and false[0].type == Condition.TYPE_CONSISTENT:
+    elif certain_causes and certain_causes[0].type == Condition.TYPE_CONSISTENT:
         sentence = Sentence.DATA_AT_RISK
-    elif false or waits:
+    elif certain_causes or waits:
         sentence = Sentence.PROTECTION_REDUCED
     else:
         sentence = Sentence.EVIDENCE_MISSING if alarms else Sentence.WRITES_WORK
-    on_primary = f" on {facts.name(facts.cluster.record.endpoint)}" if facts.cluster.record else ""
+    on_primary = f" on {facts.format_name(facts.cluster.record.endpoint)}" if facts.cluster.record else ""
     # The headline has only the first reason, and must not omit that there is no automatic failover.
     by_weight = sorted(causes, key=lambda cause: not is_accepted_without_failover(cause))
-    accepted = {cause.accepted: _accepted(cause, facts) for cause in by_weight if cause.accepted}
-    running = list(_running(facts))
-    why = [*problems[:1], *running, *waits, *problems[1:], *_lowered_durability(facts), *accepted.values()]
+    accepted = {cause.accepted: _describe_accepted_cause(cause, facts) for cause in by_weight if cause.accepted}
+    running = list(_describe_running_recovery(facts))
+    why = [*problems[:1], *running, *waits, *problems[1:], *_describe_lowered_durability(facts), *accepted.values()]
     if sentence is not Sentence.DATA_AT_RISK:  # "Would lose nothing" must not follow a loss.
-        why += _outlook(health, facts)
+        why += _predict_failover(health, facts)
     return _Present(pb.Story.WRITES_WORK, sentence(on_primary=on_primary), why, [*waits, *problems])
 
 
-def _without_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts: ClusterFacts) -> _Present | None:
-    """Return the present if applications cannot write, or may be unable to; None if they can."""
-    if (outage := _outage(health, causes, facts)) is None:
+def _describe_outage(health: pb.ClusterHealth, causes: Sequence[Condition], facts: ClusterFacts) -> _Present | None:
+    """Return "now" and "why" if applications cannot write or may be unable to, and None if they can write."""
+    if (outage := _classify_outage(health, causes, facts)) is None:
         return None
     writes, now, cause = outage
-    waits, running = list(_waits(facts)), list(_running(facts))
+    waits, running = list(_describe_blocked_recoveries(facts)), list(_describe_running_recovery(facts))
     if _is_resuming(health, facts):
         damage = (other for other in causes if other.type == Condition.TYPE_CONSISTENT)
-        losses = [_evidence(other) for other in damage if other.severity == SEVERITY_CRITICAL]
+        losses = [_quote_evidence(other) for other in damage if other.severity == SEVERITY_CRITICAL]
         by_urgency = [*waits, *losses, _Problem((), facts.current_promotion)]
         return _Present(pb.Story.WRITES_RESUMING, Sentence.WRITES_RESUME(), losses[:1], by_urgency)
 
-    leading = _evidence(cause)
-    if writes == pb.Story.WRITES_FAIL and (primary := facts.down(health.primary)) is not None:
+    leading = _quote_evidence(cause)
+    if writes == pb.Story.WRITES_FAIL and (primary := facts.find_down_server(health.primary)) is not None:
         sentence = Sentence.PRIMARY_SILENT if primary.reading.may_still_run else Sentence.PRIMARY_DOWN
-        leading = _Problem([sentence(server=facts.name_and_site(primary))], cause)
+        leading = _Problem([sentence(server=facts.format_name_and_site(primary))], cause)
     already_named = (health.primary, cause.instance)
     endpoints = (str(server.key) for server in facts.cluster.servers)
-    down = [endpoint for endpoint in endpoints if endpoint not in already_named and facts.down(endpoint)]
-    why = [leading, *([_Problem([_down_sentence(down, facts)])] if down else ())]
+    down = [endpoint for endpoint in endpoints if endpoint not in already_named and facts.find_down_server(endpoint)]
+    why = [leading, *([_Problem([_phrase_down_servers(down, facts)])] if down else ())]
     if facts.running and (facts.running.kind.concerns_replicas or str(facts.running.failed) == health.primary):
         # A reconfiguration cannot end a wait for a full disk.
         is_full = any(isinstance(step, FreeDisk) for step in advice_from_proto(cause.advice).steps)
@@ -278,21 +296,21 @@ def _without_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts
             writes, now, [*why, *running], [leading] if is_full and facts.running.kind.reconciles else running
         )
     # Only the leader plans a recovery, so another node has only its dry run to explain why none starts.
-    needs_failover = facts.down(health.primary) is not None
-    refusals = [_evidence(other) for other in causes if needs_failover and other.reason in _PREVENT_FAILOVER]
-    expired = [] if needs_failover else _expired_certificate(health.primary, causes, facts)
+    needs_failover = facts.find_down_server(health.primary) is not None
+    refusals = [_quote_evidence(other) for other in causes if needs_failover and other.reason in _PREVENT_FAILOVER]
+    expired = [] if needs_failover else _find_expired_certificate(health.primary, causes, facts)
     return _Present(writes, now, [*why, *expired, *(waits or refusals[:1]), *running], [*waits, *expired, leading])
 
 
-def _expired_certificate(primary: str, causes: Sequence[Condition], facts: ClusterFacts) -> list[_Problem]:
-    """Return that the certificate of the primary has expired, if a replica fails to connect to it with TLS."""
+def _find_expired_certificate(primary: str, causes: Sequence[Condition], facts: ClusterFacts) -> list[_Problem]:
+    """Return the primary's expired certificate as a problem, if a replica fails to connect to it with TLS."""
     channels = (channel for server in facts.cluster.servers for channel in server.channels)
     if not any(channel.tls and channel.io_errno and str(channel.source) == primary for channel in channels):
         return []
-    return [_evidence(cause) for cause in causes if (cause.reason, cause.instance) == (_EXPIRED, primary)]
+    return [_quote_evidence(cause) for cause in causes if (cause.reason, cause.instance) == (_EXPIRED, primary)]
 
 
-def _outage(
+def _classify_outage(
     health: pb.ClusterHealth, causes: Sequence[Condition], facts: ClusterFacts
 ) -> tuple[pb.Story.Writes.ValueType, str, Condition] | None:
     """Return the state of writes with its sentence and its cause; None if they work."""
@@ -303,10 +321,10 @@ def _outage(
             is_split_brain = cause.reason == FindingKind.SEVERAL_PRIMARIES.code
             return pb.Story.WRITES_UNSAFE, Sentence.SPLIT_BRAIN() if is_split_brain else Sentence.WRITES_UNSAFE(), cause
         if cause.severity == SEVERITY_CRITICAL:
-            return pb.Story.WRITES_FAIL, _failure_sentence(health, cause, facts), cause
+            return pb.Story.WRITES_FAIL, _phrase_write_failure(health, cause, facts), cause
     for cause in causes:
         if cause.type == Condition.TYPE_WRITABLE and cause.status != Condition.STATUS_FALSE:
-            clearest = _why_unread(health, cause, causes) or cause
+            clearest = _find_probe_failure(health, cause, causes) or cause
             sentence = Sentence.WRITES_MAY_FAIL if clearest.instance else Sentence.WRITES_UNKNOWN
             return pb.Story.WRITES_UNKNOWN, sentence(), clearest
         if cause.type == Condition.TYPE_FAILOVER_READY and cause.severity == SEVERITY_CRITICAL:
@@ -314,8 +332,8 @@ def _outage(
     return None
 
 
-def _why_unread(health: pb.ClusterHealth, writable: Condition, causes: Sequence[Condition]) -> Condition | None:
-    """Return the finding that explains why `Writable` lacks evidence, if there is one."""
+def _find_probe_failure(health: pb.ClusterHealth, writable: Condition, causes: Sequence[Condition]) -> Condition | None:
+    """Return the failed probe or refused login that explains why `Writable` is unknown, if any."""
     silent = [cause for cause in causes if cause.reason.startswith("unreachable-") and cause.instance == health.primary]
     refused = [
         cause
@@ -325,17 +343,17 @@ def _why_unread(health: pb.ClusterHealth, writable: Condition, causes: Sequence[
     return next(iter(silent or refused), None)
 
 
-def _failure_sentence(health: pb.ClusterHealth, cause: Condition, facts: ClusterFacts) -> str:
-    """Return that writes fail. It follows the verdict in the same line, so it explains one that is not critical."""
-    span = span_text(facts.now - _outage_start(health, facts))
+def _phrase_write_failure(health: pb.ClusterHealth, cause: Condition, facts: ClusterFacts) -> str:
+    """Return the sentence for failing writes. If the verdict before it is not critical, the sentence says why not."""
+    span = format_span(facts.now - _find_outage_start(health, facts))
     if health.verdict == pb.VERDICT_CRITICAL:
         return Sentence.WRITES_FAIL(span=span)
     return (Sentence.WRITES_FAIL_ACCEPTED if cause.accepted else Sentence.WRITES_FAIL_PENDING)(span=span)
 
 
-def _outage_start(health: pb.ClusterHealth, facts: ClusterFacts) -> datetime:
-    """Return since when writes fail: from the last sign of life of the primary, or of the one that it has replaced."""
-    times: list[datetime | None] = [_condition(health, Condition.TYPE_WRITABLE).transition_time.ToDatetime(UTC)]
+def _find_outage_start(health: pb.ClusterHealth, facts: ClusterFacts) -> datetime:
+    """Return when writes began to fail: at the last sign of life of the primary, or of its predecessor."""
+    times: list[datetime | None] = [_get_condition(health, Condition.TYPE_WRITABLE).transition_time.ToDatetime(UTC)]
     for primary in (server for server in facts.cluster.servers if str(server.key) == health.primary):
         finding = facts.findings.get(primary.key)
         alive_time = (finding.last_contact_time if finding else None) or primary.reading.last_seen_time
@@ -349,7 +367,7 @@ def _outage_start(health: pb.ClusterHealth, facts: ClusterFacts) -> datetime:
 
 def _is_resuming(health: pb.ClusterHealth, facts: ClusterFacts) -> bool:
     """Return whether `Writable` still reports the old primary's failure, or the roles from before a promotion."""
-    promotion, writable = facts.current_promotion, _condition(health, Condition.TYPE_WRITABLE)
+    promotion, writable = facts.current_promotion, _get_condition(health, Condition.TYPE_WRITABLE)
     if promotion is None:
         return False
     if writable.reason not in _SECOND_WRITER:
@@ -362,7 +380,7 @@ def _is_resuming(health: pb.ClusterHealth, facts: ClusterFacts) -> bool:
     return writable.pending and writable.instance in (str(promotion.failed), str(promotion.successor))
 
 
-def _condition(health: pb.ClusterHealth, condition_type: Condition.Type.ValueType) -> Condition:
+def _get_condition(health: pb.ClusterHealth, condition_type: Condition.Type.ValueType) -> Condition:
     return next(condition for condition in health.conditions if condition.type == condition_type)
 
 
@@ -371,34 +389,42 @@ def _condition(health: pb.ClusterHealth, condition_type: Condition.Type.ValueTyp
 
 def _is_certain(cause: Condition, facts: ClusterFacts) -> bool:
     """Return whether a cause is a known problem, and not only a lack of evidence."""
-    return cause.status == Condition.STATUS_FALSE or _is_about_down(cause, facts) or bool(_rejoin_error(cause, facts))
+    return (
+        cause.status == Condition.STATUS_FALSE
+        or _is_about_down_server(cause, facts)
+        or bool(_get_rejoin_error(cause, facts))
+    )
 
 
-def _urgency(cause: Condition, facts: ClusterFacts) -> tuple[bool, int, bool]:
-    rank = _ORDER.index(Condition.TYPE_MONITORED if _is_about_down(cause, facts) else cause.type)
+def _rank_urgency(cause: Condition, facts: ClusterFacts) -> tuple[bool, int, bool]:
+    rank = _ORDER.index(Condition.TYPE_MONITORED if _is_about_down_server(cause, facts) else cause.type)
     return cause.severity != SEVERITY_CRITICAL, rank, not facts.is_replaced(cause.instance)
 
 
-def _is_about_down(cause: Condition, facts: ClusterFacts) -> bool:
+def _is_about_down_server(cause: Condition, facts: ClusterFacts) -> bool:
     """Return whether a cause is a server that is down. Probes of such a server back off, so its reading may be old."""
     kind = FindingKind.from_code(cause.reason)
     is_unread = cause.type == Condition.TYPE_MONITORED and kind in (FindingKind.SERVER_DOWN, FindingKind.NO_EVIDENCE)
     is_replaced = cause.instance in map(str, facts.cluster.replaced)  # Its replicas may still be pointed at it.
     is_dead = (kind.dead_primary or RECOVERABLE.get(kind) is RecoveryKind.DEAD_CO_PRIMARY) and is_replaced
-    return (is_unread or is_dead) and facts.down(cause.instance) is not None
+    return (is_unread or is_dead) and facts.find_down_server(cause.instance) is not None
 
 
-def _rejoin_error(cause: Condition, facts: ClusterFacts) -> str:
-    return facts.rejoin_error(cause.instance) if cause.type == Condition.TYPE_REPLICATING else ""
+def _get_rejoin_error(cause: Condition, facts: ClusterFacts) -> str:
+    return facts.get_rejoin_error(cause.instance) if cause.type == Condition.TYPE_REPLICATING else ""
 
 
-def _problems(causes: Sequence[Condition], facts: ClusterFacts) -> list[_Problem]:
+def _describe_causes(causes: Sequence[Condition], facts: ClusterFacts) -> list[_Problem]:
     """Return the first few causes as problems, in their order. One sentence names all servers that are down."""
-    down = [cause for cause in causes if _is_about_down(cause, facts)]
+    down = [cause for cause in causes if _is_about_down_server(cause, facts)]
     is_needed = any(cause.reason in _LACK_OF_REPLICAS for cause in causes)
     distinct: dict[str, _Problem] = {}
     for cause in causes:
-        problem = _of_down(cause, down, facts, is_needed=is_needed) if cause in down else _problem(cause, facts)
+        problem = (
+            _describe_down_server(cause, down, facts, is_needed=is_needed)
+            if cause in down
+            else _describe_cause(cause, facts)
+        )
         distinct.setdefault(" ".join(problem.sentences), problem)
     problems = list(distinct.values())[:_MAX_PROBLEMS]
     if (further := len(distinct) - _MAX_PROBLEMS) > 0:
@@ -406,35 +432,37 @@ def _problems(causes: Sequence[Condition], facts: ClusterFacts) -> list[_Problem
     return problems
 
 
-def _evidence(cause: Condition) -> _Problem:
+def _quote_evidence(cause: Condition) -> _Problem:
     return _Problem([Sentence.EVIDENCE(evidence=cause.evidence)], cause)
 
 
-def _problem(cause: Condition, facts: ClusterFacts) -> _Problem:
+def _describe_cause(cause: Condition, facts: ClusterFacts) -> _Problem:
     running = facts.running
-    if cause.reason == _HOLD:
-        return _of_hold(cause, facts)
+    if cause.reason == _COOLDOWN:
+        return _describe_cooldown(cause, facts)
     if running is not None and cause.reason == "recovery-open":
-        return next(_running(facts))
+        return next(_describe_running_recovery(facts))
     if running is not None and running.kind.attaches and cause.instance == str(running.failed):
-        return _evidence(cause)._replace(source=None)
-    if error := _rejoin_error(cause, facts):
+        return _quote_evidence(cause)._replace(source=None)
+    if error := _get_rejoin_error(cause, facts):
         return _Problem([Sentence.FAILED(procedure="rejoin", server=cause.instance, error=error)], cause)
-    return _evidence(cause)
+    return _quote_evidence(cause)
 
 
-def _down_sentence(endpoints: Sequence[str], facts: ClusterFacts) -> str:
-    servers = list(filter(None, map(facts.down, endpoints)))
-    names = list(dict.fromkeys(map(facts.name_and_site, servers)))
+def _phrase_down_servers(endpoints: Sequence[str], facts: ClusterFacts) -> str:
+    servers = list(filter(None, map(facts.find_down_server, endpoints)))
+    names = list(dict.fromkeys(map(facts.format_name_and_site, servers)))
     if any(server.reading.may_still_run for server in servers):
-        return (Sentence.SERVERS_SILENT if len(names) > 1 else Sentence.SERVER_SILENT)(servers=names_text(names))
-    return (Sentence.SERVERS_DOWN if len(names) > 1 else Sentence.SERVER_DOWN)(servers=names_text(names))
+        return (Sentence.SERVERS_SILENT if len(names) > 1 else Sentence.SERVER_SILENT)(servers=format_names(names))
+    return (Sentence.SERVERS_DOWN if len(names) > 1 else Sentence.SERVER_DOWN)(servers=format_names(names))
 
 
-def _of_down(cause: Condition, down: Sequence[Condition], facts: ClusterFacts, *, is_needed: bool) -> _Problem:
-    """Return a server that is down. One that will rejoin needs no operator, unless it `is_needed` for a failover."""
-    sentence = _down_sentence([other.instance for other in down], facts)
-    name = facts.name(InstanceKey.parse(cause.instance))
+def _describe_down_server(
+    cause: Condition, down: Sequence[Condition], facts: ClusterFacts, *, is_needed: bool
+) -> _Problem:
+    """Describe a server that is down. If it will rejoin, an operator must act only if a failover needs it."""
+    sentence = _phrase_down_servers([other.instance for other in down], facts)
+    name = facts.format_name(InstanceKey.parse(cause.instance))
     if _will_rejoin(cause.instance, facts):
         # Commits that waited for a replica were never acknowledged, but they keep the server from replicating.
         promise = Sentence.WILL_REJOIN if _would_be_cloned(cause.instance, facts) else Sentence.MAY_REJOIN
@@ -448,7 +476,7 @@ def _of_down(cause: Condition, down: Sequence[Condition], facts: ClusterFacts, *
 def _may_have_last_writes(endpoint: str, facts: ClusterFacts) -> bool:
     if (promotion := facts.promotion) is None or not facts.is_replaced(endpoint):
         return False
-    return _loss_of(promotion, facts).state is not LossState.PROVEN_NONE
+    return _get_loss(promotion, facts).state is not LossState.PROVEN_NONE
 
 
 def _will_rejoin(endpoint: str, facts: ClusterFacts) -> bool:
@@ -459,7 +487,7 @@ def _will_rejoin(endpoint: str, facts: ClusterFacts) -> bool:
 
 def _would_be_cloned(endpoint: str, facts: ClusterFacts) -> bool:
     """Return whether a rebuild can be promised, too. A hook has no dry run, and its restart ends the fence."""
-    server = facts.down(endpoint)
+    server = facts.find_down_server(endpoint)
     return (
         facts.policy.rebuild_automatically
         and server is not None
@@ -467,8 +495,8 @@ def _would_be_cloned(endpoint: str, facts: ClusterFacts) -> bool:
     )
 
 
-def _of_hold(cause: Condition, facts: ClusterFacts) -> _Problem:
-    """Return the failover cooldown. It needs an operator only if it is all that remains, and does not end soon."""
+def _describe_cooldown(cause: Condition, facts: ClusterFacts) -> _Problem:
+    """Describe the failover cooldown. An operator must act only if it is the last problem, and does not end soon."""
     ended = [(facts.now - recovery.end_time, recovery) for recovery in facts.history if recovery.end_time]
     healable = healable_promotions(ended, facts.history, facts.policy.block_period)
     is_whole = all(
@@ -476,33 +504,33 @@ def _of_hold(cause: Condition, facts: ClusterFacts) -> _Problem:
         for member in facts.cluster.others
     )
     if not healable:
-        return _evidence(cause)._replace(is_optional=not is_whole)
+        return _quote_evidence(cause)._replace(is_optional=not is_whole)
     remaining = facts.policy.block_period - min(age for age, recovery in ended if recovery in healable)
     if remaining <= HEALTHY_FOR:
-        return _evidence(cause)._replace(is_optional=True)
+        return _quote_evidence(cause)._replace(is_optional=True)
     span = f"{math.ceil(remaining / timedelta(minutes=1))} min"
     sentence = Sentence.HOLD_UNTIL_HEALTHY() if is_whole else Sentence.HOLD_UNTIL_WHOLE(span=span)
     return _Problem([sentence], cause, is_optional=True)
 
 
-def _waits(facts: ClusterFacts) -> Iterator[_Problem]:
+def _describe_blocked_recoveries(facts: ClusterFacts) -> Iterator[_Problem]:
     for wait in facts.blocked:
         if wait.blocker is BlockerKind.ANTI_FLAPPING:
             yield _Problem([Sentence.EVIDENCE(evidence=wait.reason)], wait)
         else:
-            yield _Problem(_failed_attempt(wait, facts) or [Sentence.WAITING(reason=wait.reason)], wait)
+            yield _Problem(_phrase_failed_attempt(wait, facts) or [Sentence.WAITING(reason=wait.reason)], wait)
 
 
-def _failed_attempt(wait: BlockedFinding, facts: ClusterFacts) -> list[str]:
-    """Return the sentences for a back-off whose error is known; none for any other wait."""
+def _phrase_failed_attempt(wait: BlockedFinding, facts: ClusterFacts) -> list[str]:
+    """Return the error and the next attempt of a recovery that is backing off; no sentence for any other blocker."""
     last = next((recovery for recovery in reversed(facts.history) if recovery.failed == wait.instance), None)
     if wait.blocker is not BlockerKind.LAST_ATTEMPT_FAILED or wait.until_time is None or last is None or not last.error:
         return []
-    failure = Sentence.FAILED(procedure=_name_of(last), server=facts.name(last.failed), error=last.error)
+    failure = Sentence.FAILED(procedure=_name_procedure(last), server=facts.format_name(last.failed), error=last.error)
     return [failure, Sentence.NEXT_ATTEMPT(time=moment(wait.until_time))]
 
 
-def _running(facts: ClusterFacts) -> Iterator[_Problem]:
+def _describe_running_recovery(facts: ClusterFacts) -> Iterator[_Problem]:
     """Yield the open recovery. Once it has published a new primary, the sentence names that server."""
     running, record = facts.running, facts.cluster.record
     if running is None:
@@ -510,21 +538,21 @@ def _running(facts: ClusterFacts) -> Iterator[_Problem]:
     sentence, server = _RUNNING_SENTENCES.get(running.kind, Sentence.RUNNING), running.failed
     if record is not None and record.recovery_id == running.recovery_id and record.endpoint != running.failed:
         sentence, server = Sentence.FINISHING, record.endpoint
-    sentences = [sentence(procedure=_name_of(running), server=facts.name(server))]
+    sentences = [sentence(procedure=_name_procedure(running), server=facts.format_name(server))]
     step = running.last_step(StepKind.APPLY)
     if step is not None and step.instance and step.state is StepState.RUNNING and step.outcome:
-        sentences.append(Sentence.APPLYING(server=facts.name(step.instance), progress=step.outcome))
+        sentences.append(Sentence.APPLYING(server=facts.format_name(step.instance), progress=step.outcome))
     yield _Problem(sentences, running)
 
 
-def _name_of(recovery: Recovery) -> str:
+def _name_procedure(recovery: Recovery) -> str:
     kind = recovery.kind
     if kind.begins_with_freeze:
         return "failover"
     return "reconfiguration" if kind.reconciles else _PROCEDURES.get(kind, "recovery")
 
 
-def _accepted(cause: Condition, facts: ClusterFacts) -> _Problem:
+def _describe_accepted_cause(cause: Condition, facts: ClusterFacts) -> _Problem:
     if cause.type == Condition.TYPE_DURABLE and facts.cluster.drained:
         return _Problem([Sentence.ACCEPTED_WEAKNESS(evidence=cause.evidence, how=cause.accepted)])
     if cause.type != Condition.TYPE_FAILOVER_READY:
@@ -534,7 +562,7 @@ def _accepted(cause: Condition, facts: ClusterFacts) -> _Problem:
     return _Problem([Sentence.NO_FAILOVER(how=cause.accepted)])
 
 
-def _lowered_durability(facts: ClusterFacts) -> Iterator[_Problem]:
+def _describe_lowered_durability(facts: ClusterFacts) -> Iterator[_Problem]:
     """Yield a reminder until the durability is strict again, or an operator has stored its policy once more."""
     stored = facts.policy.sources.get("durability")
     if stored is None or facts.policy.is_strict:
@@ -545,23 +573,23 @@ def _lowered_durability(facts: ClusterFacts) -> Iterator[_Problem]:
         yield _Problem([Sentence.DURABILITY_LOWERED()])
 
 
-def _outlook(health: pb.ClusterHealth, facts: ClusterFacts) -> Iterator[_Problem]:
-    ready = _condition(health, Condition.TYPE_FAILOVER_READY)
+def _predict_failover(health: pb.ClusterHealth, facts: ClusterFacts) -> Iterator[_Problem]:
+    ready = _get_condition(health, Condition.TYPE_FAILOVER_READY)
     is_only_noted = ready.reason == ROUTER_UNCHECKED and not ready.further_causes
     if (ready.status == Condition.STATUS_TRUE or is_only_noted) and health.rehearsal.successor:
         is_lossless = health.rehearsal.loss.state == recovery_pb2.Loss.STATE_PROVEN_NONE
         sentence = Sentence.LOSSLESS_FAILOVER if is_lossless else Sentence.LOSSY_FAILOVER
-        yield _Problem([sentence(server=facts.name(InstanceKey.parse(health.rehearsal.successor)))])
+        yield _Problem([sentence(server=facts.format_name(InstanceKey.parse(health.rehearsal.successor)))])
         primary = facts.cluster.primary.instance if facts.cluster.primary else None
         if primary and not facts.has_replication_account and needs_account(primary, RecoveryKind.REJOIN):
-            yield _Problem([Sentence.COULD_NOT_REJOIN(server=facts.name(primary.key))])
+            yield _Problem([Sentence.COULD_NOT_REJOIN(server=facts.format_name(primary.key))])
     if health.rehearsal.HasField("successor_lag"):
-        server = facts.name(InstanceKey.parse(health.rehearsal.successor))
+        server = facts.format_name(InstanceKey.parse(health.rehearsal.successor))
         if not health.rehearsal.HasField("apply_duration"):
             lag = health.rehearsal.successor_lag.ToTimedelta()
-            yield _Problem([Sentence.LAGGING_SUCCESSOR(server=server, span=span_text(lag))])
-        elif (duration := health.rehearsal.apply_duration.ToTimedelta()) > NOTABLE:
-            yield _Problem([Sentence.SLOW_FAILOVER(server=server, span=span_text(duration))])
+            yield _Problem([Sentence.LAGGING_SUCCESSOR(server=server, span=format_span(lag))])
+        elif (duration := health.rehearsal.apply_duration.ToTimedelta()) > MIN_NOTABLE_WAIT:
+            yield _Problem([Sentence.SLOW_FAILOVER(server=server, span=format_span(duration))])
 
 
 # To do.
@@ -570,64 +598,64 @@ def _outlook(health: pb.ClusterHealth, facts: ClusterFacts) -> Iterator[_Problem
 def _add_to_do(
     story: pb.Story, health: pb.ClusterHealth, by_urgency: Sequence[_Problem], facts: ClusterFacts
 ) -> _Source | None:
-    """Add the advice of the most urgent problem that needs an operator. A critical cluster always gets some.
+    """Add the advice for the most urgent problem that needs an operator. A critical cluster always gets advice.
 
-    Return the problem that the recommended action is about; None if there is no action.
+    Return the source of the recommended action, or None if there is no action.
     """
-    causes = causes_of(health.conditions)
+    causes = list_causes(health.conditions)
     required = [problem for problem in by_urgency if not problem.is_optional]
     if health.verdict == pb.VERDICT_CRITICAL:
-        required.append(_Problem((), facts.running or cause_of(health.conditions)))
-    advised = [(advice, problem.source) for problem in required if (advice := _advice(problem, causes, facts))]
+        required.append(_Problem((), facts.running or find_worst_condition(health.conditions)))
+    advised = [(advice, problem.source) for problem in required if (advice := _choose_advice(problem, causes, facts))]
     advice, subject = min(advised, key=lambda entry: entry[0] == _WAIT, default=(NO_ADVICE, None))
     if advice:
         if story.writes == pb.Story.WRITES_WORK and advice.options[0].cost > Cost.TIME:
             # A server that is down may have the data, or provide the protection, that this advice would give up.
             for cause in causes:
-                if _is_about_down(cause, facts) and not cause.accepted:
+                if _is_about_down_server(cause, facts) and not cause.accepted:
                     merged = advice | advice_from_proto(cause.advice)
                     advice, subject = merged, subject if merged.steps == advice.steps else cause
         story.action = advice.recommended.text
     else:
         for problem in by_urgency:
-            advice |= _advice(problem, causes, facts)
+            advice |= _choose_advice(problem, causes, facts)
     if advice:
         story.advice.CopyFrom(advice_to_proto(advice))
     return subject
 
 
-def _with_subject_first(why: Sequence[_Problem], subject: _Source | None) -> Sequence[_Problem]:
-    """Return the reasons, beginning with one about the server of the action: a headline has only the first reason."""
+def _move_subject_first(why: Sequence[_Problem], subject: _Source | None) -> Sequence[_Problem]:
+    """Return the reasons, beginning with one about the action's server, because a headline shows only the first."""
     if subject is None or not why:
         return why
-    if _server_of(subject) and _server_of(subject) == _server_of(why[0].source):
+    if _get_server(subject) and _get_server(subject) == _get_server(why[0].source):
         return why
     return sorted(why, key=lambda problem: problem.source != subject)
 
 
-def _server_of(source: _Source | None) -> str:
+def _get_server(source: _Source | None) -> str:
     if source is None:
         return ""
     return str(source.failed if isinstance(source, Recovery) else source.instance)
 
 
-def _advice(problem: _Problem, causes: Sequence[Condition], facts: ClusterFacts) -> Advice:
+def _choose_advice(problem: _Problem, causes: Sequence[Condition], facts: ClusterFacts) -> Advice:
     cause = problem.source
     if cause is None:
         return NO_ADVICE
     if isinstance(cause, Recovery):
-        return _WAIT if cause.end_time else Advice.of(WaitUntil(f"the {_name_of(cause)} has ended"))
+        return _WAIT if cause.end_time else Advice.of(WaitUntil(f"the {_name_procedure(cause)} has ended"))
     if isinstance(cause, BlockedFinding):
         return cause.advice
     advice = advice_from_proto(cause.advice)
-    if _is_about_down(cause, facts) and facts.is_replaced(cause.instance):
+    if _is_about_down_server(cause, facts) and facts.is_replaced(cause.instance):
         return Advice(tuple(option for option in advice.options if option.condition or not problem.is_optional))
     return _WAIT if _is_transient(cause, causes, facts) else advice
 
 
 def _is_transient(cause: Condition, causes: Sequence[Condition], facts: ClusterFacts) -> bool:
     """Return whether a cause is new, and of a kind that can end without an operator."""
-    if not cause.pending or _rejoin_error(cause, facts):
+    if not cause.pending or _get_rejoin_error(cause, facts):
         return False
     if cause.status != Condition.STATUS_FALSE:
         return True
@@ -635,7 +663,7 @@ def _is_transient(cause: Condition, causes: Sequence[Condition], facts: ClusterF
         return False  # A replication error does not end by itself, and all symptoms on that server share its advice.
     if cause.type != Condition.TYPE_FAILOVER_READY:
         return cause.type != Condition.TYPE_CONSISTENT and FindingKind.from_code(cause.reason) not in _PERMANENT
-    if cause.reason not in _OF_DRY_RUN:
+    if cause.reason not in _DRY_RUN_REASONS:
         return cause.reason in _TRANSIENT
     # The dry run passes again if the servers are only changing.
     is_changing = any(
@@ -651,26 +679,26 @@ def _add_earlier(story: pb.Story, facts: ClusterFacts) -> None:
     promotion = facts.promotion
     if promotion is None or promotion.end_time is None or promotion.successor is None:
         return
-    if (age := facts.now - promotion.end_time) > _NEWS_FOR:
+    if (age := facts.now - promotion.end_time) > _PROMOTION_SHOWN_FOR:
         return
-    phrase, former = _loss_phrase(promotion, facts), facts.name(promotion.failed)
+    phrase, former = _phrase_loss(promotion, facts), facts.format_name(promotion.failed)
     story.nothing_lost = phrase is LossPhrase.NOTHING
     story.earlier = (Sentence.PROMOTED if promotion.outage is None else Sentence.PROMOTED_WITH_OUTAGE)(
         verb="switched over" if promotion.kind is RecoveryKind.SWITCHOVER else "failed over",
-        when=age_text(age),
+        when=format_age(age),
         former=former,
-        successor=facts.name(promotion.successor),
-        span=span_text(promotion.outage or timedelta(), with_tenths=True),
-        loss=phrase.value.format(former=former, count=_loss_of(promotion, facts).transaction_count),
+        successor=facts.format_name(promotion.successor),
+        span=format_span(promotion.outage or timedelta(), with_tenths=True),
+        loss=phrase.value.format(former=former, count=_get_loss(promotion, facts).transaction_count),
     )
 
 
-def _loss_of(promotion: Recovery, facts: ClusterFacts) -> Loss:
+def _get_loss(promotion: Recovery, facts: ClusterFacts) -> Loss:
     return with_actual_loss(promotion, facts.history).loss or Loss(LossState.UNKNOWN)
 
 
-def _loss_phrase(promotion: Recovery, facts: ClusterFacts) -> LossPhrase:
-    loss, servers = _loss_of(promotion, facts), facts.cluster.servers
+def _phrase_loss(promotion: Recovery, facts: ClusterFacts) -> LossPhrase:
+    loss, servers = _get_loss(promotion, facts), facts.cluster.servers
     if not loss.gtid_set and any(server.errant_gtid_set for server in servers if server.key == promotion.failed):
         return LossPhrase.LATER_WRITES
     if loss.state is LossState.PROVEN_NONE:

@@ -14,7 +14,7 @@ from primacy.analysis.v1.analysis_pb2 import SEVERITY_CRITICAL, SEVERITY_WARNING
 from primacy.recovery.v1 import health_pb2 as pb
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.health.sentences import names_text
+from services.recovery.health.sentences import format_names
 from services.shared.advice.advice import NO_ADVICE, Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_from_proto, advice_to_proto
 from services.shared.registry.items import moment
@@ -31,7 +31,7 @@ DATA_CENTER_LOST: Final = "data-center-lost"
 NODE_DOWN: Final = "node-down"
 _WITHOUT_FAILOVER: Final = frozenset({"policy", "downtime", "no-replica", "failover-refused"})
 _FIRST_REPORT: Final = Advice.of(WaitUntil("analysis has reported")) | by_hand("see its log").when("it persists")
-OF_ANALYSIS: Final = (
+ANALYSIS_CONDITION_TYPES: Final = (
     Condition.TYPE_MONITORED,
     Condition.TYPE_WRITABLE,
     Condition.TYPE_REPLICATING,
@@ -40,7 +40,7 @@ OF_ANALYSIS: Final = (
 )
 
 
-def problem(
+def build_problem(
     condition_type: Condition.Type.ValueType,
     reason: str,
     evidence: str,
@@ -50,7 +50,7 @@ def problem(
     critical: bool = False,
     unknown: bool = False,
 ) -> Condition:
-    """Return a condition that is false, or that lacks evidence if `unknown`. Advice as a text is work by hand."""
+    """Return a condition that is false, or unknown if `unknown` is set. Advice given as a string is manual work."""
     condition = Condition(
         type=condition_type,
         status=Condition.STATUS_UNKNOWN if unknown else Condition.STATUS_FALSE,
@@ -64,9 +64,9 @@ def problem(
     return condition
 
 
-def condition_of(condition_type: Condition.Type.ValueType, problems: Iterable[Condition], proof: str) -> Condition:
-    """Return a copy of the first of the worst problems of a type; without one, a true condition with its proof."""
-    causes = sorted((cause for cause in problems if cause.type == condition_type), key=verdict_of, reverse=True)
+def combine_problems(condition_type: Condition.Type.ValueType, problems: Iterable[Condition], proof: str) -> Condition:
+    """Return the worst problem of a type, with the others as its further causes; without any, a true condition."""
+    causes = sorted((cause for cause in problems if cause.type == condition_type), key=get_verdict, reverse=True)
     if not causes:
         return Condition(type=condition_type, status=Condition.STATUS_TRUE, evidence=proof)
     worst, *others = map(deepcopy, causes[: 1 + _MAX_FURTHER_CAUSES])
@@ -76,7 +76,7 @@ def condition_of(condition_type: Condition.Type.ValueType, problems: Iterable[Co
     return worst
 
 
-def verdict_of(condition: Condition) -> pb.Verdict.ValueType:
+def get_verdict(condition: Condition) -> pb.Verdict.ValueType:
     if condition.status == Condition.STATUS_TRUE or condition.accepted:
         return pb.VERDICT_HEALTHY
     if condition.pending:
@@ -86,13 +86,13 @@ def verdict_of(condition: Condition) -> pb.Verdict.ValueType:
     return pb.VERDICT_WARNING if condition.status == Condition.STATUS_FALSE else pb.VERDICT_UNKNOWN
 
 
-def cause_of(conditions: Iterable[Condition]) -> Condition:
+def find_worst_condition(conditions: Iterable[Condition]) -> Condition:
     """Return the first of the conditions with the worst verdict."""
-    return max(conditions, key=lambda condition: (verdict_of(condition), condition.severity))
+    return max(conditions, key=lambda condition: (get_verdict(condition), condition.severity))
 
 
 def is_explained_by(cause: Condition, group: Iterable[Condition]) -> bool:
-    """Return whether the alarm about the group covers a problem of a cluster. It never covers a critical one."""
+    """Return whether an alarm about the group already covers a cluster's problem. A critical one is never covered."""
     reasons = {condition.reason for condition in group}
     return cause.severity != SEVERITY_CRITICAL and not reasons.isdisjoint((cause.reason, DATA_CENTER_LOST))
 
@@ -100,27 +100,28 @@ def is_explained_by(cause: Condition, group: Iterable[Condition]) -> bool:
 def is_accepted_without_failover(condition: Condition) -> bool:
     """Return whether a condition raises no alarm although a failed primary would not be replaced."""
     is_accepted = condition.type == Condition.TYPE_FAILOVER_READY and bool(condition.accepted)
-    return is_accepted and any(cause.reason in _WITHOUT_FAILOVER for cause in causes_of([condition]))
+    return is_accepted and any(cause.reason in _WITHOUT_FAILOVER for cause in list_causes([condition]))
 
 
-def type_name(condition: Condition) -> str:
+def get_type_name(condition: Condition) -> str:
     """Return the name of a condition, such as `FailoverReady`."""
     return Condition.Type.Name(condition.type).removeprefix("TYPE_").title().replace("_", "")
 
 
-def dated(
+def add_transition_time(
     condition: Condition, earlier: Iterable[Condition], now: datetime, causes: Iterable[Condition] = ()
 ) -> Condition:
-    """Return a condition with its transition time, and pending if it was healthy until recently.
+    """Return a condition with its transition time. It is pending, and raises no alarm, if it was recently healthy.
 
-    A change of the cause neither restarts that period nor ends an alarm.
+    A change of the cause neither restarts the pending period nor ends an alarm.
 
     Args:
-        causes: Conditions of which this one may be a consequence.
+        earlier: The conditions of the previous assessment.
+        causes: The conditions that may have caused this one. While one is pending, the period is longer.
     """
-    before = next((known for known in earlier if known.type == condition.type), None)
-    result, is_healthy = deepcopy(condition), verdict_of(condition) == pb.VERDICT_HEALTHY
-    if before is None or (verdict_of(before) == pb.VERDICT_HEALTHY) is not is_healthy:
+    before = next((previous for previous in earlier if previous.type == condition.type), None)
+    result, is_healthy = deepcopy(condition), get_verdict(condition) == pb.VERDICT_HEALTHY
+    if before is None or (get_verdict(before) == pb.VERDICT_HEALTHY) is not is_healthy:
         result.transition_time.FromDatetime(now)
         result.pending = not is_healthy
     elif not before.pending and before.status == condition.status:
@@ -133,20 +134,24 @@ def dated(
         result.pending = before.pending and timedelta() <= now - since < period
     known_causes = (*before.further_causes, before) if before else ()
     for further in result.further_causes:
-        same = (known for known in known_causes if (known.reason, known.instance) == (further.reason, further.instance))
-        since = next((known.transition_time.ToDatetime(UTC) for known in same), now)
+        same = (
+            previous
+            for previous in known_causes
+            if (previous.reason, previous.instance) == (further.reason, further.instance)
+        )
+        since = next((previous.transition_time.ToDatetime(UTC) for previous in same), now)
         further.transition_time.FromDatetime(since)
         further.pending = now - since < _CONSEQUENCE_PENDING_FOR
     return result
 
 
-def analysed_conditions(
+def complete_analysis_conditions(
     reported: Iterable[Condition], blindness: Condition | None, earlier: Sequence[Condition], now: datetime
 ) -> list[Condition]:
-    """Return the five conditions of analysis; one that is missing is unknown.
+    """Return the five conditions of analysis. A condition that was not reported is unknown.
 
     Args:
-        blindness: Why this node has no recent readings, which makes all five unknown; None: it has some.
+        blindness: Why this node has no recent readings, which makes all five unknown; None if it has some.
     """
     by_type = {condition.type: condition for condition in reported if blindness is None}
     why = (
@@ -154,18 +159,21 @@ def analysed_conditions(
         if blindness is None
         else (blindness.reason, blindness.evidence, advice_from_proto(blindness.advice))
     )
-    return [by_type.get(kind) or dated(problem(kind, *why, unknown=True), earlier, now) for kind in OF_ANALYSIS]
+    return [
+        by_type.get(kind) or add_transition_time(build_problem(kind, *why, unknown=True), earlier, now)
+        for kind in ANALYSIS_CONDITION_TYPES
+    ]
 
 
-def despite_harmless_errant(condition: Condition, replicas: Collection[str]) -> Condition:
-    """Return a condition in which the errant transactions of these replicas are accepted: analysis cannot read them."""
+def accept_harmless_errant(condition: Condition, replicas: Collection[str]) -> Condition:
+    """Return a condition that accepts the errant transactions of `replicas`. Only recovery knows they are harmless."""
     if not replicas or condition.type != Condition.TYPE_CONSISTENT or condition.status != Condition.STATUS_FALSE:
         return condition
-    causes = causes_of([deepcopy(condition)])
+    causes = list_causes([deepcopy(condition)])
     for cause in causes:
         if cause.reason == FindingKind.ERRANT_TRANSACTIONS.code and cause.instance in replicas:
             cause.accepted = "its errant transactions change no data"
-    result = condition_of(condition.type, causes, "")
+    result = combine_problems(condition.type, causes, "")
     if result.accepted and set(condition.affected_instances) - {cause.instance for cause in causes} - set(replicas):
         return condition  # Another server lacks evidence, or its problem is not listed.
     result.affected_instances[:] = condition.affected_instances
@@ -173,10 +181,11 @@ def despite_harmless_errant(condition: Condition, replicas: Collection[str]) -> 
     return result
 
 
-def with_degradation(durable: Condition, cluster: Cluster, earlier: Sequence[Condition], now: datetime) -> Condition:
-    """Add to the condition `Durable` what analysis cannot see: that primacy has ended the wait, and why.
+def add_degradation(durable: Condition, cluster: Cluster, earlier: Sequence[Condition], now: datetime) -> Condition:
+    """Return `Durable` with the fact that primacy has switched semi-sync off, which analysis cannot see.
 
-    A degraded cluster is never durable, whatever its settings are. It is no alarm during a drain of the only replica.
+    A degraded cluster is never durable, whatever its settings are. It raises no alarm while its only replica is
+    drained.
     """
     primary, code = cluster.primary, FindingKind.DURABILITY_REDUCED.code
     if durable.type != Condition.TYPE_DURABLE or primary is None or not (cluster.is_degraded or durable.reason == code):
@@ -185,59 +194,61 @@ def with_degradation(durable: Condition, cluster: Cluster, earlier: Sequence[Con
     if cluster.degrade_time is not None:
         since = moment(cluster.degrade_time)
         evidence = f"writes since {since} may exist only on the primary, because the cluster is degraded (no semi-sync)"
-        degraded = problem(Condition.TYPE_DURABLE, code, evidence, NO_ADVICE, primary.key)
-        others = (cause for cause in causes_of([durable]) if cause.reason != code)
-        condition = condition_of(Condition.TYPE_DURABLE, [degraded, *others], "")
+        degraded = build_problem(Condition.TYPE_DURABLE, code, evidence, NO_ADVICE, primary.key)
+        others = (cause for cause in list_causes([durable]) if cause.reason != code)
+        condition = combine_problems(Condition.TYPE_DURABLE, [degraded, *others], "")
     downtimes = [server.downtime for server in cluster.servers if server.key != primary.key]
     drains = [downtime for downtime in downtimes if downtime is not None and downtime.is_drain]
     if len(drains) == len(downtimes) == 1 and condition.reason == code and not condition.further_causes:
         condition.accepted = f"its only replica is drained by {drains[0].owner}"
     # After that drain, the wait is enabled within seconds. For analysis, the problem is as old as the drain.
-    before = next((known for known in earlier if known.type == durable.type), durable)
+    before = next((previous for previous in earlier if previous.type == durable.type), durable)
     is_redated = before.accepted or (before.pending and before.transition_time != durable.transition_time)
-    return dated(condition, earlier, now) if cluster.is_degraded or is_redated else condition
+    return add_transition_time(condition, earlier, now) if cluster.is_degraded or is_redated else condition
 
 
-def causes_of(conditions: Iterable[Condition]) -> list[Condition]:
+def list_causes(conditions: Iterable[Condition]) -> list[Condition]:
     """Return the conditions that are not true, each followed by its further causes."""
     unmet = (condition for condition in conditions if condition.status != Condition.STATUS_TRUE)
     return [cause for condition in unmet for cause in (condition, *condition.further_causes)]
 
 
-def cluster_health(cluster_id: str, name: str, conditions: Sequence[Condition]) -> pb.ClusterHealth:
-    cause = cause_of(conditions)
-    verdict = verdict_of(cause)
+def build_cluster_health(cluster_id: str, name: str, conditions: Sequence[Condition]) -> pb.ClusterHealth:
+    cause = find_worst_condition(conditions)
+    verdict = get_verdict(cause)
     cause_type = Condition.TYPE_UNSPECIFIED if verdict == pb.VERDICT_HEALTHY else cause.type
     return pb.ClusterHealth(cluster_id=cluster_id, name=name, conditions=conditions, verdict=verdict, cause=cause_type)
 
 
-def headline_of(cluster: pb.ClusterHealth) -> str:
+def format_headline(cluster: pb.ClusterHealth) -> str:
     """Return a cluster in one line: its name, the present, and the first reason."""
     return " ".join((f"{heading_of(cluster.name, cluster.primary)}:", cluster.story.now, *cluster.story.why[:1]))
 
 
-def _healthy_summary(clusters: Collection[pb.ClusterHealth]) -> str:
+def _summarize_healthy_fleet(clusters: Collection[pb.ClusterHealth]) -> str:
     without_failover = sorted(
         cluster.name for cluster in clusters if any(map(is_accepted_without_failover, cluster.conditions))
     )
     if len(clusters) == 1 and without_failover:
         return f"{without_failover[0]} is healthy, but automatic failover is off"
     summary = f"all nodes and {len(clusters)} {'cluster' if len(clusters) == 1 else 'clusters'} are healthy"
-    return summary + (f", but automatic failover is off for {names_text(without_failover)}" if without_failover else "")
+    return summary + (
+        f", but automatic failover is off for {format_names(without_failover)}" if without_failover else ""
+    )
 
 
-def fleet_health(conditions: Sequence[Condition], clusters: Collection[pb.ClusterHealth]) -> pb.FleetHealth:
+def build_fleet_health(conditions: Sequence[Condition], clusters: Collection[pb.ClusterHealth]) -> pb.FleetHealth:
     """Return the worst verdict with its cause.
 
-    The group comes first, because it may explain the clusters. A missing node does not: it has usually failed together
-    with a server, and the summary of that cluster matters more.
+    A problem of the group comes first, because it may explain those of the clusters. A missing node is the exception:
+    it has usually failed together with a server, and the summary of that server's cluster matters more.
     """
-    cause = cause_of(conditions)
-    verdict, summary = verdict_of(cause), cause.evidence
+    cause = find_worst_condition(conditions)
+    verdict, summary = get_verdict(cause), cause.evidence
     unhealthy = [cluster for cluster in clusters if cluster.verdict != pb.VERDICT_HEALTHY]
     worst = min(unhealthy, key=lambda cluster: (-cluster.verdict, cluster.name), default=None)
     if worst is not None and (worst.verdict > verdict or cause.reason == NODE_DOWN):
-        verdict, summary = max(verdict, worst.verdict), headline_of(worst)
+        verdict, summary = max(verdict, worst.verdict), format_headline(worst)
     elif verdict == pb.VERDICT_HEALTHY:
-        summary = _healthy_summary(clusters)
+        summary = _summarize_healthy_fleet(clusters)
     return pb.FleetHealth(verdict=verdict, summary=summary, conditions=conditions)

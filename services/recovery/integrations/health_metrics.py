@@ -12,7 +12,7 @@ from primacy.recovery.v1 import health_pb2 as pb
 from primacy.recovery.v1.recovery_pb2 import Loss
 
 from services.recovery.controller.state import NodeState
-from services.recovery.health.verdict import is_explained_by, type_name, verdict_of
+from services.recovery.health.verdict import get_type_name, get_verdict, is_explained_by
 from services.recovery.integrations.reporter import PREFIX
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.telemetry.providers import add_gauge
@@ -44,11 +44,11 @@ def add_health_gauges(
                     yield _observation(condition, cluster=cluster.name, cluster_id=cluster.cluster_id)
 
     def group_verdict() -> list[Observation]:
-        return [Observation(_level(max(map(verdict_of, fleet().conditions), default=pb.VERDICT_UNKNOWN)))]
+        return [Observation(_level(max(map(get_verdict, fleet().conditions), default=pb.VERDICT_UNKNOWN)))]
 
     def explained(cluster: pb.ClusterHealth) -> int | None:
         conditions = cluster.conditions if cluster.cause else ()
-        alarms = [condition for condition in conditions if verdict_of(condition) > pb.VERDICT_PENDING]
+        alarms = [condition for condition in conditions if get_verdict(condition) > pb.VERDICT_PENDING]
         return 1 if alarms and all(is_explained_by(alarm, fleet().conditions) for alarm in alarms) else None
 
     scale = "0 healthy, 1 pending, 2 unknown, 3 warning, 4 critical."
@@ -73,8 +73,8 @@ def _level(verdict: pb.Verdict.ValueType) -> int:
 
 
 def _observation(condition: Condition, **labels: str) -> Observation:
-    labels |= {"condition": type_name(condition), "reason": condition.reason}
-    return Observation(_level(verdict_of(condition)), labels)
+    labels |= {"condition": get_type_name(condition), "reason": condition.reason}
+    return Observation(_level(get_verdict(condition)), labels)
 
 
 def _promotable(cluster: pb.ClusterHealth) -> int | None:

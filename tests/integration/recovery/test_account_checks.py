@@ -12,7 +12,7 @@ from lab import Lab
 from lab.eventually import eventually
 from services.recovery.execute.mysql.adapter import MysqlAdapter, MysqlSession
 from services.recovery.execute.settings import ExecutorSettings
-from services.recovery.health.accounts import ReplicationUser, select_replication_users
+from services.recovery.health.accounts import ReplicationUser, build_replication_users_query
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.privileges import (
     INSTALLED_TASKS,
@@ -39,7 +39,7 @@ async def test_changes_of_accounts_show_while_replication_runs(flavor: Flavor) -
 
         def replication_users() -> list[ReplicationUser]:
             with MysqlAdapter(settings).session(key) as session:
-                rows = session.query(select_replication_users(session.dialect), within=TIMEOUT)[0]
+                rows = session.query(build_replication_users_query(session.dialect), within=TIMEOUT)[0]
             return [user for user in map(ReplicationUser.of, rows) if user.name == "repl"]
 
         def missing() -> Sequence[str]:

@@ -27,7 +27,7 @@ from lab.replication import executed_gtids, has_applied
 from lab.sites.deployment import require_privileges
 from lab.small_disk import fill, other_data, small_disk
 from lab.supervised import supervised
-from services.recovery.health.verdict import causes_of
+from services.recovery.health.verdict import list_causes
 from services.shared.runtime.config.nodes import Service
 from tests.integration.suite.test_suite_log_readers import reading_log
 
@@ -74,7 +74,7 @@ class Shop:
             await self.fleet["p"].execute("SET binlog_format = STATEMENT", statement, timeout_s=30)
 
     async def causes(self) -> list[Condition]:
-        return causes_of((await self.suite.node(1).health()).clusters[0].conditions)
+        return list_causes((await self.suite.node(1).health()).clusters[0].conditions)
 
     async def warns(self, reason: str, server: LabInstance, *texts: str) -> None:
         """Wait for a cause that has some texts in its evidence or its advice."""

@@ -13,7 +13,13 @@ from lab.eventually import eventually
 from services.gateway.directory import PublishedPrimary
 from services.gateway.http import Request
 from services.gateway.routers import Router, Routers
-from services.recovery.health.routers import doubtful_routes, listed_routers, misrouted, refusals, uninformed_routers
+from services.recovery.health.routers import (
+    find_misrouted,
+    find_route_refusals,
+    find_uninformed_routers,
+    list_routers,
+    select_doubtful_routes,
+)
 from services.shared.registry.items import Registry
 from services.shared.topology.key import InstanceKey
 
@@ -52,11 +58,11 @@ class Group:
         return len(unsaved)
 
     def warnings(self) -> list[str]:
-        return reasons(uninformed_routers([*self.first.reports(), *self.second.reports()]))
+        return reasons(find_uninformed_routers([*self.first.reports(), *self.second.reports()]))
 
     def outages(self) -> list[str]:
-        reports = doubtful_routes([*self.first.reports(), *self.second.reports()]).get("c1", ())
-        return reasons(misrouted(reports, InstanceKey.parse(self.primary.endpoint)))
+        reports = select_doubtful_routes([*self.first.reports(), *self.second.reports()]).get("c1", ())
+        return reasons(find_misrouted(reports, InstanceKey.parse(self.primary.endpoint)))
 
     async def ask(self, server: str, router: Router | None = None, primary: str = "", error: str = "") -> list[str]:
         """Return the refusals that the first gateway finds; only a router that is given answers."""
@@ -64,7 +70,7 @@ class Group:
         if router is not None:
             (question,) = await eventually(lambda: self.first.questions_for(router, SHOP), within=10)
             self.first.note_answer(question.id, primary, error)
-        return reasons(refusals(await check, InstanceKey.parse(server), is_promoted=False))
+        return reasons(find_route_refusals(await check, InstanceKey.parse(server), is_promoted=False))
 
 
 def reasons(problems: Iterable[Condition]) -> list[str]:
@@ -248,7 +254,7 @@ def test_each_router_is_listed_once_with_its_main_problem() -> None:
         RouterReport(name="sql1", kind=proxysql, state=RouterReport.STATE_FOLLOWING),
         RouterReport(name="sql1", kind=proxysql, state=RouterReport.STATE_FAILING, error=f"cannot reach {DB1}"),
     ]
-    assert [(router.name, router.kind, router.site, router.problem) for router in listed_routers(reports, {})] == [
+    assert [(router.name, router.kind, router.site, router.problem) for router in list_routers(reports, {})] == [
         ("sql1", "ProxySQL", "", f"the router sql1 cannot reach {DB1}"),
         ("web1", "HAProxy", "fra", ""),
         ("web2", "HAProxy", "", "the credential of the router web2 is refused"),

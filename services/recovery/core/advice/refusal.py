@@ -98,9 +98,8 @@ def advise_failed_attempt(inputs: DecisionInput, action: Action, blocked: Blocke
         action.row is Row.FAILOVER_BY_SQL and attempt.requested_successor != action.target
     ):  # That attempt met a second writer.
         return Advice.of(WaitUntil(f"the next attempt has adopted {action.target}", blocked.until_time)) | alternatives
-    return (
-        _advise_former_primaries_ahead(inputs, action) | blocked.advice
-    )  # The dry run assumes that a rescue succeeds.
+    # The dry run may pass only because it assumes that a rescue succeeds.
+    return _advise_former_primaries_ahead(inputs, action) | blocked.advice
 
 
 def drop_refused_bypass(inputs: DecisionInput, action: Action, advice: Advice) -> Advice:

@@ -29,22 +29,22 @@ from services.recovery.execute.waiting import TimeLimit
 from services.recovery.execute.work import describe
 from services.recovery.health.accounts import (
     ReplicationUser,
-    account_problems,
+    build_password_hashes_query,
+    build_replication_users_query,
+    find_account_problems,
+    find_rejoin_problems,
     has_other_password,
-    rejoin_problems,
-    select_password_hashes,
-    select_replication_users,
 )
 from services.recovery.health.readiness import (
-    events_stopped,
-    events_would_stop,
-    key_changed,
-    login_failed,
-    password_wrong,
-    privileges_missing,
-    replication_account_missing,
-    starts_writable,
-    upstream_password_unusable,
+    report_changed_key,
+    report_events_would_stop,
+    report_failed_login,
+    report_missing_privileges,
+    report_missing_replication_account,
+    report_stopped_events,
+    report_unusable_upstream_password,
+    report_writable_start,
+    report_wrong_password,
 )
 from services.shared.mysql.errors import KeyRefused, MysqlError
 from services.shared.mysql.privileges import (
@@ -238,7 +238,7 @@ class LoginChecks:
         self._running.discard(cluster_id)
         now_s = logins.due_s = time.monotonic()
         if logins.basis is basis:
-            replication_problem = next(account_problems(logins.servers, logins.users), None)
+            replication_problem = next(find_account_problems(logins.servers, logins.users), None)
             logins.account_problem = (
                 replication_problem or self._events_problem(cluster_id, logins) or self._rejoin_problem(logins)
             )
@@ -249,7 +249,7 @@ class LoginChecks:
     def _rejoin_problem(self, logins: _ClusterLogins) -> Condition | None:
         credentials = self._settings.credentials
         user = credentials.account.user if credentials.account and not credentials.query else ""
-        return next(rejoin_problems(logins.servers, logins.users, user), None)
+        return next(find_rejoin_problems(logins.servers, logins.users, user), None)
 
     def _events_problem(self, cluster_id: str, logins: _ClusterLogins) -> Condition | None:
         primary = next((server for server in logins.servers if server.leads), None)
@@ -260,12 +260,12 @@ class LoginChecks:
         disabled = login.disabled_events if (login := logins.latest.get(primary.key)) else set()
         suspects = find_stopped_events(primary, members)
         if stopped := [event for event in suspects if (event.database, event.name, event.definer) in disabled]:
-            return events_stopped(primary, stopped)
+            return report_stopped_events(primary, stopped)
         for replica in logins.servers:
             grant = login.events_grant if (login := logins.latest.get(replica.key)) else ""
             if replica is not primary and grant and (events := move_events_operations(replica, primary, members)):
                 name = self._node.state.snapshot.scope_argument(cluster_id)
-                return events_would_stop(primary, name, f"{events[0].database}.{events[0].name}", grant)
+                return report_events_would_stop(primary, name, f"{events[0].database}.{events[0].name}", grant)
         return None
 
     async def _check(self, server: Instance, threads: TaskThreads) -> Condition | _Login:
@@ -299,10 +299,10 @@ class LoginChecks:
         """Compare a configured password with the primary. Open connections hide a wrong one until the next login."""
         if account is None or account.file is None or not server.leads:
             return None
-        (rows,) = session.query(select_password_hashes(session.dialect, account.user), within=_TIMEOUT)
+        (rows,) = session.query(build_password_hashes_query(session.dialect, account.user), within=_TIMEOUT)
         if not has_other_password(account.password, rows):
             return None
-        return password_wrong(self._node.name, server.key, account.user, account.file)
+        return report_wrong_password(self._node.name, server.key, account.user, account.file)
 
     def _log_in(self, session: MysqlSession, server: Instance, limit: TimeLimit, policy: Policy) -> Condition | _Login:
         limit.begin(session.abort)
@@ -316,18 +316,18 @@ class LoginChecks:
                 if policy.is_strict and not may_install_plugins(grants) and _lacks_semi_sync(session, server):
                     tasks += (Task.INSTALL_PLUGINS,)
                 if missing := missing_privileges(grants, tasks, session.dialect):
-                    return privileges_missing(server.key, missing, grant_statements(missing, account))
+                    return report_missing_privileges(server.key, missing, grant_statements(missing, account))
                 for check in self._password_checks(server):
                     if unusable := password_problem(check, session, credentials):
-                        return upstream_password_unusable(self._node.name, *unusable)
+                        return report_unusable_upstream_password(self._node.name, *unusable)
                 if lacks_replication_account(session, server):
-                    return replication_account_missing(self._node.name, server.key)
+                    return report_missing_replication_account(self._node.name, server.key)
                 for configured in (credentials.reader, None if credentials.query else credentials.account):
                     if wrong := self._wrong_password(session, server, configured):
                         return wrong
                 if policy.is_strict and session.dialect.mariadb and self._has_started_writable(session, server):
-                    return starts_writable(server.key)
-                rows = session.query(select_replication_users(session.dialect), within=_TIMEOUT)[0]
+                    return report_writable_start(server.key)
+                rows = session.query(build_replication_users_query(session.dialect), within=_TIMEOUT)[0]
                 refusal = ""
                 if uses_clone_plugin(session.dialect, policy):
                     refusal = session.why_cannot_receive() or session.why_cannot_donate()
@@ -339,16 +339,18 @@ class LoginChecks:
                 disabled_events = session.disabled_events() if find_stopped_events(server, ()) else set()
                 return _Login([ReplicationUser.of(row) for row in rows], refusal, events_grant, disabled_events)
         except KeyRefused:
-            return key_changed(self._node.name, server.key)
+            return report_changed_key(self._node.name, server.key)
         except MysqlError as error:
-            return login_failed(self._node.name, server.key, describe(error), credentials.password_file, error.number)
+            return report_failed_login(
+                self._node.name, server.key, describe(error), credentials.password_file, error.number
+            )
         except (
             LookupError,
             TypeError,
             ValueError,
             OSError,
         ) as error:  # One server must not end the checks of the others.
-            return login_failed(
+            return report_failed_login(
                 self._node.name, server.key, f"{type(error).__name__}: {error}", credentials.password_file
             )
 

@@ -39,7 +39,7 @@ from services.recovery.execute.session import (
     CloneHistory,
     OpenWrite,
 )
-from services.recovery.health.accounts import select_replication_users
+from services.recovery.health.accounts import build_replication_users_query
 from services.shared.mysql import application_sessions, commit_waits, privileges
 from services.shared.mysql.auth_plugins import AuthPlugin, select_auth_plugins
 from services.shared.mysql.binlog import listed_earlier_gtids
@@ -482,7 +482,7 @@ def stored_account(session: SqlSession, channel: str) -> ReplicationAccount | No
 
 def may_replicate(session: SqlSession, user: str) -> bool:
     try:
-        return any(row["name"] == user for row in session.query(select_replication_users(session.dialect))[0])
+        return any(row["name"] == user for row in session.query(build_replication_users_query(session.dialect))[0])
     except (PrivilegeMissing, StatementFailed):
         return True
 

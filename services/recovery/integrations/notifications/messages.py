@@ -18,7 +18,13 @@ from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.health.readiness import RECOVERY_BLOCKED
-from services.recovery.health.verdict import cause_of, headline_of, is_explained_by, type_name, verdict_of
+from services.recovery.health.verdict import (
+    find_worst_condition,
+    format_headline,
+    get_type_name,
+    get_verdict,
+    is_explained_by,
+)
 from services.shared.advice.convert import advice_to_proto, labelled
 from services.shared.mysql.gtid import abbreviated
 from services.shared.registry.items import moment
@@ -163,11 +169,11 @@ def of_condition(condition: Condition, cluster: str = "") -> Notification:
     """Return the message about a condition of a cluster, or of the group, that is not true."""
     state = "false" if condition.status == Condition.STATUS_FALSE else "unknown"
     return Notification(
-        Severity.CRITICAL if verdict_of(condition) == health_pb2.VERDICT_CRITICAL else Severity.WARNING,
+        Severity.CRITICAL if get_verdict(condition) == health_pb2.VERDICT_CRITICAL else Severity.WARNING,
         cluster,
         f"{cluster or 'primacy'}: {condition.evidence.rstrip('.')}",
         (
-            f"Problem: {type_name(condition)} is {state} ({condition.reason}){_since(_begin_of(condition))}.",
+            f"Problem: {get_type_name(condition)} is {state} ({condition.reason}){_since(_begin_of(condition))}.",
             *_advice_lines(condition.advice),
         ),
         f"{condition.reason} {_server_of(condition) or cluster or condition.evidence.partition(':')[0]}",
@@ -178,8 +184,8 @@ def of_condition(condition: Condition, cluster: str = "") -> Notification:
 def _of_alarm(alarm: Condition, cluster: health_pb2.ClusterHealth) -> Notification:
     """Return the message about a problem of a cluster. If writes are affected, its title begins with that."""
     notification = of_condition(alarm, cluster.name)
-    is_outage = cluster.story.writes not in _NO_OUTAGE and alarm == cause_of(cluster.conditions)
-    return replace(notification, title=headline_of(cluster)) if is_outage else notification
+    is_outage = cluster.story.writes not in _NO_OUTAGE and alarm == find_worst_condition(cluster.conditions)
+    return replace(notification, title=format_headline(cluster)) if is_outage else notification
 
 
 def _advice_lines(advice: Advice) -> Iterator[str]:
@@ -199,7 +205,7 @@ def _causes(conditions: Sequence[Condition]) -> Iterator[Condition]:
     """Yield conditions, then the further causes of their alarms that concern another server or began much later."""
     yield from conditions
     for condition in conditions:
-        for cause in condition.further_causes if verdict_of(condition) > health_pb2.VERDICT_PENDING else ():
+        for cause in condition.further_causes if get_verdict(condition) > health_pb2.VERDICT_PENDING else ():
             is_later = _begin_of(cause) - _begin_of(condition) >= _CONSEQUENCE
             if is_later or _server_of(cause) not in ("", _server_of(condition)):
                 yield cause
@@ -208,9 +214,9 @@ def _causes(conditions: Sequence[Condition]) -> Iterator[Condition]:
 def _alarms(conditions: Iterable[Condition]) -> list[Condition]:
     """Return the worst condition of each outage: one failure makes several false at about the same time."""
     alarms: list[Condition] = []
-    for condition in sorted(conditions, key=verdict_of, reverse=True):
+    for condition in sorted(conditions, key=get_verdict, reverse=True):
         is_consequence = any(abs(_begin_of(condition) - _begin_of(alarm)) < _CONSEQUENCE for alarm in alarms)
-        if verdict_of(condition) > health_pb2.VERDICT_PENDING and not is_consequence:
+        if get_verdict(condition) > health_pb2.VERDICT_PENDING and not is_consequence:
             alarms.append(condition)
     return alarms
 
@@ -276,8 +282,8 @@ def current_events(
         if blocked_finding.since_time is not None and now - blocked_finding.since_time >= BLOCKED_AFTER
     )
     covered = _covered(known, now)
-    worst_last = sorted(_causes(fleet.conditions), key=verdict_of)
-    of_group = {alarm.reason: alarm for alarm in worst_last if verdict_of(alarm) > health_pb2.VERDICT_PENDING}
+    worst_last = sorted(_causes(fleet.conditions), key=get_verdict)
+    of_group = {alarm.reason: alarm for alarm in worst_last if get_verdict(alarm) > health_pb2.VERDICT_PENDING}
 
     def is_news(alarm: Condition) -> bool:
         server = _server_of(alarm)

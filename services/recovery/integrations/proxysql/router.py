@@ -124,7 +124,7 @@ class Proxysql:
                     new_status=changes.get(row, ""),
                 )
             if comparison.obstacle is not None:
-                response.problems.append(health.unmatched(self._admin.name, _why_unmatched(comparison)))
+                response.problems.append(health.report_unmatched(self._admin.name, _why_unmatched(comparison)))
             response.problems.extend(self._warnings(comparison, comparison.wanted.names, acts=True))
         return response
 
@@ -295,15 +295,17 @@ class Proxysql:
         """Yield what is wrong with the hostgroups of a cluster, and with the connections to some of its members."""
         name, entry, diagnostics = self._admin.name, comparison.wanted.hostgroups, self._diagnostics
         if acts and (removal := monitor_removal((entry.writer, entry.reader), diagnostics.monitored)):
-            yield health.chooses_writers(name, removal)
+            yield health.report_chooses_writers(name, removal)
         if diagnostics.destinations and entry.writer not in diagnostics.destinations:
             evidence = f"no user and no query rule of {name} leads to the writer hostgroup {entry.writer}"
-            yield health.misconfigured(evidence, "correct recovery.proxysql_hostgroups, or mysql_users in ProxySQL")
+            yield health.report_misconfigured(
+                evidence, "correct recovery.proxysql_hostgroups, or mysql_users in ProxySQL"
+            )
         for row in () if comparison.obstacle else comparison.unmatched(entry.reader):
-            yield health.unmatched(name, f"reads from {row.address}, which matches no member of {entry.cluster}")
+            yield health.report_unmatched(name, f"reads from {row.address}, which matches no member of {entry.cluster}")
         for member in sorted(members):
             if error := self._why_unreachable(comparison, member):
-                yield health.failing(name, error, RouterReport.KIND_PROXYSQL)
+                yield health.report_failing(name, error, RouterReport.KIND_PROXYSQL)
 
 
 def _why_unmatched(comparison: Comparison) -> str:

@@ -14,7 +14,7 @@ from services.recovery.controller.policy import Policies
 from services.recovery.controller.state import ClusterCache, NodeState
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.servers.record import ClusterRecord
-from services.recovery.health.routers import misconfigured
+from services.recovery.health.routers import report_misconfigured
 from services.recovery.integrations.proxysql.rows import (
     OFFLINE_HARD,
     OFFLINE_SOFT,
@@ -80,13 +80,13 @@ class WantedClusters:
         """Yield a problem for each entry that does not have the present name of one cluster."""
         records, advice = self._match(), "correct recovery.proxysql_hostgroups on every node"
         if not self._entries:
-            yield misconfigured("proxysql_servers is set, but proxysql_hostgroups is empty", advice)
+            yield report_misconfigured("proxysql_servers is set, but proxysql_hostgroups is empty", advice)
         for entry in self._entries:
             name, record = entry.cluster, records.get(entry)
             if record is None:
-                yield misconfigured(f"{name} in proxysql_hostgroups matches no cluster, or several", advice)
+                yield report_misconfigured(f"{name} in proxysql_hostgroups matches no cluster, or several", advice)
             elif name not in (record.cluster_id, alias := self._state.alias_of(record)) and not is_endpoint(name):
-                yield misconfigured(f"{name} in proxysql_hostgroups is a former name of {alias}", advice)
+                yield report_misconfigured(f"{name} in proxysql_hostgroups is a former name of {alias}", advice)
 
     def _match(self) -> dict[ClusterHostgroups, ClusterRecord]:
         records = self._state.primaries

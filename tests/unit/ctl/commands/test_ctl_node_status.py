@@ -17,14 +17,14 @@ from services.ctl.client import GET_STATUS, Call, Suite
 from services.ctl.commands.consensus import status
 from services.ctl.failure import CtlError, Exit
 from services.ctl.session import SHELL, Shell
-from services.recovery.health.group import disk_nearly_full, file_unreadable
-from services.recovery.health.verdict import condition_of
+from services.recovery.health.group import report_disk_nearly_full, report_unreadable_file
+from services.recovery.health.verdict import combine_problems
 from services.shared.runtime.config.nodes import NodeAddress
 
 
 @pytest.mark.parametrize("recovery_responds", [True, False])
 def test_nearly_full_disk_is_a_warning(recovery_responds: bool) -> None:
-    problems = [file_unreadable("node1", "/password"), disk_nearly_full("node2", "/data", 100 << 20)]
+    problems = [report_unreadable_file("node1", "/password"), report_disk_nearly_full("node2", "/data", 100 << 20)]
 
     class Nodes(Suite):
         async def current(self) -> Any:
@@ -36,7 +36,7 @@ def test_nearly_full_disk_is_a_warning(recovery_responds: bool) -> None:
             if not recovery_responds:
                 raise CtlError("no node responds", Exit.UNAVAILABLE)
             return GetHealthResponse(
-                fleet=FleetHealth(conditions=[condition_of(Condition.TYPE_SERVICES, problems, "")])
+                fleet=FleetHealth(conditions=[combine_problems(Condition.TYPE_SERVICES, problems, "")])
             )
 
     app, context = typer.Typer(), copy_context()

@@ -9,7 +9,7 @@ import pytest
 from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.core.model.binary_logs import LogUsage
-from services.recovery.health.disks import disk_problems
+from services.recovery.health.disks import find_disk_problems
 from services.shared.registry.policy import Policy
 from tests.support.recovery.topologies import primary
 
@@ -40,5 +40,7 @@ CASES = {
 
 @pytest.mark.parametrize(("report", "usage", "policy", "text"), CASES.values(), ids=CASES)
 def test_warning(report: AgentReport, usage: LogUsage | None, policy: Policy, text: str) -> None:
-    warnings = [f"{cause.evidence} {cause.advice.text}" for cause in disk_problems(primary(), report, usage, policy)]
+    warnings = [
+        f"{cause.evidence} {cause.advice.text}" for cause in find_disk_problems(primary(), report, usage, policy)
+    ]
     assert [text in warning for warning in warnings] == ([True] if text else []), warnings

@@ -23,13 +23,13 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.model.hooks import Hook, HookPoint, Hooks, RunProgram
 from services.recovery.core.servers.record import ClusterRecord
-from services.recovery.health.accounts import ReplicationUser, account_problems, rejoin_problems
+from services.recovery.health.accounts import ReplicationUser, find_account_problems, find_rejoin_problems
 from services.recovery.health.budget import Budget
-from services.recovery.health.group import GroupView, disk_nearly_full, why_blind
+from services.recovery.health.group import GroupView, report_disk_nearly_full, why_blind
 from services.recovery.health.monitor import HealthMonitor
-from services.recovery.health.readiness import login_failed
+from services.recovery.health.readiness import report_failed_login
 from services.recovery.health.sentences import Sentence
-from services.recovery.health.verdict import OF_ANALYSIS, cluster_health, fleet_health
+from services.recovery.health.verdict import ANALYSIS_CONDITION_TYPES, build_cluster_health, build_fleet_health
 from services.shared.advice.advice import Advice, WaitUntil, by_hand
 from services.shared.advice.convert import advice_to_proto
 from services.shared.registry.items import FLEET
@@ -75,7 +75,7 @@ class Scene:
         self.state = self.node.node_state
         self.state.replace_topology(snapshot(*servers))
         self.state.change_primaries([ClusterRecord(CLUSTER, "shop", P, uuid(1), 1)], first=True)
-        proven = [Condition(type=kind, status=Condition.STATUS_TRUE) for kind in OF_ANALYSIS]
+        proven = [Condition(type=kind, status=Condition.STATUS_TRUE) for kind in ANALYSIS_CONDITION_TYPES]
         self.state.change_conditions([ClusterConditions(cluster_id=CLUSTER, conditions=proven)], first=True)
         status = GetStatusResponse(quorum_have=2, quorum_need=2)
         self.view = GroupView(report("node1", holds_lease=True), status, {"node2": report("node2")})
@@ -145,7 +145,7 @@ MISSING_HOOK = Hooks((Hook(HookPoint.PRE_FAILOVER, "vip", RunProgram(("/missing/
         (report("node2", checked_cluster_ids=[]), pb.VERDICT_UNKNOWN, "node2 has not checked"),
         (report("node2", checked_cluster_ids=[CLUSTER, "c2"]), pb.VERDICT_UNKNOWN, "node1 does not know"),
         (
-            report("node2", login_problems={CLUSTER: login_failed("node2", P, "denied", None)}),
+            report("node2", login_problems={CLUSTER: report_failed_login("node2", P, "denied", None)}),
             pb.VERDICT_WARNING,
             "denied",
         ),
@@ -165,11 +165,11 @@ async def test_evidence_of_another_node_counts(
 def test_budget_is_spent_by_the_cost_of_work() -> None:
     budget = Budget(iter([0.0, 0.3, 0.3, 100.0]).__next__)
     with budget.charged():
-        assert budget.exceeds()
-    assert budget.exceeds()
+        assert budget.has_more_than(0)
+    assert budget.has_more_than(0)
     with budget.charged():
-        assert budget.exceeds()
-    assert not budget.exceeds()
+        assert budget.has_more_than(0)
+    assert not budget.has_more_than(0)
 
 
 async def test_problem_of_a_cluster_that_was_not_assessed_yet_has_advice() -> None:
@@ -317,7 +317,7 @@ def test_replicas_need_their_account_on_each_candidate(
 ) -> None:
     settings = ChannelSettings(user="repl")
     servers = [primary(), replica("a", settings=settings), replica("b", settings=settings, log_bin=False)]
-    problems = account_problems(servers, {P: on_primary, key("a"): on_candidate, key("b"): []})
+    problems = find_account_problems(servers, {P: on_primary, key("a"): on_candidate, key("b"): []})
     assert [problem.reason for problem in problems] == reasons
 
 
@@ -345,10 +345,10 @@ def test_former_primary_needs_the_account_for_its_own_host(hosts: list[str], is_
     ]
     accounts = [REPL._replace(host=host) for host in hosts]
     users = {server.key: [*accounts, ReplicationUser("other")] for server in servers}
-    problems = list(rejoin_problems(servers, users))
+    problems = list(find_rejoin_problems(servers, users))
     assert len(problems) == is_refused
     assert all("ON *.* TO 'repl'@'10.1.0.1'" in problem.advice.text for problem in problems)
-    assert not list(rejoin_problems(servers, users, "other"))
+    assert not list(find_rejoin_problems(servers, users, "other"))
 
 
 @pytest.mark.parametrize(
@@ -366,13 +366,13 @@ def test_advice_after_a_new_password_includes_the_key_that_the_next_login_needs(
     digest: str | None, tls: bool, settings: ChannelSettings, needs_key: bool
 ) -> None:
     servers = [primary(), replica("a", settings=settings, tls=tls)]
-    (problem,) = account_problems(servers, {P: [ROTATED._replace(digest=digest)]})
+    (problem,) = find_account_problems(servers, {P: [ROTATED._replace(digest=digest)]})
     assert ("GET_SOURCE_PUBLIC_KEY" in str(problem.advice)) is needs_key
 
 
 async def test_story_names_the_refused_login_that_hides_whether_writes_work() -> None:
     scene, evidence = Scene(), f"{P} refuses the account of primacy"
-    conditions = {kind: Condition(type=kind, status=Condition.STATUS_TRUE) for kind in OF_ANALYSIS}
+    conditions = {kind: Condition(type=kind, status=Condition.STATUS_TRUE) for kind in ANALYSIS_CONDITION_TYPES}
     unknown = Condition(status=Condition.STATUS_UNKNOWN, reason="no-evidence", instance=str(P))
     refused = Condition(status=Condition.STATUS_FALSE, reason="prober-refused", instance=str(P), evidence=evidence)
     refused.advice.CopyFrom(advice_to_proto(by_hand("correct the account")))
@@ -389,7 +389,7 @@ def test_summary_of_a_healthy_fleet_counts_the_clusters_without_a_failover() -> 
     gate = Condition(
         type=Condition.TYPE_FAILOVER_READY, status=Condition.STATUS_FALSE, reason="downtime", accepted="ann"
     )
-    fleet = fleet_health([Condition(status=Condition.STATUS_TRUE)], [cluster_health("id", "shop", [gate])])
+    fleet = build_fleet_health([Condition(status=Condition.STATUS_TRUE)], [build_cluster_health("id", "shop", [gate])])
     assert fleet.summary == "shop is healthy, but automatic failover is off"
 
 
@@ -399,7 +399,7 @@ def status_text(monitor: HealthMonitor, *others: pb.ClusterHealth) -> str:
 
 
 async def test_status_warns_of_the_disk_of_another_node() -> None:
-    scene, problem = Scene(), disk_nearly_full("node2", "/data", 100 << 20)
+    scene, problem = Scene(), report_disk_nearly_full("node2", "/data", 100 << 20)
     scene.view = replace(scene.view, peers={"node2": report("node2", problems=[problem])})
     await scene.verdict()
     await scene.verdict(after_s=5)
@@ -429,6 +429,6 @@ async def test_failed_check_of_the_rebuild_hook_is_a_warning() -> None:
     [(1045, "check the password"), (1129, "flush-hosts"), (111, "reach its port"), (0, "reach"), (3118, "UNLOCK")],
 )
 def test_advice_for_a_failed_login_follows_the_error_number(number: int, remedy: str) -> None:
-    advice = login_failed("node2", P, "refused", None, number).advice.text
+    advice = report_failed_login("node2", P, "refused", None, number).advice.text
     assert remedy in advice
     assert ("password" in advice) == (number == 1045)

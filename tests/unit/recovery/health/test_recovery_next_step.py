@@ -11,7 +11,7 @@ from primacy.recovery.v1 import health_pb2 as pb
 
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.servers.option_files import OptionFile
-from services.recovery.health.next_step import Installation, next_step
+from services.recovery.health.next_step import Installation, advise_next_step
 from services.shared.group_version import GroupVersion
 from services.shared.registry.policy import Durability, Mode, Policy
 from services.shared.topology.channel import ThreadState
@@ -41,7 +41,7 @@ def step_of(
 ) -> str:
     servers = servers or (primary(), running("a"), running("b"))
     cluster = replace(cluster_of(*servers, record=record_of(servers[0])), **facts)
-    return next_step(health, Situation(cluster, P, NOW), installation).recommended.text
+    return advise_next_step(health, Situation(cluster, P, NOW), installation).recommended.text
 
 
 def test_steps_lead_from_the_durability_to_three_nodes_and_a_router() -> None:

@@ -12,7 +12,7 @@ from primacy.recovery.v1.node_report_pb2 import NodeReport, RouterReport
 from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.core.procedures.outage import record_outage
 from services.recovery.core.procedures.run import Run
-from services.recovery.health.group import GroupView, with_cut_off_sites
+from services.recovery.health.group import GroupView, mark_cut_off_sites
 from tests.support.recovery.topologies import NOW, READ, RECOVERY, UNREADABLE, cluster_of, primary, replica, snapshot
 
 SECOND = timedelta(seconds=1)
@@ -51,5 +51,5 @@ def test_silent_router_belongs_to_a_site_only_if_all_of_that_is_silent(doubt: st
     status = GetStatusResponse(members=members, quorum_need=2, quorum_have=1 if doubt == "no quorum" else 2)
     peers = {"node1": NodeReport(node="node1") if doubt == "node responds" else None}
     servers = [primary(data_center="dc1", reading=READ if doubt == "server responds" else UNREADABLE)]
-    view = with_cut_off_sites(GroupView(NodeReport(node="node2", routers=routers), status, peers), servers)
+    view = mark_cut_off_sites(GroupView(NodeReport(node="node2", routers=routers), status, peers), servers)
     assert view.routers == (routers if doubt else routers[1:])

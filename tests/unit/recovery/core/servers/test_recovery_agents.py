@@ -16,7 +16,7 @@ from services.recovery.core.servers.agents import LogOffer, PortRule, port_rule_
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import FenceCommand
 from services.recovery.core.steps.rescue import RescueCommand, RescueResult
-from services.recovery.health.agents import agent_problems, agents_summary, unwatched_servers
+from services.recovery.health.agents import find_agent_problems, find_unwatched_servers, summarize_agents
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.instance import Instance
@@ -202,26 +202,26 @@ HOLDS, LACKS = AgentReport(virtual_ips={"10.0.0.9": True}), AgentReport(virtual_
 def test_the_verdict_has_what_keeps_applications_away(
     own: AgentReport, of_candidate: AgentReport, reasons: list[str]
 ) -> None:
-    assert [cause.reason for cause in agent_problems({P: own, key("a"): of_candidate}, P, key("a"))] == reasons
+    assert [cause.reason for cause in find_agent_problems({P: own, key("a"): of_candidate}, P, key("a"))] == reasons
 
 
 def test_agent_that_cannot_watch_a_running_server_is_a_warning_and_promises_nothing() -> None:
     reports = {P: AgentReport(process="an earlier one", problems=["cannot watch its process: systemd has its port"])}
     members = [primary(reading=replica("a").reading), replica("a")]
-    assert [cause.reason for cause in unwatched_servers(reports, members)] == ["agent-not-watching"]
-    assert "has no working agent" in agents_summary(reports, P, members, Policy())
-    assert not list(unwatched_servers(reports, [primary(), replica("a")]))
+    assert [cause.reason for cause in find_unwatched_servers(reports, members)] == ["agent-not-watching"]
+    assert "has no working agent" in summarize_agents(reports, P, members, Policy())
+    assert not list(find_unwatched_servers(reports, [primary(), replica("a")]))
 
 
 def test_agent_that_refuses_the_leader_is_a_warning_and_promises_nothing() -> None:
     reports = {P: AgentReport(process="mysqld", running=True, leader_refusal="its certificate was revoked")}
     members = [primary(), replica("a")]
-    assert [cause.reason for cause in unwatched_servers(reports, members)] == ["agent-refuses-leader"]
-    assert "has no working agent" in agents_summary(reports, P, members, Policy())
+    assert [cause.reason for cause in find_unwatched_servers(reports, members)] == ["agent-refuses-leader"]
+    assert "has no working agent" in summarize_agents(reports, P, members, Policy())
 
 
 @pytest.mark.parametrize("is_encrypted", [False, True])
 def test_no_rescue_is_promised_from_an_encrypted_log(is_encrypted: bool) -> None:
     members = [primary(settings=ServerSettings(binlog_encryption=is_encrypted)), replica("a")]
-    summary = agents_summary({P: AgentReport(process="mysqld")}, P, members, Policy())
+    summary = summarize_agents({P: AgentReport(process="mysqld")}, P, members, Policy())
     assert ("cannot rescue" in summary) is is_encrypted

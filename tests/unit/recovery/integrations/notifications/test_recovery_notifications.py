@@ -14,7 +14,7 @@ from services.recovery.core.model.operations import SetReadOnly
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import PhaseTiming, Recovery, trace_ids
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
-from services.recovery.health.verdict import cluster_health, problem
+from services.recovery.health.verdict import build_cluster_health, build_problem
 from services.recovery.integrations.notifications.messages import (
     Notification,
     Severity,
@@ -150,7 +150,9 @@ def test_message_about_a_blocked_recovery_says_how_to_unblock_it() -> None:
 
 
 def alarm(server: str, began: datetime = START, reason: str = "server-down") -> Condition:
-    condition = problem(Condition.TYPE_MONITORED, reason, "it does not respond", "start it", InstanceKey.parse(server))
+    condition = build_problem(
+        Condition.TYPE_MONITORED, reason, "it does not respond", "start it", InstanceKey.parse(server)
+    )
     condition.transition_time.FromDatetime(began)
     return condition
 
@@ -158,7 +160,7 @@ def alarm(server: str, began: datetime = START, reason: str = "server-down") -> 
 def events(
     recoveries: list[Recovery], blocked: list[BlockedFinding], alarms: list[Condition], now: datetime
 ) -> list[str]:
-    clusters = [cluster_health("c1", "shop", alarms)] if alarms else []
+    clusters = [build_cluster_health("c1", "shop", alarms)] if alarms else []
     messages = current_events(recoveries, blocked, {OLD: FINDING}, FleetHealth(), clusters, lambda _: HOUR, now)
     return [notification.event for notification in messages]
 
@@ -175,7 +177,7 @@ def test_cause_behind_an_older_one_has_its_own_message() -> None:
 
 
 def test_loss_of_quorum_reaches_the_targets_of_every_cluster() -> None:
-    fleet = FleetHealth(conditions=[problem(Condition.TYPE_QUORUM, "no-quorum", "no leader", "start nodes")])
+    fleet = FleetHealth(conditions=[build_problem(Condition.TYPE_QUORUM, "no-quorum", "no leader", "start nodes")])
     fleet.conditions[0].transition_time.FromDatetime(START)
     assert of_lost_quorum(fleet, START + timedelta(seconds=3)) is None
     notification = of_lost_quorum(fleet, START + timedelta(seconds=10))

@@ -15,7 +15,7 @@ from lab.nodes.registry_items import registry_of
 from lab.proxy import TcpProxy
 from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.core.servers.record import Closure, ClusterRecord, Drain
-from services.recovery.health.routers import doubtful_routes, misrouted, update_problems
+from services.recovery.health.routers import find_misrouted, find_update_problems, select_doubtful_routes
 from services.recovery.integrations.proxysql.reach import Reach
 from services.recovery.integrations.proxysql.rows import (
     LOAD,
@@ -59,7 +59,10 @@ async def reported(node: ProxysqlNode, *phrases: str) -> None:
 
     def has_problems() -> bool:
         reports, published = node.port.reports(), node.state.primaries[CLUSTER].endpoint
-        problems = [*update_problems("node1", reports), *misrouted(doubtful_routes(reports)[CLUSTER], published)]
+        problems = [
+            *find_update_problems("node1", reports),
+            *find_misrouted(select_doubtful_routes(reports)[CLUSTER], published),
+        ]
         assert len(problems) == len(phrases), problems
         assert all(phrase in problem.evidence for phrase, problem in zip(phrases, problems, strict=True)), problems
         return bool(reports)
