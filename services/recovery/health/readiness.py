@@ -27,7 +27,7 @@ from services.recovery.core.model.operations import (
     dialect_of,
     sql_of,
 )
-from services.recovery.core.model.plan import Loss, LossState, Plan
+from services.recovery.core.model.plan import LOST_BECAUSE, Loss, LossState, Plan
 from services.recovery.core.model.planned_work import PlannedWork
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.planning import choose_kind_if_dead
@@ -187,7 +187,7 @@ def _find_lost_replicas(failover: Plan, members: Sequence[Instance]) -> Iterator
     for replica in members:
         is_excused = replica.downtime or replica.reading.has_failed
         if replica.key in failover.lost_replicas and replica.replicating and not is_excused:
-            why = reasons.get(replica.key, "").rpartition("; lost: ")[2]
+            why = reasons.get(replica.key, "").rpartition(LOST_BECAUSE)[2]
             evidence = f"a failover to {failover.successor} would leave {replica.key} without a source ({why})"
             reason, advice = _REASONS[WeaknessKind.REPLICA_LOST]
             yield report_not_ready(reason, evidence, advice.format(primary=failover.failed), replica.key)

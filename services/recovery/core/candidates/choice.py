@@ -25,7 +25,7 @@ from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import silence
 from services.recovery.core.cluster.stops import STOPPED
-from services.recovery.core.model.plan import CandidateVerdict, PromotionCandidate, Refusal
+from services.recovery.core.model.plan import LOST_BECAUSE, CandidateVerdict, PromotionCandidate, Refusal
 from services.recovery.core.servers.positions import (
     backlog,
     missing,
@@ -320,7 +320,7 @@ def _other_entry(choice: Choice, chosen: Outcome | None, replica: Instance, lack
         elif refusal is None:
             reason += "; another replica is preferred"
         if replica.key in chosen.lost and refusal is not Refusal.UNREACHABLE:
-            reason += f"; lost: {chosen.lost[replica.key]}"
+            reason += LOST_BECAUSE + chosen.lost[replica.key]
         if chosen.sources.get(replica.key) != chosen.candidate.key:
             source = chosen.sources.get(replica.key)
     return _entry(choice.replica_set, replica, lacking, verdict, reason, refusal, source)

@@ -11,6 +11,9 @@ from services.recovery.core.model.step import RecoveryKind, Step
 from services.shared.topology.channel import BinlogPosition
 from services.shared.topology.key import InstanceKey
 
+LOST_BECAUSE: Final = "; lost: "
+"""In a candidate's stored `reason`, this precedes the cause for which the replica is left behind."""
+
 
 class CandidateVerdict(enum.Enum):
     """The decision about a replica."""

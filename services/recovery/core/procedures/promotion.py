@@ -35,7 +35,7 @@ from services.recovery.core.model.operations import (
     started_threads,
     undo_of,
 )
-from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
+from services.recovery.core.model.plan import LOST_BECAUSE, Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.upstream import upstream_steps
@@ -584,7 +584,7 @@ def _complete_steps(run: Run, steps: Sequence[Step | Command]) -> Procedure[None
 
 def _record_lost_replica(run: Run, replica: InstanceKey, error: str) -> None:
     candidates = (
-        replace(candidate, reason=f"{candidate.reason}; lost: it could not be re-pointed: {error}")
+        replace(candidate, reason=f"{candidate.reason}{LOST_BECAUSE}it could not be re-pointed: {error}")
         if candidate.instance == replica
         else candidate
         for candidate in run.recovery.candidates
