@@ -16,7 +16,7 @@ from typing import Final
 
 from lab import Fleet, Lab
 from services.discovery.core.model import ProbeDepth, ProbeResult
-from services.discovery.core.scheduling.schedule import Slot
+from services.discovery.core.scheduling.schedule import ProbePriority
 from services.discovery.probe.prober import PymysqlProber
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -92,7 +92,7 @@ class AddressedProber(PymysqlProber):
     disguise_s = 0.0
 
     async def probe(
-        self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: Slot, on_long: Callable[[], None]
+        self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: ProbePriority, on_long: Callable[[], None]
     ) -> ProbeResult:
         """Read a server."""
         result = await super().probe(key, depth, deadline, slot, on_long)

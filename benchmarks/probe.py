@@ -30,7 +30,7 @@ from benchmarks.watchers import measure_watchers
 from lab import Fleet, Lab
 from lab.eventually import eventually
 from services.discovery.app import DiscoveryApp
-from services.discovery.core.model import Remembered
+from services.discovery.core.model import StoredTopology
 from services.discovery.settings import DiscoverySettings
 from services.discovery.store import SqlStore, StoreWriter
 from services.shared.mysql.connect import ConnectionSettings
@@ -83,7 +83,7 @@ async def watching(fleet: Fleet, settings: DiscoverySettings, clock: RealSystem)
         store = SqlStore.open(f"sqlite:///{Path(directory)}/discovery.db")
         writer = StoreWriter(store, timedelta(seconds=3))
         writer.start()
-        app = DiscoveryApp(settings, clock, writer, Remembered())
+        app = DiscoveryApp(settings, clock, writer, StoredTopology())
         prober = AddressedProber(connection, settings.pool_sizes, clock, app.on_signal)
         prober.probes = {}
         running = asyncio.create_task(app.run(prober))

@@ -9,7 +9,7 @@ from typing import Final
 from uuid import NAMESPACE_DNS, uuid5
 
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeResult
-from services.discovery.core.scheduling.schedule import Slot
+from services.discovery.core.scheduling.schedule import ProbePriority
 from services.discovery.ports import Clock
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -64,7 +64,7 @@ class ScriptedProber:
         self._clock = clock
 
     async def probe(
-        self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: Slot, on_long: Callable[[], None]
+        self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: ProbePriority, on_long: Callable[[], None]
     ) -> ProbeResult:
         """Read a server."""
         times = (self._clock.boottime_ns(), self._clock.boottime_ns() + 1, self._clock.utc_now())
@@ -78,7 +78,7 @@ class ScriptedProber:
     def kept(self, key: InstanceKey) -> list[ProbeResult]:
         return []
 
-    def prioritize(self, key: InstanceKey, slot: Slot) -> None:
+    def prioritize(self, key: InstanceKey, slot: ProbePriority) -> None:
         """Nothing waits here."""
 
     def pools(self) -> Sequence[PoolState]:

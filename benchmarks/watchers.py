@@ -17,7 +17,7 @@ from primacy.discovery.v1 import discovery_pb2_grpc
 from benchmarks.report import progress, report
 from benchmarks.scripted_fleet import ScriptedProber, fleet_of
 from services.discovery.app import DiscoveryApp, HistoryQueries
-from services.discovery.core.model import Remembered
+from services.discovery.core.model import StoredTopology
 from services.discovery.inspection import Inspector
 from services.discovery.probe.operator_queries import OperatorQueries
 from services.discovery.resolver import SystemResolver
@@ -39,7 +39,7 @@ async def measure_watchers(bench: str, instances: int, watchers: int, runs: int)
         store = SqlStore.open(f"sqlite:///{Path(directory)}/discovery.db")
         writer = StoreWriter(store, timedelta(seconds=3))
         writer.start()
-        app = DiscoveryApp(DiscoverySettings(seeds=tuple(map(str, fleet))), clock, writer, Remembered())
+        app = DiscoveryApp(DiscoverySettings(seeds=tuple(map(str, fleet))), clock, writer, StoredTopology())
         server = GrpcServer(DiscoverySettings(), DOMAIN, ERRORS, (SERVICE,))
         inspection = Inspector(app, OperatorQueries(ConnectionSettings("nobody", ""), 1))
         servicer = DiscoveryServicer(app, HistoryQueries(store), SystemResolver(timedelta(seconds=1)), inspection)

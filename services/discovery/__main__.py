@@ -11,7 +11,7 @@ from dataclasses import replace
 from functools import partial
 
 from services.discovery.assemble import DiscoveryPorts, OnSignal, assemble
-from services.discovery.core.model import Remembered
+from services.discovery.core.model import StoredTopology
 from services.discovery.metrics import make_gauges
 from services.discovery.own_host import OwnHost
 from services.discovery.ports import Prober
@@ -47,7 +47,7 @@ async def serve(
     settings: DiscoverySettings,
     probing: ConnectionSettings,
     store: SqlStore,
-    remembered: Remembered,
+    remembered: StoredTopology,
     stop: asyncio.Event,
 ) -> None:
     clock = SYSTEM.get()

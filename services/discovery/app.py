@@ -28,17 +28,17 @@ from services.discovery.core.model import (
     InstanceUnreachable,
     ProbeDepth,
     ProbeFailure,
-    Remembered,
     Status,
+    StoredTopology,
 )
 from services.discovery.core.scheduling.frontier import IgnoreFilters
-from services.discovery.core.topology.feed import Revised
+from services.discovery.core.topology.feed import NumberedDelta
 from services.discovery.core.topology.history import (
     HistoryEvent,
     HistoryExpired,
     HistoryQuery,
-    of_cluster,
-    past_topology,
+    build_past_topology,
+    filter_snapshot,
 )
 from services.discovery.core.topology.naming import HostName, Naming
 from services.discovery.core.topology.selection import InstanceFilter
@@ -71,11 +71,11 @@ class DiscoveryApp:
         settings: DiscoverySettings,
         clock: Clock,
         store: Store,
-        remembered: Remembered,
+        remembered: StoredTopology,
         classifiers: Classifiers | None = None,
         filters: IgnoreFilters | None = None,
         naming: Naming | None = None,
-        known: Remembered | None = None,
+        known: StoredTopology | None = None,
     ) -> None:
         """Create an app with the stored instances, and those of other nodes if any; nothing is probed before `run`.
 
@@ -180,7 +180,7 @@ class DiscoveryApp:
         self._publisher.publish(self._topology.apply_registry(registry, self._clock.utc_now()), urgent=True)
 
     def _probe_cluster(self, cluster_id: str) -> None:
-        self._poller.probe_soon(self._topology.members(cluster_id))
+        self._poller.probe_soon(self._topology.get_member_keys(cluster_id))
 
     def on_signal(self, key: InstanceKey, cause: SuspicionCause) -> None:
         """Handle an idle connection that was closed, or on which the server sent data without a request."""
@@ -211,7 +211,7 @@ class DiscoveryApp:
 
     def refused_around(self, keys: Iterable[InstanceKey]) -> dict[InstanceKey, str]:
         """Return the ignored endpoints that some instances report, with the reason."""
-        reported = {neighbour for key in keys for neighbour in self._topology.neighbours(key)}
+        reported = {neighbour for key in keys for neighbour in self._topology.get_neighbours(key)}
         return {key: reason for key, reason in self.status().refused.items() if key in reported}
 
     def _refuse_unless_seen(self, key: InstanceKey, failure: ProbeFailure) -> None:
@@ -226,7 +226,7 @@ class DiscoveryApp:
         raise InstanceUnreachable(str(key), failure.problem)
 
     def _known_neighbours(self, key: InstanceKey) -> set[InstanceKey]:
-        near = {*self._topology.neighbours(key), *(replica.key for replica in self._topology.replicas(key))}
+        near = {*self._topology.get_neighbours(key), *(replica.key for replica in self._topology.get_replicas(key))}
         return {one for one in near if self._poller.is_followed(one)}
 
     def discover_many(self, keys: Iterable[InstanceKey]) -> tuple[int, dict[InstanceKey, str]]:
@@ -316,14 +316,17 @@ class DiscoveryApp:
             ClusterUnknown, AmbiguousCluster: No such cluster, or several.
         """
         by_key = self._topology.instances
-        keys = self._topology.members(self._cluster_id(cluster)) if cluster else by_key.keys()
+        keys = self._topology.get_member_keys(self._cluster_id(cluster)) if cluster else by_key.keys()
         if cluster:
             self._poller.watch.parse(keys)
         instances = (by_key[key] for key in sorted(keys, key=_PLACE))
         return [
             instance
             for instance in instances
-            if (wanted is None or wanted.fits(instance, has_replicas=bool(self._topology.replicas(instance.key))))
+            if (
+                wanted is None
+                or wanted.matches_instance(instance, has_replicas=bool(self._topology.get_replicas(instance.key)))
+            )
         ]
 
     @property
@@ -341,7 +344,7 @@ class DiscoveryApp:
 
     def names(self) -> list[HostName]:
         """Return the cached DNS results of all hosts, by name."""
-        return self._topology.names.all()
+        return self._topology.names.list_entries()
 
     def clear_names(self, host: str) -> int:
         """Clear the cached DNS result of one host, or of all hosts if `host` is empty; return the number cleared."""
@@ -381,7 +384,7 @@ class DiscoveryApp:
             instances={instance.key: instance for instance in instances},
         )
 
-    def watch(self, after_revision: int) -> AbstractContextManager[Watcher[Revised]]:
+    def watch(self, after_revision: int) -> AbstractContextManager[Watcher[NumberedDelta]]:
         """Watch the changes after a revision.
 
         Raises:
@@ -436,9 +439,9 @@ class HistoryQueries:
         if oldest is not None and time < oldest:
             raise HistoryExpired(oldest)
         states, as_of = await in_thread(self._history.states_at, time)
-        snapshot = past_topology(states, time, dict(clusters))
+        snapshot = build_past_topology(states, time, dict(clusters))
         if cluster_id:
-            snapshot = of_cluster(snapshot, cluster_id)
+            snapshot = filter_snapshot(snapshot, cluster_id)
             if not snapshot.clusters:
                 raise ClusterUnknown(cluster_id)
         return replace(snapshot, revision=0), as_of

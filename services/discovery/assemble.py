@@ -14,8 +14,8 @@ import grpc
 from primacy.discovery.v1 import discovery_pb2_grpc
 
 from services.discovery.app import DiscoveryApp, HistoryQueries
-from services.discovery.core.clusters.classification import LAG, Classifiers, label_queries
-from services.discovery.core.model import Remembered
+from services.discovery.core.clusters.classification import LAG, Classifiers, split_label_queries
+from services.discovery.core.model import StoredTopology
 from services.discovery.core.scheduling.frontier import IgnoreFilters, parse_allowed
 from services.discovery.core.topology.naming import Naming
 from services.discovery.group_stream import follow_consensus
@@ -69,7 +69,7 @@ class DiscoveryPorts:
     is_genuine: Callable[[InstanceKey], bool] | None
     store: Store
     history: History
-    remembered: Remembered
+    remembered: StoredTopology
     profiles: ProfileReader | None = None
 
 
@@ -88,7 +88,7 @@ class DiscoveryService:
 
 def classifiers(settings: DiscoverySettings) -> Classifiers:
     """Return the queries and patterns that classify instances."""
-    queries = {**label_queries(settings.labels_query), LAG: settings.lag_query}
+    queries = {**split_label_queries(settings.labels_query), LAG: settings.lag_query}
     return Classifiers({name: query for name, query in queries.items() if query}, re.compile(settings.host_pattern))
 
 
@@ -155,7 +155,7 @@ async def assemble(settings: DiscoverySettings, ports: DiscoveryPorts) -> AsyncI
 async def _learn_later(app: DiscoveryApp, peers: Peers) -> None:
     """Probe the servers that the other nodes know, on a node that started before it knew the members of its group."""
     await peers.known()
-    learned = await learn(Remembered(), await peers.current())
+    learned = await learn(StoredTopology(), await peers.current())
     await app.wait_ready()
     app.discover_many(instance.key for instance in learned.instances)
 

@@ -10,7 +10,7 @@ from typing import Final
 
 from services.discovery.core.clusters.classification import LAG, Classifiers
 from services.discovery.core.model import ProbeDepth, ProbeResult
-from services.discovery.core.scheduling.schedule import is_published
+from services.discovery.core.scheduling.schedule import is_cluster_primary
 from services.discovery.core.topology.naming import LookupResult
 from services.discovery.core.topology.topology import Topology
 from services.discovery.ports import Clock, QueryRunner, Resolver
@@ -48,7 +48,7 @@ class NameRefresher:
         """Resolve host names until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             while True:
-                for host in self._topology.names.due(self._topology.host_names, self._clock.utc_now()):
+                for host in self._topology.names.find_due_hosts(self._topology.host_names, self._clock.utc_now()):
                     if host not in self._probe_calls:
                         self._probe_calls.add(host)
                         tasks.create_task(guarded(self._ask(resolver, host), host))
@@ -59,7 +59,7 @@ class NameRefresher:
             answer: LookupResult = await resolver.look_up(host)
         finally:
             self._probe_calls.discard(host)
-        self._publisher.publish(self._topology.note_name(host, answer, self._clock.utc_now()), urgent=False)
+        self._publisher.publish(self._topology.record_dns_result(host, answer, self._clock.utc_now()), urgent=False)
 
 
 class WriteProber:
@@ -95,7 +95,7 @@ class WriteProber:
 
     def _leads(self, key: InstanceKey) -> bool:
         known = self._topology.instances.get(key)
-        return known is not None and (known.co_primary or is_published(self._topology, known))
+        return known is not None and (known.co_primary or is_cluster_primary(self._topology, known))
 
     async def _write(self, key: InstanceKey, sql: str) -> None:
         assert self._runner is not None
@@ -109,7 +109,7 @@ class WriteProber:
             return
         latency = timedelta(microseconds=(self._clock.boottime_ns() - started_ns) / 1000)
         number = answers.gaps[0].error_number if answers.gaps else None
-        delta = self._topology.note_write(key, number, latency, self._clock.utc_now())
+        delta = self._topology.record_test_write(key, number, latency, self._clock.utc_now())
         self._publisher.publish(delta, urgent=number is not None)
 
     def forget(self, key: InstanceKey) -> None:
@@ -135,7 +135,7 @@ class Classifier:
     ) -> None:
         self._settings = settings
         self._classifiers = classifiers
-        self._has_queries = bool(classifiers.static_queries() or classifiers.dynamic_queries())
+        self._has_queries = bool(classifiers.get_label_queries() or classifiers.get_lag_queries())
         self._clock = clock
         self._topology = topology
         self._publisher = publishing
@@ -158,11 +158,11 @@ class Classifier:
         key, now_ns = result.key, result.finished_ns
         if key in self._asking or now_ns < self._paused_ns.get(key, 0):
             return
-        queries = self._classifiers.dynamic_queries() if result.outcome.channels else {}
+        queries = self._classifiers.get_lag_queries() if result.outcome.channels else {}
         period_ns = int(self._settings.full_probe_period.total_seconds() * 1e9)
         due = key not in self._asked_ns or now_ns - self._asked_ns[key] >= period_ns
         if due:
-            queries |= self._classifiers.static_queries()
+            queries |= self._classifiers.get_label_queries()
         if queries:
             asking = guarded(self._ask(key, queries, now_ns if due else None), str(key))
             self._asking[key] = self._tasks.create_task(asking)
@@ -188,9 +188,12 @@ class Classifier:
                 log.warning("discovery.query_failed", extra=fields)
         elif all_asked_ns is not None:
             self._asked_ns[key] = all_asked_ns
-        known = self._topology.classification(key)
-        delta = self._topology.classify(
-            key, self._classifiers.classified(key, known, answers.rows), tuple(answers.gaps), self._clock.utc_now()
+        known = self._topology.get_classification(key)
+        delta = self._topology.set_classification(
+            key,
+            self._classifiers.apply_query_results(key, known, answers.rows),
+            tuple(answers.gaps),
+            self._clock.utc_now(),
         )
         self._publisher.publish(delta, urgent=set(answers.rows) != {LAG})
 

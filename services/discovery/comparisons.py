@@ -103,7 +103,7 @@ class Comparer:
         """Return a comparison that has not begun yet. Callers share it."""
         assert self._tasks is not None
         assert self._reader is not None
-        schemas = ClusterSchemas(self._reader, partial(self._topology.ignored_tables, cluster_id))
+        schemas = ClusterSchemas(self._reader, partial(self._topology.get_ignored_tables, cluster_id))
         turns = self._turns.setdefault(cluster_id, _Turns(ClusterComparison(self._own_users), schemas))
         if with_schemas not in turns.queued:
             work = self._compare(cluster_id, turns, self._reader, with_schemas=with_schemas)
@@ -129,7 +129,9 @@ class Comparer:
     def schemas(self, cluster_id: str) -> list[SchemaComparison]:
         """Return the last comparison of the schema of each replica that responds."""
         turns = self._turns.get(cluster_id)
-        return [] if turns is None else list(map(turns.comparison.schema_of, self._readable(cluster_id)[1:]))
+        return (
+            [] if turns is None else list(map(turns.comparison.get_schema_comparison, self._readable(cluster_id)[1:]))
+        )
 
     async def _compare_schemas(self, cluster_id: str, turns: _Turns) -> bool:
         """Compare the schemas of a cluster; return whether a difference needs to be confirmed."""
@@ -159,10 +161,10 @@ class Comparer:
         }
         now = self._clock.utc_now()
         shortfalls = turns.comparison.compare(present[0], self._members(cluster_id), results, now)
-        self._publisher.publish(self._topology.note_shortfalls(shortfalls, now), urgent=True)
+        self._publisher.publish(self._topology.record_shortfalls(shortfalls, now), urgent=True)
 
     def _members(self, cluster_id: str) -> list[Instance]:
-        return [self._topology.instances[key] for key in sorted(self._topology.members(cluster_id))]
+        return [self._topology.instances[key] for key in sorted(self._topology.get_member_keys(cluster_id))]
 
     def _readable(self, cluster_id: str) -> list[Instance]:
         """Return the primary and the replicas that work; none without that primary. A stalled server keeps sessions."""

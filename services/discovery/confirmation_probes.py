@@ -14,9 +14,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from services.discovery.core.detectors.suspicion import Burst, evidence_of, is_equivalent, with_evidence
+from services.discovery.core.detectors.suspicion import Burst, extract_evidence, is_equivalent, with_evidence
 from services.discovery.core.model import ProbeFailure, ProbeResult
-from services.discovery.core.scheduling.schedule import Rank, rank_of
+from services.discovery.core.scheduling.schedule import Rank, rank_server
 from services.discovery.core.topology.topology import Topology
 from services.discovery.ports import Clock
 from services.discovery.settings import DiscoverySettings
@@ -130,7 +130,7 @@ class ConfirmationProbes:
             asyncio.get_running_loop().call_later(early_ns / _NS, self._suspect_later, key, cause)
             return
         self._waiting[key] = _Waiting(now_ns, Suspicion(self._clock.utc_now(), cause=cause))
-        self._preempt(rank_of(self._topology, key))
+        self._preempt(rank_server(self._topology, key))
         self._start_waiting()
         if key in self._waiting:
             log.info("discovery.burst_queued", extra={"instance": str(key), "running": len(self._running)})
@@ -158,7 +158,7 @@ class ConfirmationProbes:
 
     def _start_waiting(self) -> None:
         while self._waiting and len(self._running) < self._settings.burst_limit:
-            key = min(self._waiting, key=lambda waiting: rank_of(self._topology, waiting))
+            key = min(self._waiting, key=lambda waiting: rank_server(self._topology, waiting))
             self._start(key, self._waiting.pop(key).suspicion)
 
     def _start(self, subject: InstanceKey, suspicion: Suspicion) -> None:
@@ -168,8 +168,10 @@ class ConfirmationProbes:
         length = self._settings.burst_length
         lengths = (length, max(length, self._settings.hung_burst_length))
         burst = Burst(subject, now_ns, *(int(length.total_seconds() * _NS) for length in lengths))
-        targets = frozenset({subject, *self._topology.endpoints.others(subject), *self._topology.around(subject)})
-        running = _Running(burst, rank_of(self._topology, subject), targets, suspicion)
+        targets = frozenset(
+            {subject, *self._topology.endpoints.list_other_endpoints(subject), *self._topology.get_vicinity(subject)}
+        )
+        running = _Running(burst, rank_server(self._topology, subject), targets, suspicion)
         self._running[subject] = running
         for target in targets:
             self._by_target.setdefault(target, set()).add(running)
@@ -187,7 +189,7 @@ class ConfirmationProbes:
         """Probe the cluster of an instance apart from `targets`, unless that was done a moment ago."""
         instance, now_ns = self._topology.instances.get(subject), self._clock.boottime_ns()
         cluster_id = instance.cluster_id if instance is not None else ""
-        members = self._topology.members(cluster_id)
+        members = self._topology.get_member_keys(cluster_id)
         # Repeatedly failing servers must not cause constant probes of hundreds of others.
         pause_ns = _NS * max(len(members) // MAX_AT_PACE, 1)
         if cluster_id and now_ns - self._looked_ns.get(cluster_id, -pause_ns) >= pause_ns:
@@ -218,7 +220,7 @@ class ConfirmationProbes:
             self._end_when_over(running)
             others = 1.0 if target == running.burst.subject else self._slowdown(running)
             with suppress(TimeoutError):
-                async with asyncio.timeout(running.burst.wait_ms(target, probed) * others / 1000):
+                async with asyncio.timeout(running.burst.compute_wait_ms(target, probed) * others / 1000):
                     await running.ended.wait()
             if running.ended.is_set() or not self._is_followed(target):
                 return
@@ -244,7 +246,7 @@ class ConfirmationProbes:
         if not self._running:  # The usual case.
             return
         for running in sorted(self._concerned(result.key), key=lambda running: running.burst.subject):
-            running.burst.record(result)
+            running.burst.record_result(result)
             self._note_evidence(running, result)
             self._end_when_over(running)
 
@@ -252,7 +254,7 @@ class ConfirmationProbes:
         subject = running.burst.subject
         if result.started_ns < running.burst.started_ns:
             return
-        evidence = evidence_of(result, subject, self._topology.instances.get(result.key))
+        evidence = extract_evidence(result, subject, self._topology.instances.get(result.key))
         if evidence is not None:
             before, running.suspicion = running.suspicion, with_evidence(running.suspicion, evidence)
             if not is_equivalent(before, running.suspicion):
@@ -268,7 +270,7 @@ class ConfirmationProbes:
         if running.ended.is_set():
             return
         subject = running.burst.subject
-        replicas = [replica.key for replica in self._topology.replicas(subject)]
+        replicas = [replica.key for replica in self._topology.get_replicas(subject)]
         if running.burst.is_over(self._clock.boottime_ns(), replicas):
             self._complete(running)
 

@@ -19,8 +19,8 @@ from primacy.topology.v1 import topology_pb2
 
 from services.discovery.convert import endpoints_to_proto, instance_to_bytes, progress_to_response
 from services.discovery.core.model import Delta, TopologyTooLarge
-from services.discovery.core.topology.change import has_only_moved
-from services.discovery.core.topology.feed import Revised
+from services.discovery.core.topology.change import has_only_new_positions
+from services.discovery.core.topology.feed import NumberedDelta
 from services.shared.mapping import duration_to_proto
 from services.shared.topology.convert import cluster_to_proto, reading_update_to_proto, snapshot_to_proto
 from services.shared.topology.instance import Instance
@@ -87,7 +87,9 @@ class EncodedInstances:
 
     def _form(self, instance: Instance, *, may_have_moved: bool) -> tuple[Instance, bytes]:
         kept = self._kept.get(instance.key)
-        if kept is None or (kept[0] is not instance and not (may_have_moved and has_only_moved(kept[0], instance))):
+        if kept is None or (
+            kept[0] is not instance and not (may_have_moved and has_only_new_positions(kept[0], instance))
+        ):
             kept = self._kept[instance.key] = (instance, instance_to_bytes(instance))
         return kept
 
@@ -154,7 +156,7 @@ async def whole_snapshot(snapshot: TopologySnapshot, encoded: EncodedInstances) 
 
 
 def change_in_parts(
-    revised: Revised,
+    revised: NumberedDelta,
     staleness: timedelta,
     encoded: EncodedInstances,
     *,

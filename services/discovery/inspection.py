@@ -11,7 +11,7 @@ from typing import Any, Final
 from primacy.discovery.v1 import discovery_pb2 as pb
 
 from services.discovery.app import DiscoveryApp
-from services.discovery.core.model import Answers
+from services.discovery.core.model import QueryResults
 from services.discovery.ports import QueryRunner
 from services.shared.mysql.auth_plugins import AuthPlugin
 from services.shared.mysql.dialect import Dialect
@@ -167,13 +167,13 @@ def _pairs(rows: Rows | None, name: str, value: str) -> dict[str, str] | None:
     return None if rows is None else {str(row[name]).lower(): str(row[value] or "") for row in rows}
 
 
-def _variables(answers: Answers) -> dict[str, str] | None:
+def _variables(answers: QueryResults) -> dict[str, str] | None:
     variables = _pairs(answers.rows.get(VARIABLES), "Variable_name", "Value")
     columns = ((name.lower(), value) for row in answers.rows.get(LOG_FILTERS, ()) for name, value in row.items())
     filters = {name: str(value) for name, value in columns if name in LOG_FILTER_OPTIONS and value}
     return variables and variables | filters
 
 
-def _gaps(answers: Answers) -> dict[str, str]:
+def _gaps(answers: QueryResults) -> dict[str, str]:
     numbers = {gap.what: f" ({gap.error_number})" if gap.error_number else "" for gap in answers.gaps}
     return {gap.what: f"{gap.what} could not be read: {gap.problem}{numbers[gap.what]}" for gap in answers.gaps}

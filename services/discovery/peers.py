@@ -21,7 +21,7 @@ from primacy.discovery.v1 import discovery_pb2_grpc as pb_grpc
 from primacy.topology.v1.topology_pb2 import TopologySnapshot
 
 from services.discovery.convert import earlier_instance_from_proto
-from services.discovery.core.model import Remembered
+from services.discovery.core.model import StoredTopology
 from services.shared.runtime.rpc.forwarding import NEVER
 from services.shared.runtime.rpc.interceptors import HandlerInterceptor
 from services.shared.runtime.rpc.status import parse_error
@@ -74,7 +74,7 @@ _BOOTSTRAP_WITHIN_S: Final = 2.0
 """Maximum time that the start waits for the other nodes."""
 
 
-async def learn(remembered: Remembered, peers: Mapping[str, grpc.aio.Channel]) -> Remembered:
+async def learn(remembered: StoredTopology, peers: Mapping[str, grpc.aio.Channel]) -> StoredTopology:
     """Return the stored instances and those that other nodes know; nodes that are also starting return none.
 
     Args:
@@ -93,7 +93,7 @@ async def learn(remembered: Remembered, peers: Mapping[str, grpc.aio.Channel]) -
         for cluster in part.clusters
         if not cluster.alias_from_registry
     }
-    return Remembered(
+    return StoredTopology(
         (*remembered.instances, *map(earlier_instance_from_proto, instances.values())),
         {**aliases, **remembered.aliases},
     )

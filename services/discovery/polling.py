@@ -22,7 +22,7 @@ from typing import Final
 
 from services.discovery.background_tasks import Classifier, WriteProber, guarded
 from services.discovery.confirmation_probes import ConfirmationProbes
-from services.discovery.core.detectors.suspicion import suspects
+from services.discovery.core.detectors.suspicion import find_suspects
 from services.discovery.core.model import (
     Delta,
     ForgottenMember,
@@ -31,7 +31,7 @@ from services.discovery.core.model import (
     ProbeResult,
     Status,
 )
-from services.discovery.core.probes.freshness import unseen_since
+from services.discovery.core.probes.freshness import find_unseen_since
 from services.discovery.core.scheduling.baseline import Response
 from services.discovery.core.scheduling.first_round import FirstRound
 from services.discovery.core.scheduling.frontier import Frontier, IgnoreFilters
@@ -39,18 +39,18 @@ from services.discovery.core.scheduling.schedule import (
     DEAD_POLL_FIRST_NS,
     MAX_STRETCH,
     NoSlot,
-    Pace,
     Pool,
+    ProbeIntervals,
+    ProbePriority,
     Rank,
     Schedule,
-    Slot,
-    after_hanging,
-    is_published,
-    place_of,
-    rank_of,
+    is_cluster_primary,
+    lower_rank_after_timeout,
+    prioritize_probe,
+    rank_server,
 )
 from services.discovery.core.topology.change import is_urgent
-from services.discovery.core.topology.endpoints import is_from
+from services.discovery.core.topology.endpoints import is_result_from
 from services.discovery.core.topology.identity import why_foreign
 from services.discovery.core.topology.result_merger import ResultMerger
 from services.discovery.core.topology.topology import Topology
@@ -124,7 +124,7 @@ class Poller:
         poll_ns = int(settings.poll.total_seconds() * _NS)
         dead_ns = int(settings.dead_poll_max.total_seconds() * _NS)
         primary_ns = int(settings.primary_poll.total_seconds() * _NS)
-        self._schedule = Schedule(Pace(poll_ns, primary_ns, settings.poll_jitter, dead_ns))
+        self._schedule = Schedule(ProbeIntervals(poll_ns, primary_ns, settings.poll_jitter, dead_ns))
         self._bursts = ConfirmationProbes(
             settings, clock, topology, self._probe_for_burst, self.is_followed, self._note_suspicion
         )
@@ -160,7 +160,7 @@ class Poller:
             self._started.set()
             for key in self._first_round.unread:
                 self._frontier.add(key)
-            self._first_round.begin()
+            self._first_round.queue_initial_probes()
             self._check_ready()
             tasks.create_task(self._age())
             try:
@@ -183,7 +183,7 @@ class Poller:
             for key in self._schedule.take_due(now_ns, min(self._max_routine, MAX_DUE)):
                 self._start_due(key, now_ns)
             self._start_waiting(now_ns)
-            next_ns, now_ns = self._schedule.next_due_ns(), self._clock.boottime_ns()
+            next_ns, now_ns = self._schedule.find_next_due_ns(), self._clock.boottime_ns()
             self._wake_ns = None if next_ns is None else max(next_ns + TOGETHER_NS, now_ns)
             with suppress(TimeoutError):
                 async with asyncio.timeout(None if self._wake_ns is None else (self._wake_ns - now_ns) / _NS):
@@ -191,7 +191,7 @@ class Poller:
 
     def _start_due(self, key: InstanceKey, now_ns: int) -> None:
         if key in self._first_round.unread:
-            self._first_round.put_ahead(key)
+            self._first_round.queue_reported_server(key)
         elif self._frontier.is_given_up(key):
             self._drop_unseen(key)
         elif not self.watch.is_probing(key):
@@ -208,7 +208,7 @@ class Poller:
     def _start_waiting(self, now_ns: int) -> None:
         """Start first probes and routine ones in turn, as far as there is room."""
         while self._room > 0 and self._has_waiting:
-            if self._has_first_probe and (key := self._first_round.take()) in self._first_round.unread:
+            if self._has_first_probe and (key := self._first_round.pop_next_key()) in self._first_round.unread:
                 self._routine.add(key)
                 self.probe(key, ProbeDepth.FULL)
             if self._waiting:
@@ -249,18 +249,18 @@ class Poller:
                 self._update_all()
 
     def _pause(self, key: InstanceKey) -> timedelta:
-        return timedelta(microseconds=self._schedule.pause_ns(key) / 1000)
+        return timedelta(microseconds=self._schedule.get_pause_ns(key) / 1000)
 
     def _update_all(self) -> None:
         """Apply changes that depend only on time, and add published primaries that are unknown here."""
         now = self._clock.utc_now()
-        for key in list(unseen_since(self._topology.instances.values(), now - self._settings.forget_after)):
+        for key in list(find_unseen_since(self._topology.instances.values(), now - self._settings.forget_after)):
             log.info("discovery.instance_expired", extra={"instance": str(key)})
             self.forget(key)
-        self._publisher.publish(self._topology.note_time(now), urgent=True)
+        self._publisher.publish(self._topology.advance_time(now), urgent=True)
         if self._ready.is_set():  # Before that, the first round may still find the same servers under other names.
             now_ns = self._clock.boottime_ns()
-            for key in self._frontier.published(now_ns):
+            for key in self._frontier.find_primaries_to_probe(now_ns):
                 self._add(key, now_ns)
 
     async def wait_started(self) -> None:
@@ -301,7 +301,7 @@ class Poller:
 
     def _add(self, key: InstanceKey, now_ns: int) -> None:
         self._frontier.add(key)
-        self._schedule.at(key, now_ns)
+        self._schedule.schedule_at(key, now_ns)
         self._wake_if_due()
 
     @property
@@ -311,7 +311,7 @@ class Poller:
 
     def _wake_if_due(self) -> None:
         """Wake the loop if a waiting probe can start, or an instance is due before its next planned wake-up."""
-        next_ns = self._schedule.next_due_ns()
+        next_ns = self._schedule.find_next_due_ns()
         is_due = next_ns is not None and (self._wake_ns is None or next_ns < self._wake_ns - TOGETHER_NS)
         if not self._wake.is_set() and (is_due or (self._has_waiting and self._room > 0)):
             now_ns = self._clock.boottime_ns()
@@ -349,7 +349,7 @@ class Poller:
         """
         if self.is_followed(key):
             return
-        self._frontier.ask_for(key)
+        self._frontier.request_with_retries(key)
         self._add(key, self._clock.boottime_ns())
 
     def give_up(self, key: InstanceKey) -> None:
@@ -360,8 +360,8 @@ class Poller:
     def forget(self, key: InstanceKey) -> None:
         """Forget an instance with all its endpoints, for at least three poll periods."""
         now_ns = self._clock.boottime_ns()
-        self._frontier.dismiss(key)
-        others = self._topology.endpoints.others(key)
+        self._frontier.dismiss_primary(key)
+        others = self._topology.endpoints.list_other_endpoints(key)
         self._publisher.publish(self._merger.forget(key, self._clock.utc_now()), urgent=True)
         for endpoint in (key, *others):
             self._frontier.forget(endpoint, now_ns + int(3 * self._settings.poll.total_seconds() * _NS))
@@ -389,14 +389,18 @@ class Poller:
         known = self._topology.instances.get(key)
         read_time = known.reading.last_seen_time if known is not None else None
         return self._probe_at(
-            key, depth, place_of(rank_of(self._topology, key), self._probe_calls.failures.get(key), read_time)
+            key,
+            depth,
+            prioritize_probe(rank_server(self._topology, key), self._probe_calls.failures.get(key), read_time),
         )
 
     def _probe_for_burst(self, target: InstanceKey, subject_rank: Rank) -> asyncio.Task[ProbeResult | None]:
-        rank = after_hanging(min(subject_rank, rank_of(self._topology, target)), self._probe_calls.failures.get(target))
-        return self._probe_at(target, ProbeDepth.BURST, Slot(Pool.BURST, rank))
+        rank = lower_rank_after_timeout(
+            min(subject_rank, rank_server(self._topology, target)), self._probe_calls.failures.get(target)
+        )
+        return self._probe_at(target, ProbeDepth.BURST, ProbePriority(Pool.BURST, rank))
 
-    def _probe_at(self, key: InstanceKey, depth: ProbeDepth, slot: Slot) -> asyncio.Task[ProbeResult | None]:
+    def _probe_at(self, key: InstanceKey, depth: ProbeDepth, slot: ProbePriority) -> asyncio.Task[ProbeResult | None]:
         assert self._tasks is not None
         assert self._prober is not None
         self._waiting.pop(key, None)
@@ -451,7 +455,9 @@ class Poller:
             else:
                 self.probe(key, self._probe_calls.routine_depth(key, self._clock.boottime_ns()))
 
-    async def _probe_once(self, prober: Prober, key: InstanceKey, depth: ProbeDepth, slot: Slot) -> ProbeResult | None:
+    async def _probe_once(
+        self, prober: Prober, key: InstanceKey, depth: ProbeDepth, slot: ProbePriority
+    ) -> ProbeResult | None:
         try:
             result = await self._probe_calls.result(prober, key, depth, slot)
         except NoSlot as error:
@@ -460,7 +466,7 @@ class Poller:
                 fields = {"instance": str(key), "pool": slot.pool.name, "error": str(error)}
                 log.warning("discovery.pool_full", extra=fields)
             if self.is_followed(key):
-                self._schedule.at(key, self._clock.boottime_ns() + DEAD_POLL_FIRST_NS)
+                self._schedule.schedule_at(key, self._clock.boottime_ns() + DEAD_POLL_FIRST_NS)
                 self._wake_if_due()
             return None
         finally:
@@ -488,19 +494,19 @@ class Poller:
         self._routine.discard(key)
         self._wake_if_due()
         if key not in self._probe_calls.failures:
-            for replica in self._topology.replicas(key):
+            for replica in self._topology.get_replicas(key):
                 if replica.flavor is Flavor.MARIADB:
                     self._probe_for_burst(replica.key, Rank.LEAF)
 
     def _timeout_of_primary(self, key: InstanceKey) -> timedelta | None:
-        return self._topology.failure_timeout(key) if self._schedule.is_primary(key) else None
+        return self._topology.find_failure_timeout(key) if self._schedule.is_primary(key) else None
 
     def _note_slow(self, key: InstanceKey) -> None:
         if key not in self._probe_calls.failures:
             self.suspect(key, SuspicionCause.SLOW)
 
     def _note_hanging(self, key: InstanceKey) -> None:
-        self._publisher.publish(self._topology.note_hanging(key, self._clock.utc_now()), urgent=False)
+        self._publisher.publish(self._topology.record_hanging_probe(key, self._clock.utc_now()), urgent=False)
 
     def suspect(self, key: InstanceKey, cause: SuspicionCause) -> None:
         """Start a burst on an instance, its sources and its replicas, unless one is running."""
@@ -511,19 +517,19 @@ class Poller:
         self._bursts.suspect(key, cause)
 
     def _note_suspicion(self, key: InstanceKey, suspicion: Suspicion) -> None:
-        self._publisher.publish(self._topology.suspect(key, suspicion, self._clock.utc_now()), urgent=True)
+        self._publisher.publish(self._topology.record_suspicion(key, suspicion, self._clock.utc_now()), urgent=True)
 
     # Results.
 
     def _absorb(self, result: ProbeResult, *, asked: bool = False) -> None:
         """Apply a result; `asked`: the other endpoints at which the server may respond have just been probed."""
-        key, result = result.key, self._as_confirmed(self._merger.normalized(result))
+        key, result = result.key, self._as_confirmed(self._merger.normalize_result(result))
         if not self.is_followed(key):  # Forgotten during the probe or its wait for a slot.
             if self._prober is not None:
                 self._prober.forget(key)
             return
         if not asked and isinstance(result.outcome, ProbeFailure) and self._tasks is not None:
-            others = self._topology.endpoints.answering(key)
+            others = self._topology.endpoints.list_responding_endpoints(key)
             if others and not self._merger.is_abandoned(key, result.outcome.number):
                 self._tasks.create_task(guarded(self._probe_other_endpoints(result, others), str(key)))
                 return
@@ -537,7 +543,7 @@ class Poller:
             return
         self._note_outcome(result)
         if known or self._should_track(result):
-            self._frontier.settle(key)
+            self._frontier.remove_pending(key)
             result, delta = self._apply(result)
             for gone in sorted(delta.removed):
                 self._frontier.add(gone)  # The server has another main endpoint; this one is still probed.
@@ -556,7 +562,7 @@ class Poller:
                 self._bursts.note_restart(key)
             if old is not None:
                 self._find_new_acknowledger(old, self._topology.instances[key])
-            for suspect, cause in sorted(suspects(old, self._topology.instances[key]).items()):
+            for suspect, cause in sorted(find_suspects(old, self._topology.instances[key]).items()):
                 self.suspect(suspect, cause)
 
     def _seeds_to_retry_before(self, result: ProbeResult) -> list[InstanceKey]:
@@ -568,7 +574,7 @@ class Poller:
         probed, endpoints = result.outcome, self._topology.endpoints
         if isinstance(probed, ProbeFailure) or not self._ready.is_set() or endpoints.uuid_of(result.key):
             return []
-        if self._frontier.is_asked_for(result.key) or endpoints.server_at(probed) is not None:
+        if self._frontier.is_requested(result.key) or endpoints.find_same_server(probed) is not None:
             return []
         seeds = [
             key
@@ -584,14 +590,14 @@ class Poller:
     def _find_new_acknowledger(self, old: Instance, source: Instance) -> None:
         """Read the replicas of a source that has gained a semi-sync client: only a full probe shows which one it is."""
         if (source.semi_sync.clients or 0) > (old.semi_sync.clients or 0):
-            replicas = self._topology.replicas(source.key)
+            replicas = self._topology.get_replicas(source.key)
             self.probe_soon(
                 (replica.key for replica in replicas if not replica.semi_sync.replica_enabled), in_full=True
             )
 
     def _as_confirmed(self, result: ProbeResult) -> ProbeResult:
         """Return a result, or a failure if the server claims a place in another cluster that nobody there confirms."""
-        if isinstance(result.outcome, ProbeFailure) or self._frontier.is_asked_for(result.key):
+        if isinstance(result.outcome, ProbeFailure) or self._frontier.is_requested(result.key):
             return result
         reason = why_foreign(self._topology, result.outcome)
         if not reason:
@@ -605,13 +611,13 @@ class Poller:
         """Apply the failure of an instance only if it does not respond at its other endpoints either."""
         answers = await asyncio.gather(*(self._bursts.read_after(endpoint, failed.finished_ns) for endpoint in others))
         known = self._topology.instances.get(failed.key)
-        answer = next((answer for answer in answers if answer is not None and is_from(answer, known)), None)
+        answer = next((answer for answer in answers if answer is not None and is_result_from(answer, known)), None)
         if answer is None or failed.key not in self._topology.instances:
             self._absorb(failed, asked=True)
             return
         self._note_outcome(failed)
-        answer = self._merger.normalized(answer)
-        self._publisher.publish(self._merger.apply_elsewhere(failed.key, answer), urgent=True)
+        answer = self._merger.normalize_result(answer)
+        self._publisher.publish(self._merger.apply_from_other_endpoint(failed.key, answer), urgent=True)
 
     def _refuse_unexpected(self, probed: Instance, result: ProbeResult) -> bool:
         """Drop a server that is unexpected or filtered; return whether it was."""
@@ -638,15 +644,15 @@ class Poller:
         self._probe_calls.note(result)
         answered = isinstance(outcome, Instance)
         last = outcome if isinstance(outcome, Instance) else self._topology.instances.get(key)
-        primary = last is not None and (last.read_only is False or is_published(self._topology, last))
+        primary = last is not None and (last.read_only is False or is_cluster_primary(self._topology, last))
         # Beside a rival, the recorded primary may be read-only and look like no primary, while clients write there.
         primary |= (known := self._topology.instances.get(key)) is not None and known.role is Role.PRIMARY
         if answered and not primary:
-            self._schedule.note_begin(key, result.started_ns, is_overloaded=self.is_overloaded)
+            self._schedule.record_probe_start(key, result.started_ns, is_overloaded=self.is_overloaded)
         is_silent = isinstance(outcome, ProbeFailure) and outcome.kind in NO_RESPONSE
         awaited = is_silent and not primary and last is not None and last.role is not None
-        timeout = self._topology.failure_timeout(key) if primary else None
-        self._schedule.after_probe(
+        timeout = self._topology.find_failure_timeout(key) if primary else None
+        self._schedule.schedule_next_probe(
             key,
             result.finished_ns,
             answered=answered,
@@ -660,10 +666,10 @@ class Poller:
     def _note_unchanged(self, key: InstanceKey, response: Response) -> None:
         self._last_probe_ns, primary = response.finished_ns, self._schedule.is_primary(key)
         if not primary:
-            self._schedule.note_begin(key, response.started_ns, is_overloaded=self.is_overloaded)
-        timeout = self._topology.failure_timeout(key) if primary else None
+            self._schedule.record_probe_start(key, response.started_ns, is_overloaded=self.is_overloaded)
+        timeout = self._topology.find_failure_timeout(key) if primary else None
         # Without jitter: probes that were sent together stay together, and share a wake-up.
-        self._schedule.after_probe(
+        self._schedule.schedule_next_probe(
             key, response.finished_ns, answered=True, chance=0.5, primary=primary, failure_timeout=timeout
         )
         self._wake_if_due()
@@ -676,16 +682,16 @@ class Poller:
     def _follow(self, instance: Instance, result: ProbeResult) -> None:
         if isinstance(result.outcome, ProbeFailure):
             return
-        for key in self._frontier.ahead(instance, result.finished_ns):
+        for key in self._frontier.admit_neighbours(instance, result.finished_ns):
             self._add(key, result.finished_ns)
             if not self._ready.is_set():
                 self._first_round.unread.add(key)
         self._update_unread(instance, result.finish_time)
 
     def _update_unread(self, instance: Instance, now: datetime) -> None:
-        unread = self._frontier.unread(instance, self.failures)
+        unread = self._frontier.list_unread_neighbours(instance, self.failures)
         if unread != instance.unread_endpoints:
-            self._publisher.publish(self._topology.note_unread(instance.key, unread, now), urgent=False)
+            self._publisher.publish(self._topology.record_unread_endpoints(instance.key, unread, now), urgent=False)
 
     def _note_read(self, key: InstanceKey) -> None:
         """Record the end of a probe; during a long first round, show its cluster to clients if it is complete."""
@@ -693,8 +699,8 @@ class Poller:
         shown, server = self._publisher.shown, self._topology.instances.get(key)
         is_new = shown is not None and key not in shown.keys
         is_long = self._publisher.has_shown.is_set() or len(self._first_round.unread) > _FEW_UNREAD
-        if is_new and is_long and server is not None and self._first_round.has_read(server.cluster_id):
-            for member in sorted(self._topology.members(server.cluster_id)):
+        if is_new and is_long and server is not None and self._first_round.has_read_cluster(server.cluster_id):
+            for member in sorted(self._topology.get_member_keys(server.cluster_id)):
                 if (instance := self._topology.instances[member]).unread_endpoints and instance.reading.succeeded:
                     self._update_unread(instance, self._clock.utc_now())
             self._publisher.show(server.cluster_id)
@@ -702,6 +708,6 @@ class Poller:
 
     def _check_ready(self) -> None:
         if not self._first_round.unread and not self._ready.is_set():
-            self._schedule.note_started(self._clock.boottime_ns())
+            self._schedule.end_startup(self._clock.boottime_ns())
             self._wake_if_due()
             self._publisher.show_all()

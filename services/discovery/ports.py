@@ -8,11 +8,11 @@ from typing import Protocol
 
 from primacy.discovery.v1.discovery_pb2 import ResolveResponse
 
-from services.discovery.core.model import Answers, PoolState, ProbeDepth, ProbeResult
+from services.discovery.core.model import PoolState, ProbeDepth, ProbeResult, QueryResults
 from services.discovery.core.probes.profile import Profile
 from services.discovery.core.probes.schema import SchemaObjects, SchemaSummary
 from services.discovery.core.scheduling.baseline import Response
-from services.discovery.core.scheduling.schedule import Slot
+from services.discovery.core.scheduling.schedule import ProbePriority
 from services.discovery.core.topology.history import HistoryEvent, HistoryQuery
 from services.discovery.core.topology.naming import LookupResult
 from services.shared.topology.instance import Instance
@@ -43,14 +43,14 @@ class Prober(Protocol):
     """Probes servers, each over one persistent connection that is watched between probes."""
 
     async def probe(
-        self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: Slot, on_long: Callable[[], None]
+        self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: ProbePriority, on_long: Callable[[], None]
     ) -> ProbeResult:
         """Probe a server; only one call per server may run at a time.
 
         Args:
             depth: The amount of data to read; a new connection always reads more.
             deadline: Maximum duration after the start; then the probe fails with a timeout.
-            on_long: Called if it still runs `LONG_S` after its start, which is rare; the wait for a slot does not
+            on_long: Called if it still runs `SLOW_PROBE_S` after its start, which is rare; the wait for a slot does not
                 count.
 
         Raises:
@@ -66,7 +66,7 @@ class Prober(Protocol):
     def kept(self, key: InstanceKey) -> Sequence[ProbeResult]:
         """Parse the unchanged responses that are kept, oldest first. Call it before `probe`, which drops them."""
 
-    def prioritize(self, key: InstanceKey, slot: Slot) -> None:
+    def prioritize(self, key: InstanceKey, slot: ProbePriority) -> None:
         """Raise the priority of a waiting probe; a running one is not affected."""
 
     def pools(self) -> Sequence[PoolState]:
@@ -95,7 +95,7 @@ class ProfileReader(Protocol):
 class QueryRunner(Protocol):
     """Runs the queries of operators over separate connections."""
 
-    async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> Answers:
+    async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> QueryResults:
         """Run named queries on a server; only one call per server may run at a time. Errors are returned as gaps."""
 
     def forget(self, key: InstanceKey) -> None:

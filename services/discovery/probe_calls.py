@@ -10,7 +10,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
-from services.discovery.core.scheduling.schedule import LONG_S, NoSlot, Slot
+from services.discovery.core.scheduling.schedule import SLOW_PROBE_S, NoSlot, ProbePriority
 from services.discovery.ports import Clock, Prober
 from services.discovery.settings import DiscoverySettings
 from services.shared.registry.policy import MIN_LENIENT_TIMEOUT
@@ -108,7 +108,7 @@ class ProbeCalls:
         self._expired_ns.pop(key, None)
         self._sources.pop(key, None)
 
-    async def result(self, prober: Prober, key: InstanceKey, depth: ProbeDepth, slot: Slot) -> ProbeResult:
+    async def result(self, prober: Prober, key: InstanceKey, depth: ProbeDepth, slot: ProbePriority) -> ProbeResult:
         """Return the result of a probe; any error becomes a failed result.
 
         Raises:
@@ -145,8 +145,10 @@ class ProbeCalls:
             # If the event loop is late, the response may already be there: then it is processed first.
             timers.append(loop.call_soon(callback, key))
 
-        timers.append(loop.call_later(HANGING_AFTER_S * share - LONG_S, tell, self._on_hanging))
-        timers.append(loop.call_later(self._settings.slow_after.total_seconds() * share - LONG_S, tell, self._on_slow))
+        timers.append(loop.call_later(HANGING_AFTER_S * share - SLOW_PROBE_S, tell, self._on_hanging))
+        timers.append(
+            loop.call_later(self._settings.slow_after.total_seconds() * share - SLOW_PROBE_S, tell, self._on_slow)
+        )
 
 
 def not_understood(error: Exception) -> ProbeFailure:

@@ -9,9 +9,9 @@ from contextlib import AbstractContextManager
 from itertools import chain
 from typing import Final, Protocol
 
-from services.discovery.core.model import Delta, Remembered
-from services.discovery.core.topology.feed import Feed, Gathered, Revised, ShownPart, merged
-from services.discovery.core.topology.history import Chronicle
+from services.discovery.core.model import Delta, StoredTopology
+from services.discovery.core.topology.feed import DeltaMerger, Feed, NumberedDelta, VisibleTopology, merge_changes
+from services.discovery.core.topology.history import HistoryTracker
 from services.discovery.core.topology.topology import Topology
 from services.discovery.ports import Clock, Store
 from services.shared.runtime.watching import Watcher, Watchers
@@ -59,7 +59,7 @@ class Publisher:
     """
 
     def __init__(
-        self, topology: Topology, clock: Clock, store: Store, remembered: Remembered, ready: asyncio.Event
+        self, topology: Topology, clock: Clock, store: Store, remembered: StoredTopology, ready: asyncio.Event
     ) -> None:
         """Create the publisher.
 
@@ -71,18 +71,18 @@ class Publisher:
         self._store = store
         self._ready = ready
         self._clock = clock
-        self._chronicle = Chronicle(remembered.instances)
+        self._chronicle = HistoryTracker(remembered.instances)
         self._saved_ns: dict[InstanceKey, int] = {}
         self._saved_aliases = dict(remembered.aliases)
         self._feed = Feed(int(clock.utc_now().timestamp() * 1e6), FEED_CAPACITY)
-        self._watchers: Watchers[Revised] = Watchers(WATCHER_LIMIT, merged)
-        self._pending = Gathered()
+        self._watchers: Watchers[NumberedDelta] = Watchers(WATCHER_LIMIT, merge_changes)
+        self._pending = DeltaMerger()
         self._outdated: set[InstanceKey] = set()  # The instances whose reading is outdated for clients.
         self._urgent: set[str] = set()  # The clusters with an urgent change in `_pending`.
         self._gathered_s: float | None = None  # Loop time at which all of `_pending` is due.
         self._whole_revision = 0
         self.calm: CalmClusters | None = None
-        self.shown = None if ready.is_set() else ShownPart()
+        self.shown = None if ready.is_set() else VisibleTopology()
         self.has_shown = asyncio.Event()
         self._flush_handle: asyncio.TimerHandle | None = None
         self._flushes_s = deque([-1.0] * BUSY_COUNT, maxlen=BUSY_COUNT)  # Loop times of the last messages.
@@ -104,7 +104,7 @@ class Publisher:
     def show(self, cluster_id: str) -> None:
         """Send a cluster that the first round has read."""
         assert self.shown is not None
-        members = (self._topology.instances[key] for key in sorted(self._topology.members(cluster_id)))
+        members = (self._topology.instances[key] for key in sorted(self._topology.get_member_keys(cluster_id)))
         self._pending.add(self.shown.add(self._topology.clusters[cluster_id], members))
         self._flush_after(soon=False)
         self.has_shown.set()
@@ -130,7 +130,7 @@ class Publisher:
         if not delta:
             return
         self._save(delta, urgent=urgent and not routine)
-        delta = self._without_deferred(delta if self.shown is None else self.shown.of(delta))
+        delta = self._without_deferred(delta if self.shown is None else self.shown.filter_delta(delta))
         if not delta:
             return
         self._pending.add(delta)
@@ -163,13 +163,13 @@ class Publisher:
         instances = (self._topology.instances[key] for key in sorted(keys))
         read = {instance.key: instance for instance in instances if _has_responded(instance)}
         delta = Delta(read, moved=frozenset(read))
-        self._pending.add(delta if self.shown is None else self.shown.of(delta))
+        self._pending.add(delta if self.shown is None else self.shown.filter_delta(delta))
         self._flush_after(soon=False)
 
     def _save(self, delta: Delta, *, urgent: bool) -> None:
         if kept := self._worth_saving(delta):
             self._store.save(kept, urgent=urgent)
-        if not delta.is_quiet and (events := self._chronicle.note(delta, self._clock.utc_now())):
+        if not delta.is_quiet and (events := self._chronicle.derive_events(delta, self._clock.utc_now())):
             self._store.note(events)
         if delta.removed:
             self._store.remove(delta.removed)
@@ -221,8 +221,8 @@ class Publisher:
 
     def flush(self) -> None:
         """Send all collected changes."""
-        pending, self._pending, self._gathered_s = self._pending, Gathered(), None
-        self._send(pending.delta())
+        pending, self._pending, self._gathered_s = self._pending, DeltaMerger(), None
+        self._send(pending.build_delta())
 
     def _send(self, gathered: Delta) -> None:
         self._urgent.clear()
@@ -235,15 +235,15 @@ class Publisher:
             self._outdated.update(key for key, instance in gathered.changed.items() if instance.reading.outdated)
             self._watchers.publish(self._feed.add(gathered))
 
-    def join(self, after_revision: int) -> AbstractContextManager[Watcher[Revised]]:
+    def join(self, after_revision: int) -> AbstractContextManager[Watcher[NumberedDelta]]:
         """Watch the changes after a revision; 0 = only future changes.
 
         Raises:
             RevisionCompacted: The changes after that revision are no longer available.
         """
-        missed: Sequence[Revised] = ()
+        missed: Sequence[NumberedDelta] = ()
         if after_revision:
-            missed = self._feed.after(after_revision, self._topology.instances, self._topology.clusters)
+            missed = self._feed.list_changes_after(after_revision, self._topology.instances, self._topology.clusters)
         return self._watchers.join(missed)
 
     def end(self) -> None:

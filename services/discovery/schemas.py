@@ -6,8 +6,12 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from typing import Final
 
-from services.discovery.core.detectors.schema_differences import coverage_of, expected_on, schema_differences
-from services.discovery.core.detectors.shortfalls import Confirmations, SchemaResult, published_schema
+from services.discovery.core.detectors.schema_differences import (
+    filter_comparable_objects,
+    find_comparison_limits,
+    find_schema_differences,
+)
+from services.discovery.core.detectors.shortfalls import Confirmations, SchemaResult, get_reported_schema_result
 from services.discovery.core.probes.schema import SchemaObjects, SchemaSummary
 from services.discovery.ports import ProfileReader
 from services.shared.topology.instance import Instance
@@ -41,7 +45,7 @@ class ClusterSchemas:
 
     async def compare(self, primary: Instance, replicas: Sequence[Instance]) -> None:
         """Replace `results`. A server that cannot be read keeps its differences."""
-        self.confirmations.begin([replica.key for replica in replicas])
+        self.confirmations.begin_comparison([replica.key for replica in replicas])
         try:
             summary = await self._summary(primary)
             self.period_count = min(1 + sum(summary.row_counts.values()) // _ROWS_PER_PERIOD, _MAX_PERIODS)
@@ -54,7 +58,7 @@ class ClusterSchemas:
         for replica in replicas:
             try:
                 own = await self._summary(replica)
-                buckets = own.differing_buckets(summary)
+                buckets = own.find_differing_buckets(summary)
                 if unread := buckets - originals.buckets.keys():
                     further = await self._objects(primary, summary, unread)
                     originals = replace(further, buckets={**originals.buckets, **further.buckets})
@@ -62,10 +66,16 @@ class ClusterSchemas:
             except _NotRead as error:
                 results[replica.key] = self._unread(replica, error)
                 continue
-            coverage, ignored = coverage_of(primary, replica, summary, own), self._ignored_tables(replica.key)
-            sides = (expected_on(replica, side.within(buckets), coverage, ignored) for side in (originals, copies))
-            differences = list(schema_differences(*sides))
-            confirmed = self.confirmations.confirmed(replica, differences, own.gtid_set, originals.gtid_set)
+            coverage, ignored = (
+                find_comparison_limits(primary, replica, summary, own),
+                self._ignored_tables(replica.key),
+            )
+            sides = (
+                filter_comparable_objects(replica, side.collect_objects(buckets), coverage, ignored)
+                for side in (originals, copies)
+            )
+            differences = list(find_schema_differences(*sides))
+            confirmed = self.confirmations.filter_confirmed(replica, differences, own.gtid_set, originals.gtid_set)
             pending = ("objects that may still be replicating",) if len(confirmed) < len(differences) else ()
             results[replica.key] = SchemaResult(confirmed, own.definers, (*coverage.gaps, *pending))
         self.results = results
@@ -74,11 +84,11 @@ class ClusterSchemas:
         """Return the objects that a primary has lacked since it was a replica. No other server may have them now."""
         missing = [shortfall for shortfall in primary.shortfalls if shortfall.lack is Lack.OBJECT]
         buckets = summary.checksums.keys() if missing else ()
-        present = set(map(str, (await self._objects(primary, summary, buckets)).within(buckets)))
+        present = set(map(str, (await self._objects(primary, summary, buckets)).collect_objects(buckets)))
         return SchemaResult([shortfall for shortfall in missing if shortfall.subject not in present], summary.definers)
 
     def _unread(self, server: Instance, error: _NotRead) -> SchemaResult:
-        last = self.results.get(server.key) or replace(published_schema(server), error=str(error))
+        last = self.results.get(server.key) or replace(get_reported_schema_result(server), error=str(error))
         return replace(last, gaps=(f"the schema ({error})",))
 
     async def _summary(self, server: Instance) -> SchemaSummary:

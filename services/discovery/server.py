@@ -28,7 +28,7 @@ from services.discovery.core.model import (
     NameNotResolved,
     TopologyTooLarge,
 )
-from services.discovery.core.topology.feed import ClusterSubscription, Revised
+from services.discovery.core.topology.feed import ClusterSubscription, NumberedDelta
 from services.discovery.core.topology.history import HistoryExpired, HistoryQuery
 from services.discovery.encoding import (
     EncodedInstances,
@@ -85,7 +85,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         self._inspection = inspection
         self._past = past
         self._resolver = resolver
-        self._message_cache: dict[tuple[bool, bool], tuple[Revised, list[bytes]]] = {}
+        self._message_cache: dict[tuple[bool, bool], tuple[NumberedDelta, list[bytes]]] = {}
         self._encoded = EncodedInstances()
 
     async def Discover(self, request: pb.DiscoverRequest, context: Context) -> pb.DiscoverResponse:
@@ -240,7 +240,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
                     yield convert.progress_to_response(revision, self._app.staleness).SerializeToString() + mark
                     continue
                 revision = revised.revision
-                for message in self._messages(view.revised(revised), request):
+                for message in self._messages(view.filter_change(revised), request):
                     yield message + mark
 
     def _mark(self, revision: int) -> bytes:
@@ -260,7 +260,7 @@ class DiscoveryServicer(discovery_pb2_grpc.DiscoveryServiceServicer):
         if not request.cluster:
             self._encoded.retain(snapshot.instances)
 
-    def _messages(self, revised: Revised, request: pb.WatchTopologyRequest) -> Iterable[bytes]:
+    def _messages(self, revised: NumberedDelta, request: pb.WatchTopologyRequest) -> Iterable[bytes]:
         """Return the messages of a change, encoded once for all clients that use the same format."""
         accepted = (request.separate_readings, request.separate_readings and request.separate_positions)
         cached = self._message_cache.get(accepted)
@@ -286,7 +286,7 @@ def _number_of(place: Place | None) -> int | None:
             raise foreign_token()
 
 
-async def _next(watcher: Watcher[Revised]) -> Revised | None:
+async def _next(watcher: Watcher[NumberedDelta]) -> NumberedDelta | None:
     try:
         return await watcher.next(PROGRESS_S)
     except WatchEnded:

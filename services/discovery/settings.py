@@ -12,7 +12,7 @@ from pydantic import AfterValidator
 from pydantic_settings import SettingsConfigDict
 
 from services.discovery.core.clusters.classification import PATTERN_LABELS
-from services.discovery.core.model import Limits
+from services.discovery.core.model import ProbeLimits
 from services.discovery.core.scheduling.schedule import Pool
 from services.discovery.core.topology.naming import NameMethod
 from services.shared.mysql.access import MysqlAccess
@@ -197,9 +197,9 @@ class DiscoverySettings(MysqlAccess):
         }
 
     @property
-    def limits(self) -> Limits:
+    def limits(self) -> ProbeLimits:
         """The limits that readings are compared with."""
-        return Limits(self.poll, self.check_grace, self.slow_after)
+        return ProbeLimits(self.poll, self.check_grace, self.slow_after)
 
     @property
     def seed_keys(self) -> frozenset[InstanceKey]:

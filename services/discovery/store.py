@@ -22,7 +22,7 @@ from primacy.discovery.v1.discovery_pb2 import HistoryEvent as HistoryMessage
 from sqlalchemy.exc import SQLAlchemyError
 
 from services.discovery.convert import event_from_proto, event_to_proto, instance_from_state, instance_to_state
-from services.discovery.core.model import Remembered
+from services.discovery.core.model import StoredTopology
 from services.discovery.core.topology.history import HistoryEvent, HistoryQuery
 from services.shared.runtime.clock import from_wall, to_wall, utc_now, wall_clock_step
 from services.shared.runtime.errors import DependencyUnavailable
@@ -181,7 +181,7 @@ class SqlStore:
         migrations = Path(__file__).parent / "migrations"
         return cls(open_store(url, METADATA, migrations, "discovery_version", SCHEMA_VERSION))
 
-    def load(self) -> Remembered:
+    def load(self) -> StoredTopology:
         """Return the stored instances and aliases.
 
         Raises:
@@ -192,7 +192,7 @@ class SqlStore:
                 states = connection.execute(sa.select(INSTANCES.c.state)).scalars().all()
                 aliases = connection.execute(sa.select(CLUSTERS.c.cluster_id, CLUSTERS.c.alias)).all()
             instances = tuple(instance_from_state(state) for state in states)
-            return Remembered(instances, {row.cluster_id: row.alias for row in aliases})
+            return StoredTopology(instances, {row.cluster_id: row.alias for row in aliases})
         except (SQLAlchemyError, DecodeError, OSError) as error:
             raise unusable(str(self._engine.url), error) from None
 

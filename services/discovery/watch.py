@@ -16,9 +16,9 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from services.discovery.core.scheduling.baseline import Response, origin_of, split_newest
-from services.discovery.core.scheduling.schedule import LONG_S
-from services.discovery.core.topology.feed import Gathered
+from services.discovery.core.scheduling.baseline import Response, make_gtid_prefix, split_newest_gtid
+from services.discovery.core.scheduling.schedule import SLOW_PROBE_S
+from services.discovery.core.topology.feed import DeltaMerger
 from services.discovery.core.topology.result_merger import ResultMerger
 from services.discovery.core.topology.topology import Topology
 from services.discovery.ports import Clock, Prober
@@ -92,11 +92,11 @@ class Watch:
         if primary_key is None or not self._is_plain(server):
             return False
         primary = topology.instances[primary_key]
-        origin = origin_of(primary)
+        origin = make_gtid_prefix(primary)
         marked_origin, least = self._marks.get(key, (origin, 0))
-        newest = self._newest.get(primary_key) or split_newest(primary.executed_gtid_set.encode(), origin)[1]
+        newest = self._newest.get(primary_key) or split_newest_gtid(primary.executed_gtid_set.encode(), origin)[1]
         self._marks[key] = origin, newest
-        max_wait_s = LONG_S if topology.has_replicas(key) else self._settings.slow_after.total_seconds()
+        max_wait_s = SLOW_PROBE_S if topology.has_replicas(key) else self._settings.slow_after.total_seconds()
         if is_sent := self.prober.watch(key, origin, least if marked_origin == origin else 0, max_wait_s, self):
             self._sent.add(key)
         return is_sent
@@ -127,7 +127,7 @@ class Watch:
             self._continue_probe(key)
             return
         self._newest[key] = newest
-        self._publisher.publish(self._topology.note_unchanged(key, response.finish_time), urgent=False)
+        self._publisher.publish(self._topology.record_unchanged_probe(key, response.finish_time), urgent=False)
         age = response.finish_time - (server.reading.last_seen_time or response.finish_time)
         is_due = self._topology.instances[key].reading.outdated or (not server.channels and age >= self.primary_period)
         if is_due or key not in self._sent or not self.defers(server.cluster_id):
@@ -148,13 +148,13 @@ class Watch:
         results = [result for key in kept for result in self.prober.kept(key) if key in self._topology.instances]
         if not results:
             return
-        changes = Gathered()
+        changes = DeltaMerger()
         for result in sorted(results, key=lambda result: result.finished_ns):
             try:
-                changes.add(self._topology.apply_kept(self._merger.normalized(result)))
+                changes.add(self._topology.apply_deferred_result(self._merger.normalize_result(result)))
             except Exception:  # One unexpected result must not stop the probes of all other instances.
                 log.exception("discovery.result_failed", extra={"instance": str(result.key)})
-        self._publisher.publish(changes.delta(), urgent=False)
+        self._publisher.publish(changes.build_delta(), urgent=False)
 
     def wake(self, cluster_id: str) -> None:
         """End the calm of a cluster, and send the readings that clients lack."""
@@ -172,7 +172,7 @@ class Watch:
 
     def _send_readings(self, cluster_id: str) -> int:
         """Send all readings of a cluster, so that clients compare positions of about one time; return their number."""
-        members = self._topology.members(cluster_id)
+        members = self._topology.get_member_keys(cluster_id)
         self.parse(members)
         self._unsent.pop(cluster_id, None)
         self._publisher.send_readings(members)

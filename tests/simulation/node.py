@@ -25,7 +25,7 @@ from services.consensus.settings import ConsensusSettings
 from services.consensus.store.rescue import TERMS
 from services.discovery import assemble as discovery
 from services.discovery.convert import earlier_instance_from_proto
-from services.discovery.core.model import Answers, Remembered
+from services.discovery.core.model import QueryResults, StoredTopology
 from services.discovery.core.topology.naming import LookupResult
 from services.discovery.settings import DiscoverySettings
 from services.gateway import assemble as gateway
@@ -106,7 +106,7 @@ class Backup(NamedTuple):
 
     mark: Mark
     tables: Tables
-    remembered: Remembered
+    remembered: StoredTopology
 
 
 class Node:
@@ -285,9 +285,9 @@ class _DiscoveryStore:
         """With the step of the clock when it was saved. Encoding each of them would slow down every round."""
         self._aliases: dict[str, str] = {}
 
-    def remembered(self) -> Remembered:
+    def remembered(self) -> StoredTopology:
         stored = (shifted(instance_to_proto(instance), step) for instance, step in self._instances.values())
-        return Remembered(tuple(map(earlier_instance_from_proto, stored)), dict(self._aliases))
+        return StoredTopology(tuple(map(earlier_instance_from_proto, stored)), dict(self._aliases))
 
     def save(self, instances: Iterable[Instance], *, urgent: bool) -> None:
         self._instances |= {instance.key: (instance, wall_clock_step()) for instance in instances}
@@ -309,11 +309,11 @@ class _Labels:
     def __init__(self, world: World) -> None:
         self._world = world
 
-    async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> Answers:
+    async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> QueryResults:
         row = {"data_center": self._world.sites[key.host]}
         failed = [name for name, sql in queries.items() if "missing" in sql]
         gaps = tuple(ReadingGap(name, 1054, "unknown column") for name in failed)
-        return Answers({name: [row] for name in queries if name not in failed}, gaps)
+        return QueryResults({name: [row] for name in queries if name not in failed}, gaps)
 
     def forget(self, key: InstanceKey) -> None:
         """Do nothing."""
@@ -325,8 +325,8 @@ class _Labels:
 class _Unused:
     """Discovery's other `QueryRunner`s and its `Resolver`: they get no query, and every host has one name."""
 
-    async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> Answers:
-        return Answers({})
+    async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> QueryResults:
+        return QueryResults({})
 
     def forget(self, key: InstanceKey) -> None:
         """Do nothing."""

@@ -16,11 +16,11 @@ from services.discovery.core.detectors.read_only_writes import ReadOnlyWrites
 from services.discovery.core.detectors.semi_sync_waits import SemiSyncWaits
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.probes import profile
-from services.discovery.core.probes.observe import ProbeRows, observe, server_uuid
+from services.discovery.core.probes.observe import ProbeRows, parse_probe, parse_server_uuid
 from services.discovery.core.probes.schema import SchemaObjects, SchemaSummary
-from services.discovery.core.probes.statements import further_statements, statements_for
+from services.discovery.core.probes.statements import choose_follow_up_statements, choose_statements
 from services.discovery.core.scheduling.baseline import Baseline, Response
-from services.discovery.core.scheduling.schedule import LONG_S, Slot
+from services.discovery.core.scheduling.schedule import SLOW_PROBE_S, ProbePriority
 from services.discovery.ports import WatchListener
 from services.shared.mysql.errors import ConnectionLost, MysqlError, ServerTimeout, ServerUnreachable
 from services.shared.mysql.replication_status import ContactTimes
@@ -62,11 +62,11 @@ class ModelProber:
         self._watching: dict[InstanceKey, asyncio.Task[None]] = {}
 
     async def probe(
-        self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: Slot, on_long: Callable[[], None]
+        self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: ProbePriority, on_long: Callable[[], None]
     ) -> ProbeResult:
         world, started_s = self._world, self._world.loop.played_s
         self._stop_watching(key)
-        timer = asyncio.get_running_loop().call_later(LONG_S, on_long)
+        timer = asyncio.get_running_loop().call_later(SLOW_PROBE_S, on_long)
         outcome: Instance | ProbeFailure
         try:
             outcome = await self._read(key, depth, world.now_s + deadline.total_seconds())
@@ -118,7 +118,7 @@ class ModelProber:
                 listener.note_other(key, has_changed=False)
                 return
             response = Response(results, started_ns, int(world.loop.played_s * 1e9), self._now())
-            if baseline.keep(response, least):
+            if baseline.keep_if_unchanged(response, least):
                 listener.note_unchanged(key, response, baseline.newest)
             else:
                 listener.note_other(key, has_changed=True)
@@ -132,14 +132,14 @@ class ModelProber:
 
     def kept(self, key: InstanceKey) -> list[ProbeResult]:
         reader = self._readers[key]
-        return list(map(reader.parse, reader.baseline.take())) if reader.baseline else []
+        return list(map(reader.parse, reader.baseline.take_kept_responses())) if reader.baseline else []
 
     def _signal(self, key: InstanceKey, server: Server) -> None:
         if self._world.is_open(self._host, server.host):
             delay_s = self._world.delay_s(server.host, self._host)
             asyncio.get_running_loop().call_later(delay_s, self._on_signal, key, SuspicionCause.CONNECTION_CLOSED)
 
-    def prioritize(self, key: InstanceKey, slot: Slot) -> None:
+    def prioritize(self, key: InstanceKey, slot: ProbePriority) -> None:
         """Do nothing: no probe waits for a slot."""
 
     def pools(self) -> Sequence[PoolState]:
@@ -195,7 +195,7 @@ class _Reader:
 
     def baseline_for(self, server: Server, origin: bytes) -> Baseline | None:
         if self.baseline is None:
-            self._routine = list(statements_for(server.release.dialect, ProbeDepth.ROUTINE, self._last, fresh=False))
+            self._routine = list(choose_statements(server.release.dialect, ProbeDepth.ROUTINE, self._last, fresh=False))
             if any(getattr(self._results, name) is None for name in self._routine):
                 return None
             self.baseline = Baseline(
@@ -218,23 +218,23 @@ class _Reader:
         assert last.flavor is not None
         results: dict[str, Any] = {**response.rows, "dynamic": response.rows["dynamic"][0]}
         del results["commit_waits"]
-        seen = observe(
+        seen = parse_probe(
             last, last.flavor, ProbeRows(**results), now, self._contacts if last.mariadb_gtid_state else None
         )
-        seen = self._semi_sync_waits.observe(self._writes.observe(seen, (), now), status, now)
-        self._last = self._commits.observe(last, seen, None, (), status, now)
+        seen = self._semi_sync_waits.with_wait_start_time(self._writes.with_write_time(seen, (), now), status, now)
+        self._last = self._commits.with_commit_wait(last, seen, None, (), status, now)
         return ProbeResult(last.key, ProbeDepth.ROUTINE, self._last, response.started_ns, response.finished_ns, now)
 
     def read(self, server: Server, depth: ProbeDepth, is_fresh: bool) -> Instance:
         release, now = server.release, self._now()
         dialect, contacts = release.dialect, self._contacts if release.mariadb else None
-        asked = list(statements_for(dialect, depth, self._last, fresh=is_fresh))
+        asked = list(choose_statements(dialect, depth, self._last, fresh=is_fresh))
         results = rows.probe_rows(server, asked)
-        if results.static is not None and self._last.server_uuid != server_uuid(self._last.key, results.static):
+        if results.static is not None and self._last.server_uuid != parse_server_uuid(self._last.key, results.static):
             self._last = Instance(self._last.key)
         last = self._last
-        seen = observe(last, release.flavor, results, now, contacts)
-        further = further_statements(
+        seen = parse_probe(last, release.flavor, results, now, contacts)
+        further = choose_follow_up_statements(
             dialect,
             seen,
             unnamed_replicas=False,
@@ -244,7 +244,7 @@ class _Reader:
         )
         if further:
             results = rows.probe_rows(server, [*asked, *further])
-            seen = observe(last, release.flavor, results, now, contacts)
+            seen = parse_probe(last, release.flavor, results, now, contacts)
         self._results, self.baseline = results, None
         if is_fresh:
             self._writes = ReadOnlyWrites()
@@ -254,15 +254,17 @@ class _Reader:
         seen = log_order.with_state_before_writes(last, seen, first_events)
         has_advanced = self._writes.select_events(seen)
         events = rows.log_events(server, last.binlog_position) if has_advanced and last.binlog_position else ()
-        seen = self._writes.observe(seen, events, now)
-        seen = self._semi_sync_waits.observe(seen, results.status or (), now)
+        seen = self._writes.with_write_time(seen, events, now)
+        seen = self._semi_sync_waits.with_wait_start_time(seen, results.status or (), now)
         cause = rows.wait_cause(server) if self._commits.stands_still else None
-        self._last = self._commits.observe(last, seen, cause, rows.disk_activity(server), results.status or (), now)
+        self._last = self._commits.with_commit_wait(
+            last, seen, cause, rows.disk_activity(server), results.status or (), now
+        )
         return self._last
 
     def _with_state_at_start(self, server: Server, restarted: Instance) -> Instance:
         sizes = rows.log_sizes(server) if setbacks.needs_log_sizes(self._last, restarted) else ()
-        restarted = altered(restarted, truncated_log_end=setbacks.truncated_log_end(self._last, sizes))
+        restarted = altered(restarted, truncated_log_end=setbacks.find_truncated_log_end(self._last, sizes))
         file = re.search(r"binlog\.\d+", setbacks.select_log_head(restarted))
         head = rows.log_head(server, file[0]) if file else ()
-        return altered(restarted, restart_gtid_set=setbacks.gtids_at_start(restarted, head))
+        return altered(restarted, restart_gtid_set=setbacks.find_gtids_at_start(restarted, head))

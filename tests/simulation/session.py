@@ -10,7 +10,7 @@ from datetime import timedelta
 from functools import lru_cache, partial
 from typing import Any, Final, TypeVar
 
-from services.discovery.core.probes.observe import observe
+from services.discovery.core.probes.observe import parse_probe
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model import operations as op
 from services.recovery.core.model.binary_logs import LogFile
@@ -329,7 +329,9 @@ class ModelSession(port.Session):
 
     def _observed(self, server: Server, *results: str) -> Instance:
         now = self._process.utc_now()
-        return observe(Instance(self.key), server.release.flavor, rows.probe_rows(server, (*_RESULTS, *results)), now)
+        return parse_probe(
+            Instance(self.key), server.release.flavor, rows.probe_rows(server, (*_RESULTS, *results)), now
+        )
 
     def read_server(self, known: Instance) -> Instance:
         now, seen = self._process.utc_now(), self._read(Ahead.SERVER)

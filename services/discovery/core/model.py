@@ -35,9 +35,9 @@ class ProbeFailure:
     """A probe that failed.
 
     Attributes:
-        number: Error number of MySQL or the operating system; 0 = none (a timeout).
+        number: The error number from MySQL or the operating system, or 0 for a timeout.
         partial: The server responded, but some values could not be read.
-        shutting_down: The server has reported its shutdown on the last connection, and refuses a new one.
+        shutting_down: The server reported its shutdown on the last connection, and refuses new connections.
     """
 
     kind: FailureKind
@@ -52,11 +52,11 @@ class ProbeResult(Value, frozen=True):
 
     Attributes:
         outcome: The instance as the server reported it, without derived fields, or the failure.
-        started_ns: Boot time at its start; the values were read after it.
-        finished_ns: Boot time at its end; the values were read before it.
+        started_ns: When the probe started, in nanoseconds of `CLOCK_BOOTTIME`.
+        finished_ns: When the probe ended, on the same clock.
         gaps: Values that could not be read although the server responds.
-        peer: The remote address of the connection; empty = unknown, or no connection.
-        late_ns: How much of its duration this node has caused itself, such as by a lack of processor time.
+        peer: The remote address of the connection, or "" if it is unknown or the connection failed.
+        late_ns: The part of the probe's duration that this node caused, for example because it was short of CPU time.
     """
 
     key: InstanceKey
@@ -81,13 +81,14 @@ class ProbeResult(Value, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
-    """The timing thresholds for probes, the periodic status queries that discovery sends to each MySQL server.
+class ProbeLimits:
+    """The thresholds after which a probe counts as slow, and its result as outdated.
 
     With the defaults, a server is probed every 5 s, and its last result is no longer trusted after 6 s.
 
     Attributes:
-        grace: How much longer than `poll`, the probe interval, a result stays valid if the next one is late.
+        poll: The probe interval.
+        grace: How much longer than `poll` a result stays valid if the next probe is late.
         slow: A probe that takes longer than this marks the server as slow.
     """
 
@@ -97,7 +98,7 @@ class Limits:
 
 
 @dataclass(frozen=True, slots=True)
-class Answers:
+class QueryResults:
     """The results of the SQL queries that operators have configured to read a server's labels and replication lag.
 
     Attributes:
@@ -133,13 +134,13 @@ class DirectoryEntry:
     """Discovery's copy of a cluster's Raft-replicated record: its name, its primary, and its members with roles.
 
     Attributes:
-        alias: Its alias; empty = none.
-        epoch: Grows with each change of the primary.
-        members: The members of its record. One that has lost its source stays in the cluster, on every node.
-        endpoint: The endpoint of the primary; None = no primary is recorded, or the whole cluster was forgotten.
+        alias: The name of the cluster, or "" if it has none.
+        epoch: A counter that grows with each change of the primary.
+        members: The recorded members. A member that has lost its source stays in the cluster, on every node.
+        endpoint: The endpoint of the primary, or None if no primary is recorded or the whole cluster was forgotten.
         replica_uuids: The replicas that never were the primary, and so never had its channels from external sources
             (upstreams); only listed if the cluster has upstreams.
-        forgotten_primary_uuids: Its former primaries that were forgotten; only listed if it has upstreams.
+        forgotten_primary_uuids: The former primaries that were forgotten; only listed if the cluster has upstreams.
         drained: The drained servers other than the primary, with their downtimes.
     """
 
@@ -162,9 +163,9 @@ class Delta:
     """The servers and clusters that were added, changed or removed by one update of the topology; false if empty.
 
     Attributes:
-        renewed: Instances with a newer reading that has not changed except for times; none of them is in `changed`.
-        moved: Instances in `changed` that need not be sent completely: only their positions have changed, or their
-            reading has become outdated or is recent again.
+        renewed: The servers whose new reading differs only in its timestamps. They are not in `changed`.
+        moved: The servers in `changed` that need not be sent in full, because only their replication positions or their
+            `outdated` flag changed.
     """
 
     changed: Mapping[InstanceKey, Instance] = field(default_factory=dict)
@@ -184,7 +185,7 @@ class Delta:
 
 
 @dataclass(frozen=True, slots=True)
-class Remembered:
+class StoredTopology:
     """The instances and cluster aliases that discovery loads from its store at startup.
 
     Attributes:
@@ -247,7 +248,7 @@ class PoolState:
 
     Attributes:
         places: Maximum number of concurrent probes.
-        longest_wait: The longest current waiting time; None = no probe is waiting.
+        longest_wait: How long the oldest queued probe has waited, or None if the queue is empty.
     """
 
     name: str
@@ -304,7 +305,7 @@ class InstanceNotRead(DomainError):
     """A server that is not monitored yet responds, but the queries for its state fail.
 
     Attributes:
-        error_number: Error number of MySQL; 0 = none.
+        error_number: The MySQL error number, or 0 if there is none.
     """
 
     instance: str

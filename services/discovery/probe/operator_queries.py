@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
-from services.discovery.core.model import Answers
-from services.discovery.core.probes.statements import gap
+from services.discovery.core.model import QueryResults
+from services.discovery.core.probes.statements import describe_gap
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
 from services.shared.mysql.errors import MysqlError, PrivilegeMissing, error_kind
 from services.shared.runtime.exclusive_resource import ExclusiveResource
@@ -43,11 +43,11 @@ class OperatorQueries:
         self._connections: dict[InstanceKey, _Kept] = {}
         self._threads = ThreadPoolExecutor(threads, thread_name_prefix="operator-query")
 
-    async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> Answers:
+    async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> QueryResults:
         """Run queries on a server; see `ports.QueryRunner.ask`."""
         return await asyncio.get_running_loop().run_in_executor(self._threads, self._ask, key, dict(queries))
 
-    def _ask(self, key: InstanceKey, queries: dict[str, str]) -> Answers:
+    def _ask(self, key: InstanceKey, queries: dict[str, str]) -> QueryResults:
         kept = self._connections.get(key)
         if kept is None or not kept.connection.is_open:
             # Stored before it is open, so that `forget` can also close a hanging one; `forget` may remove it at any
@@ -56,7 +56,7 @@ class OperatorQueries:
         with kept.use():
             return self._ask_over(kept.connection, queries)
 
-    def _ask_over(self, connection: MysqlConnection, queries: dict[str, str]) -> Answers:
+    def _ask_over(self, connection: MysqlConnection, queries: dict[str, str]) -> QueryResults:
         rows = {}
         gaps: list[ReadingGap] = []
         for name, sql in queries.items():
@@ -65,12 +65,12 @@ class OperatorQueries:
                     connection.open()
                 rows[name] = connection.query(sql)
             except MysqlError as error:
-                gaps.append(gap(name, error.number, error.problem, self._settings.user, mariadb=False))
+                gaps.append(describe_gap(name, error.number, error.problem, self._settings.user, mariadb=False))
                 if not connection.is_open:
                     break  # The server hangs or is gone, so the other queries would fail, too.
         if any(error_kind(refused.error_number) is PrivilegeMissing for refused in gaps):
             connection.quit()  # A session keeps the global privileges that it had at its login.
-        return Answers(rows, tuple(gaps))
+        return QueryResults(rows, tuple(gaps))
 
     def forget(self, key: InstanceKey) -> None:
         """Close the connection to a server; a running query fails."""

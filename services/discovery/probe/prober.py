@@ -24,13 +24,13 @@ from typing import Final
 from services.discovery.core.model import PoolState, ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.scheduling.baseline import Response
 from services.discovery.core.scheduling.schedule import (
-    LONG_S,
+    MAX_SET_ASIDE,
     MAX_WAIT_S,
-    PLACES_ASIDE,
+    SLOW_PROBE_S,
     NoSlot,
     Pool,
     ProbePools,
-    Slot,
+    ProbePriority,
 )
 from services.discovery.ports import Clock, WatchListener
 from services.discovery.probe.idle_watch import IdleWatch
@@ -137,14 +137,14 @@ class PymysqlProber:
         self._pools = ProbePools(sizes)
         self._columns = Columns()
         self._waits: dict[InstanceKey, _Wait] = {}
-        self._threads: ProbeThreads[ServerReading] = ProbeThreads(sum(sizes.values()) + PLACES_ASIDE, "probe")
+        self._threads: ProbeThreads[ServerReading] = ProbeThreads(sum(sizes.values()) + MAX_SET_ASIDE, "probe")
         self._sent: dict[InstanceKey, _Sent] = {}
         self._handed_over: dict[InstanceKey, _Sent] = {}  # Those that `probe` is about to continue.
         self._tick_ns: int | None = None  # When the timer is due; it runs only while probes do.
         self._earlier_late_ns = 0
 
     async def probe(
-        self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: Slot, on_long: Callable[[], None]
+        self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: ProbePriority, on_long: Callable[[], None]
     ) -> ProbeResult:
         """Probe a server; see `ports.Prober.probe`."""
         hung = self._reading.get(key)
@@ -167,7 +167,7 @@ class PymysqlProber:
             running = self._read(key, depth, outcome, None if sent is None else elapsed_s)
             running.late_ns = late_ns
             # The timer for a long probe later becomes that of the deadline; most probes end before.
-            first_s = max(min(LONG_S, deadline_s), elapsed_s)
+            first_s = max(min(SLOW_PROBE_S, deadline_s), elapsed_s)
             on_timer = partial(self._on_long_running, running, first_s, deadline_s, on_long)
             running.timer = self._loop.call_later(first_s - elapsed_s, on_timer)
         else:
@@ -194,7 +194,11 @@ class PymysqlProber:
     def kept(self, key: InstanceKey) -> list[ProbeResult]:
         """Parse the kept responses of a server; see `ports.Prober.kept`."""
         session = self._sessions.get(key)
-        return [] if session is None or session.baseline is None else list(map(session.parse, session.baseline.take()))
+        return (
+            []
+            if session is None or session.baseline is None
+            else list(map(session.parse, session.baseline.take_kept_responses()))
+        )
 
     def _compare(self, session: Session) -> None:
         """End a probe of `watch` if its response is complete."""
@@ -207,7 +211,7 @@ class PymysqlProber:
             self._hand_over(session.key, has_changed=False)
             return
         response = Response(rows, sent.started_ns, now_ns, self._clock.utc_now(), self._late_ns(now_ns) - sent.late_ns)
-        if baseline.keep(response, sent.least):
+        if baseline.keep_if_unchanged(response, sent.least):
             session.discard()
             del self._sent[session.key]
             sent.listener.note_unchanged(session.key, response, baseline.newest)
@@ -242,25 +246,25 @@ class PymysqlProber:
     def _excused_s(self, running: _Running) -> float:
         """Return how much more time a probe gets because this node was late; 0 = none."""
         late_ns = self._late_ns(self._clock.boottime_ns())
-        if running.more <= 0 or (excused_s := (late_ns - running.late_ns) / 1e9) < LONG_S / 2:
+        if running.more <= 0 or (excused_s := (late_ns - running.late_ns) / 1e9) < SLOW_PROBE_S / 2:
             return 0.0
         running.more, running.late_ns = running.more - 1, late_ns
         return min(excused_s, _EXTENSION_S)
 
-    def prioritize(self, key: InstanceKey, slot: Slot) -> None:
+    def prioritize(self, key: InstanceKey, slot: ProbePriority) -> None:
         """Raise the priority of a waiting probe; see `ports.Prober.prioritize`."""
         wait = self._waits.get(key)
         if wait is None or wait.turn.done():
             return
-        if self._pools.ask(key, slot):
+        if self._pools.request_slot(key, slot):
             wait.turn.set_result(None)
         ends = wait.limit.when()
         sooner = self._loop.time() + MAX_WAIT_S[slot.pool]
         if ends is not None and sooner < ends:
             wait.limit.reschedule(sooner)
 
-    async def _enter(self, key: InstanceKey, slot: Slot) -> None:
-        if self._pools.ask(key, slot):
+    async def _enter(self, key: InstanceKey, slot: ProbePriority) -> None:
+        if self._pools.request_slot(key, slot):
             return
         wait = _Wait(self._loop.create_future(), asyncio.timeout(MAX_WAIT_S[slot.pool]), self._loop.time())
         self._waits[key] = wait
@@ -276,7 +280,7 @@ class PymysqlProber:
             del self._waits[key]
 
     def _leave(self, key: InstanceKey) -> None:
-        self._admit(self._pools.leave(key))
+        self._admit(self._pools.release_slot(key))
 
     def _admit(self, keys: Iterable[InstanceKey]) -> None:
         for admitted in keys:
@@ -328,13 +332,13 @@ class PymysqlProber:
             return
         if excused_s := self._excused_s(running):
             on_timer = partial(self._on_long_running, running, first_s, deadline_s, on_long)
-            running.timer = self._loop.call_later(min(excused_s, LONG_S), on_timer)
+            running.timer = self._loop.call_later(min(excused_s, SLOW_PROBE_S), on_timer)
             return
         on_long()
         if self._reading.get(running.session.key) is running:
             key = running.session.key
             # Only probes that occupy a thread count outside the pools.
-            self._admit(self._pools.set_aside(key) if running.in_thread else self._pools.leave(key))
+            self._admit(self._pools.set_aside(key) if running.in_thread else self._pools.release_slot(key))
         running.timer = self._loop.call_later(deadline_s - first_s, self._time_out, running, deadline_s)
 
     def _time_out(self, running: _Running, deadline_s: float) -> None:
@@ -378,7 +382,7 @@ class PymysqlProber:
         """Return the state of each pool."""
         now_s = self._loop.time()
         waited = {key: timedelta(seconds=now_s - wait.since_s) for key, wait in self._waits.items()}
-        return [self._pools.state(pool, waited) for pool in Pool]
+        return [self._pools.get_state(pool, waited) for pool in Pool]
 
     def forget(self, key: InstanceKey) -> None:
         """Close the connection to a server."""

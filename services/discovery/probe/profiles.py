@@ -10,15 +10,15 @@ from datetime import timedelta
 from functools import cached_property, partial
 from typing import TypeVar
 
-from services.discovery.core.probes.profile import Profile, profile_of, select_profile
+from services.discovery.core.probes.profile import Profile, parse_profile, select_profile
 from services.discovery.core.probes.schema import (
     SchemaObjects,
     SchemaSummary,
-    objects_of,
-    preparation,
+    build_session_setup,
+    parse_objects,
+    parse_summary,
     select_objects,
     select_summary,
-    summary_of,
 )
 from services.shared.mysql.access import tls_context
 from services.shared.mysql.connect import ConnectionSettings, MysqlConnection
@@ -45,25 +45,25 @@ class MysqlProfiles:
     async def read(self, server: Instance) -> Profile | str | None:
         def read(connection: MysqlConnection, dialect: Dialect) -> Profile | None:
             rows = connection.query(select_profile(dialect))
-            return profile_of(rows, server.version_numbers) if rows else None
+            return parse_profile(rows, server.version_numbers) if rows else None
 
         return await asyncio.wrap_future(self._threads.submit(self._read, partial(self._connect, server), read))
 
     async def read_schema_summary(self, server: Instance) -> SchemaSummary | str | None:
         def read(connection: MysqlConnection, dialect: Dialect) -> SchemaSummary:
-            return summary_of(dialect, *connection.query_each(*select_summary(dialect)))
+            return parse_summary(dialect, *connection.query_each(*select_summary(dialect)))
 
         return await self._read_schema(server, read)
 
     async def read_schema_objects(self, server: Instance, row_counts: Mapping[int, int]) -> SchemaObjects | str | None:
         def read(connection: MysqlConnection, dialect: Dialect) -> SchemaObjects:
-            return objects_of(*map(connection.query, select_objects(dialect, row_counts)))
+            return parse_objects(*map(connection.query, select_objects(dialect, row_counts)))
 
         return await self._read_schema(server, read)
 
     async def _read_schema(self, server: Instance, read: Callable[[MysqlConnection, Dialect], T]) -> T | str | None:
         def prepared(connection: MysqlConnection, dialect: Dialect) -> T:
-            for statement in preparation(dialect):
+            for statement in build_session_setup(dialect):
                 connection.query(statement)
             return read(connection, dialect)
 

@@ -15,27 +15,27 @@ from services.discovery.core.detectors.log_order import select_first_events, wit
 from services.discovery.core.detectors.read_only_writes import ReadOnlyWrites
 from services.discovery.core.detectors.semi_sync_waits import SemiSyncWaits
 from services.discovery.core.detectors.setbacks import (
-    gtids_at_start,
+    find_gtids_at_start,
+    find_truncated_log_end,
     needs_log_sizes,
     select_log_head,
-    truncated_log_end,
 )
 from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.probes import observe
 from services.discovery.core.probes.replica_reports import (
     Row,
+    has_unnamed_replicas,
     may_count_client_twice,
-    unnamed_replicas,
     with_distinct_clients,
 )
 from services.discovery.core.probes.statements import (
-    MANDATORY,
+    MANDATORY_STATEMENTS,
     SELECT_SEMI_SYNC_CLIENTS,
-    further_statements,
-    gap,
-    remedy,
+    choose_follow_up_statements,
+    choose_statements,
+    describe_gap,
     select_dynamic,
-    statements_for,
+    suggest_grant,
 )
 from services.discovery.core.scheduling.baseline import Baseline, Response
 from services.discovery.ports import Clock
@@ -215,9 +215,9 @@ class Session:
         times = response.started_ns, response.finished_ns, now
         result = ProbeResult(self.key, ProbeDepth.ROUTINE, self._last, *times, (), self._peer, response.late_ns)
         try:
-            seen = self._writes.observe(self._observed(self._dialect, rows, now), (), now)
-            seen = self._commits.observe(self._last, seen, None, (), status, now)
-            self._last = self._semi_sync_waits.observe(seen, status, now - result.latency)
+            seen = self._writes.with_write_time(self._observed(self._dialect, rows, now), (), now)
+            seen = self._commits.with_commit_wait(self._last, seen, None, (), status, now)
+            self._last = self._semi_sync_waits.with_wait_start_time(seen, status, now - result.latency)
         except (ResultsBroken, *_MISSHAPEN) as error:
             return altered(result, outcome=not_understood(error))
         self._rows |= rows
@@ -355,13 +355,13 @@ class Session:
             self._check_hanging(connection, dialect)
         rows = self._run(connection, self._statements(dialect, depth, fresh=fresh))
         static = rows["static"][0] if "static" in rows else None
-        if static is not None and self._last.server_uuid != observe.server_uuid(self.key, static):
+        if static is not None and self._last.server_uuid != observe.parse_server_uuid(self.key, static):
             self._last = Instance(self.key)
         deep, now = static is not None, self._clock.utc_now()
         seen = self._observed(dialect, rows, now)
-        unnamed = unnamed_replicas(rows.get("replicas")) or ("replicas" in self._gaps and deep)
+        unnamed = has_unnamed_replicas(rows.get("replicas")) or ("replicas" in self._gaps and deep)
         read = rows.keys() | self._gaps.keys()
-        asked = further_statements(
+        asked = choose_follow_up_statements(
             dialect,
             seen,
             unnamed_replicas=unnamed,
@@ -394,9 +394,9 @@ class Session:
         if fresh and has_restarted(self._last, seen):
             seen = self._with_state_at_start(connection, seen)
         seen = with_state_before_writes(self._last, seen, first_events)
-        seen = self._writes.observe(seen, events, now)
-        seen = self._commits.observe(self._last, seen, cause, activity, rows.get("status", ()), now)
-        seen = self._semi_sync_waits.observe(seen, rows.get("status", ()), self._begin_time)
+        seen = self._writes.with_write_time(seen, events, now)
+        seen = self._commits.with_commit_wait(self._last, seen, cause, activity, rows.get("status", ()), now)
+        seen = self._semi_sync_waits.with_wait_start_time(seen, rows.get("status", ()), self._begin_time)
         self._in_one_trip = not asked.keys() - {"dump_uuids"} and not any(one.idle for one in seen.replica_reports)
         size = sum([len(result.raw) for result in rows.values()])
         if size > _MAX_BYTES // 4 and size - _size_of_sets(seen) > _MAX_BYTES // 4:
@@ -407,7 +407,7 @@ class Session:
         return seen
 
     def _statements(self, dialect: Dialect, depth: ProbeDepth, *, fresh: bool) -> Mapping[str, str]:
-        statements = statements_for(dialect, depth, self._last, fresh=fresh)
+        statements = choose_statements(dialect, depth, self._last, fresh=fresh)
         if self._hanging:
             statements = {name: sql for name, sql in statements.items() if name not in _NEED_DISK}
         if self._hanging or self._commits.stands_still:
@@ -437,9 +437,9 @@ class Session:
             return self._run(connection, {name: statement}).get(name, ()) if statement and not self._hanging else ()
 
         logs = read("binlog_sizes", "SHOW BINARY LOGS") if needs_log_sizes(self._last, restarted) else ()
-        restarted = altered(restarted, truncated_log_end=truncated_log_end(self._last, logs))
+        restarted = altered(restarted, truncated_log_end=find_truncated_log_end(self._last, logs))
         log_head = read("binlog_head", select_log_head(restarted))
-        return altered(restarted, restart_gtid_set=gtids_at_start(restarted, log_head))
+        return altered(restarted, restart_gtid_set=find_gtids_at_start(restarted, log_head))
 
     def _has_new_starts(self, starts: Sequence[Row] | None) -> bool:
         before = self._rows.get("thread_starts", ())
@@ -466,7 +466,7 @@ class Session:
                 given |= {name: rows.get(name, before.get(name)) for name in _ABOUT_REPLICAS}
         probe_rows = observe.ProbeRows(rows["dynamic"][0], static=None if static is None else static[0], **given)
         signs = None if dialect.names_transactions else self._signs
-        return observe.observe(self._last, dialect.flavor, probe_rows, now, signs)
+        return observe.parse_probe(self._last, dialect.flavor, probe_rows, now, signs)
 
     def _run(self, connection: MysqlConnection, statements: Mapping[str, str]) -> dict[str, LazyRows]:
         """Run statements in as few round trips as possible; one that the server rejects is omitted from now on."""
@@ -480,11 +480,11 @@ class Session:
             except (PrivilegeMissing, StatementFailed) as error:
                 results = [result for result in error.completed if isinstance(result, LazyRows)]
                 refused = names[len(results)]
-                if isinstance(error, ResultTooLong) and refused not in MANDATORY:
+                if isinstance(error, ResultTooLong) and refused not in MANDATORY_STATEMENTS:
                     self._too_long[refused] = ReadingGap(refused, 0, error.problem)
                 if not connection.is_open:
                     raise
-                if refused in MANDATORY:
+                if refused in MANDATORY_STATEMENTS:
                     raise self._with_remedy(error, refused, partial=bool(rows or results)) from None
                 self._note_refused(refused, error)
                 names.remove(refused)
@@ -509,12 +509,12 @@ class Session:
 
     def _remedy(self, name: str) -> str:
         assert self._dialect is not None
-        return remedy(name, self._settings.user, mariadb=self._dialect.mariadb)
+        return suggest_grant(name, self._settings.user, mariadb=self._dialect.mariadb)
 
     def _note_refused(self, name: str, error: MysqlError) -> None:
         assert self._dialect is not None
         user, mariadb = self._settings.user, self._dialect.mariadb
-        self._gaps[name] = gap(name, error.number, error.problem, user, mariadb=mariadb)
+        self._gaps[name] = describe_gap(name, error.number, error.problem, user, mariadb=mariadb)
         if name not in self._logged:
             self._logged.add(name)
             fields = {"instance": str(self.key), "what": name, "number": error.number, "error": error.problem[:1024]}

@@ -10,7 +10,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.discovery.core.model import ProbeDepth, ProbeFailure
-from services.discovery.core.scheduling.schedule import Pool, Rank, Slot
+from services.discovery.core.scheduling.schedule import Pool, ProbePriority, Rank
 from services.discovery.ports import Prober
 from services.shared.topology.channel import ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
@@ -58,7 +58,7 @@ class Names:
 
 
 async def read(prober: Prober, key: InstanceKey) -> Instance | ProbeFailure:
-    slot = Slot(Pool.ROUTINE, Rank.LEAF)
+    slot = ProbePriority(Pool.ROUTINE, Rank.LEAF)
     return (await prober.probe(key, ProbeDepth.FULL, _DEADLINE, slot, lambda: None)).outcome
 
 

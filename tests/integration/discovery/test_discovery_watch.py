@@ -11,8 +11,8 @@ from lab import Lab, LabInstance
 from lab.eventually import eventually
 from lab.writer import Writer
 from services.discovery.core.model import ProbeDepth
-from services.discovery.core.scheduling.baseline import Response, origin_of
-from services.discovery.core.scheduling.schedule import Pool, Rank, Slot
+from services.discovery.core.scheduling.baseline import Response, make_gtid_prefix
+from services.discovery.core.scheduling.schedule import Pool, ProbePriority, Rank
 from services.discovery.probe.prober import PymysqlProber
 from services.shared.mysql.connect import ConnectionSettings
 from services.shared.runtime.clock import utc_now
@@ -36,7 +36,7 @@ class Probed:
 
     async def read(self) -> Instance:
         self._prober.kept(self.key)
-        slot = Slot(Pool.ROUTINE, Rank.LEAF)
+        slot = ProbePriority(Pool.ROUTINE, Rank.LEAF)
         result = await self._prober.probe(self.key, ProbeDepth.ROUTINE, PATIENCE, slot, lambda: None)
         assert isinstance(result.outcome, Instance), result
         return result.outcome
@@ -60,7 +60,7 @@ async def test_progress_is_no_change_but_a_write_on_a_replica_is(lab: Lab, flavo
     connection = ConnectionSettings(account.user, account.password, read_timeout=PATIENCE)
     prober = PymysqlProber(connection, dict.fromkeys(Pool, 4), RealSystem(), lambda *_: None)
     primary, replica = Probed(prober, fleet.primary), Probed(prober, fleet["r1"])
-    origin = origin_of(await primary.read())
+    origin = make_gtid_prefix(await primary.read())
 
     async def moves_unchanged(server: Probed) -> bool:
         async def after_writes() -> None:
@@ -94,7 +94,7 @@ async def test_progress_is_no_change_but_a_write_on_a_replica_is(lab: Lab, flavo
         if flavor is Flavor.MYSQL:  # MariaDB is asked what the write was.
             fleet["r1"].kill()  # The changed response itself becomes the reading.
         written = await replica.read()
-        assert origin_of(written).decode() in written.executed_gtid_set + written.binlog_gtid_position
+        assert make_gtid_prefix(written).decode() in written.executed_gtid_set + written.binlog_gtid_position
     finally:
         await prober.close()
 

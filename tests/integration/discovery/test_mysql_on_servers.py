@@ -18,7 +18,7 @@ from lab import Account, Lab, LabInstance
 from lab.eventually import eventually
 from services.discovery.core.clusters.classification import Classification, Classifiers
 from services.discovery.core.model import ProbeDepth
-from services.discovery.core.probes.statements import SELECT_DUMP_UUIDS, statements_for
+from services.discovery.core.probes.statements import SELECT_DUMP_UUIDS, choose_statements
 from services.discovery.probe.operator_queries import OperatorQueries
 from services.shared.mysql.access import tls_context
 from services.shared.mysql.change_source import ChannelConfig, change_source
@@ -196,14 +196,14 @@ async def test_operator_query_that_waits_for_a_lock_is_a_gap_and_leaves_what_was
     runner = OperatorQueries(replace(root, read_timeout=timedelta(seconds=2)), threads=1)
     queries = {"labels": "SELECT place AS data_center, 'north' AS region FROM meta.site", "lag": "SELECT a FROM b"}
     answers = await runner.ask(key(fleet["p"]), queries)
-    known = Classifiers().classified(key(fleet["p"]), Classification(), answers.rows)
+    known = Classifiers().apply_query_results(key(fleet["p"]), Classification(), answers.rows)
     assert (known.data_center, known.region) == ("east", "north")
     assert [(gap.what, gap.error_number) for gap in answers.gaps] == [("lag", 1046)]
     holder.query("LOCK TABLES meta.site WRITE")
     blocked = await runner.ask(key(fleet["p"]), queries)
     # The server ends it, or, at the same limit, we end the connection; then nothing else is asked.
     assert blocked.gaps[0].what == "labels"
-    assert Classifiers().classified(key(fleet["p"]), known, blocked.rows) == known
+    assert Classifiers().apply_query_results(key(fleet["p"]), known, blocked.rows) == known
     holder.query("UNLOCK TABLES")
     assert not (await runner.ask(key(fleet["p"]), {"labels": queries["labels"]})).gaps
     await runner.close()
@@ -226,7 +226,7 @@ async def test_results_read_in_the_short_way_are_the_same(lab: Lab, flavor: str)
             key(server), replace(settings(fleet.credentials.management), multi_statements=True)
         )
         dialect = Dialect.for_server(server.flavor, server.version)
-        asked = dict(statements_for(dialect, ProbeDepth.FULL, Instance(key(server)), fresh=True))
+        asked = dict(choose_statements(dialect, ProbeDepth.FULL, Instance(key(server)), fresh=True))
         asked |= {"null": "SELECT NULL AS nothing, REPEAT('x', 70000) AS long_text, -5 AS below, '' AS no_text"}
         for each in asked.values():
             short, plain = connection.read_each(columns, each)[0], connection.query(each)

@@ -1,4 +1,4 @@
-"""The rows that a server returns to the statements of a probe, by their names in discovery's `statements_for`."""
+"""The rows that a server returns to the statements of a probe, by their names in discovery's `choose_statements`."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ import pytest
 from lab import Fleet, LabInstance
 from lab.eventually import eventually
 from lab.replication import is_replicating, replicate
-from services.discovery.core.probes.observe import server_settings
+from services.discovery.core.probes.observe import parse_server_settings
 from services.discovery.core.probes.statements import SELECT_IDLE_EVENTS
 from services.recovery.controller.policy import Policies
 from services.recovery.controller.runner import RecoveryRunner
@@ -95,7 +95,7 @@ async def _settings(instance: LabInstance) -> ServerSettings | None:
     durability = {
         name: str(await instance.variable(name)) for name in ("sync_binlog", "innodb_flush_log_at_trx_commit")
     }
-    return server_settings(durability, await instance.query(SELECT_IDLE_EVENTS))
+    return parse_server_settings(durability, await instance.query(SELECT_IDLE_EVENTS))
 
 
 async def snapshot_of(

@@ -9,8 +9,8 @@ from uuid import UUID
 
 from primacy.discovery.v1 import discovery_pb2 as pb
 
-from services.discovery.core.model import Delta, Limits
-from services.discovery.core.topology.feed import Feed, Gathered, Revised
+from services.discovery.core.model import Delta, ProbeLimits
+from services.discovery.core.topology.feed import DeltaMerger, Feed, NumberedDelta
 from services.discovery.core.topology.topology import Topology
 from services.discovery.encoding import (
     PART_BYTES,
@@ -56,7 +56,7 @@ def test_positions_are_sent_in_messages_that_do_not_grow_with_the_gtid_sets() ->
     fleet = [instance(f"r{number}", "p", executed="x" * PART_BYTES) for number in range(5)]
     seen = [replace(each, reading=Reading(at(1), at(1), at(1), last_check_valid=True)) for each in fleet]
     delta = Delta(changed={each.key: each for each in seen}, moved=frozenset(each.key for each in seen))
-    sizes = [len(message) for message in change_in_parts(Revised(9, delta), NO_TIME, EncodedInstances())]
+    sizes = [len(message) for message in change_in_parts(NumberedDelta(9, delta), NO_TIME, EncodedInstances())]
     assert len(sizes) > 2
     assert max(sizes) < 5 * PART_BYTES
 
@@ -87,12 +87,12 @@ def test_readers_have_the_topology_as_it_is_however_often_their_streams_break() 
 
 
 def _follow(chance: random.Random) -> None:
-    topology, feed, encoded = Topology(Limits()), Feed(1000, 100), EncodedInstances()
+    topology, feed, encoded = Topology(ProbeLimits()), Feed(1000, 100), EncodedInstances()
     steady, broken = Reader(), Reader()
     simple = {with_readings: Reader() for with_readings in (False, True)}
     revision = 0
     for step in range(1, 60):
-        gathered = Gathered()
+        gathered = DeltaMerger()
         for _ in range(chance.randint(1, 4)):
             name = chance.choice(("p", "r1", "r2", "r3"))
             if name == "r3" and chance.random() < 0.3:
@@ -104,8 +104,8 @@ def _follow(chance: random.Random) -> None:
             outcome = REFUSED if chance.random() < 0.1 else seen
             if name in {key.host for key in topology.instances} or outcome is seen:
                 gathered.add(topology.apply(result(outcome, of=name, at_s=step)))
-        change = gathered.delta()
-        revised = feed.add(change) if change else Revised(feed.revision, change)
+        change = gathered.build_delta()
+        revised = feed.add(change) if change else NumberedDelta(feed.revision, change)
         messages = list(change_in_parts(revised, NO_TIME, encoded))
         if step == 1:
             whole = TopologySnapshot(revision=feed.revision, instances=dict(topology.instances))
@@ -127,7 +127,7 @@ def _follow(chance: random.Random) -> None:
         if chance.random() < 0.3:
             revision = broken.follower.request().after_revision
             assert revision > 0, "it asks for what it missed, not for everything"
-            for missed in feed.after(revision, topology.instances, topology.clusters):
+            for missed in feed.list_changes_after(revision, topology.instances, topology.clusters):
                 for message in change_in_parts(missed, NO_TIME, encoded):
                     broken.take(message)
             if broken.instances:

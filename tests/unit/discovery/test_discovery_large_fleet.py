@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from services.discovery.core.model import DirectoryEntry, Limits, ProbeResult, Remembered
+from services.discovery.core.model import DirectoryEntry, ProbeLimits, ProbeResult, StoredTopology
 from services.discovery.core.scheduling.schedule import Pool
-from services.discovery.core.topology.feed import Revised
+from services.discovery.core.topology.feed import NumberedDelta
 from services.discovery.core.topology.topology import Topology
 from services.discovery.polling import LEAST_ROUTINE, MAX_DUE, MAX_ROUTINE
 from services.discovery.publisher import MAX_ALONG
@@ -44,7 +44,7 @@ def watched_from_primaries(fleet: list[Instance], topology: Topology | None = No
     return watched
 
 
-async def sent_until_failure(watched: Watched, watcher: Watcher[Revised]) -> list[InstanceKey]:
+async def sent_until_failure(watched: Watched, watcher: Watcher[NumberedDelta]) -> list[InstanceKey]:
     """Let `p0` die; return the instances in the stream up to the message with its failure."""
     watched.prober.answers[key("p0")] = REFUSED
     watched.poller.suspect(key("p0"), SuspicionCause.CONNECTION_CLOSED)
@@ -84,7 +84,7 @@ def test_failure_is_sent_after_a_bounded_number_of_routine_probes_and_readings(c
 def test_start_shows_only_whole_clusters_and_a_recorded_one_first() -> None:
     async def scenario() -> None:
         fleet = clusters(20)
-        topology = Topology(Limits(), Remembered(tuple(topology_of(*fleet).instances.values())))
+        topology = Topology(ProbeLimits(), StoredTopology(tuple(topology_of(*fleet).instances.values())))
         topology.set_directory([DirectoryEntry("z", "", uuid("p9"), 1, recorded(p9=Role.PRIMARY), key("p9"))], at(0))
         watched = watched_from_primaries(fleet, topology)
         watched.prober.queue_s = dict.fromkeys(topology.instances, 0.05) | {key("a3"): 3}
@@ -121,13 +121,13 @@ def test_readings_of_calm_clusters_are_sent_in_turn_and_at_once_with_a_failure()
 
 def test_kept_response_that_has_expired_is_no_recent_reading() -> None:
     topology = topology_of(instance("p"), instance("r", "p"))
-    topology.note_unchanged(key("r"), at(100))
+    topology.record_unchanged_probe(key("r"), at(100))
     assert key("r") not in topology.expire_readings(at(101), lambda _: timedelta()).changed
     assert key("r") in topology.expire_readings(at(200), lambda _: timedelta()).changed
-    topology.apply_kept(result(instance("r", "p"), at_s=100))
+    topology.apply_deferred_result(result(instance("r", "p"), at_s=100))
     reading = topology.instances[key("r")].reading
     assert (reading.last_seen_time, reading.outdated) == (at(100), True)
-    assert topology.note_unchanged(key("r"), at(201)).changed[key("r")].reading.last_check_valid
+    assert topology.record_unchanged_probe(key("r"), at(201)).changed[key("r")].reading.last_check_valid
 
 
 def test_lateness_of_the_node_does_not_make_a_server_slow() -> None:

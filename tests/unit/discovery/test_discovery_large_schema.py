@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 
 from services.discovery.app import DiscoveryApp
-from services.discovery.core.model import Remembered
+from services.discovery.core.model import StoredTopology
 from services.discovery.core.probes.profile import Profile
 from services.discovery.core.probes.schema import Definition, Kind, ObjectName, SchemaObjects, SchemaSummary
 from services.discovery.inspection import Inspector
@@ -48,7 +48,7 @@ class SlowSchemas:
 
 @asynccontextmanager
 async def compared_fleet() -> AsyncIterator[tuple[DiscoveryApp, ScriptedProber, SlowSchemas]]:
-    app = DiscoveryApp(settings_for(*FLEET), LoopClock(), NoStore(), Remembered())
+    app = DiscoveryApp(settings_for(*FLEET), LoopClock(), NoStore(), StoredTopology())
     prober, schemas = ScriptedProber(*FLEET), SlowSchemas()
     async with asyncio.TaskGroup() as tasks:
         running = tasks.create_task(app.run(prober, profiles=schemas))

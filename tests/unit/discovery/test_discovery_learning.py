@@ -12,7 +12,7 @@ from primacy.discovery.v1 import discovery_pb2_grpc
 
 from services.discovery.app import DiscoveryApp
 from services.discovery.convert import starting_to_response
-from services.discovery.core.model import Remembered
+from services.discovery.core.model import StoredTopology
 from services.discovery.core.topology.history import HistoryKind
 from services.discovery.encoding import EncodedInstances, snapshot_in_parts
 from services.discovery.peers import learn
@@ -59,7 +59,7 @@ async def test_others_add_what_is_not_remembered_and_nobody_waits_for_those_who_
         clusters={"c": Cluster("c", "shop"), "d": Cluster("d", "named", alias_from_registry=True)},
         instances={key: Instance(key, server_uuid="theirs") for key in (P, R)},
     )
-    own = Remembered((Instance(P, server_uuid="ours"), Instance(OTHER)), {"o": "own"})
+    own = StoredTopology((Instance(P, server_uuid="ours"), Instance(OTHER)), {"o": "own"})
     async with AsyncExitStack() as stack:
         parts = snapshot_in_parts(known, EncodedInstances(), with_readings=False)
         answers = map(pb.WatchTopologyResponse.FromString, parts), iter([starting_to_response(3)])
@@ -85,7 +85,7 @@ def test_own_history_begins_with_what_was_learned() -> None:
     async def work() -> None:
         fleet = (instance("p"), instance("r", "p"))
         settings, store = settings_for(fleet[0]), NotingStore()
-        app = DiscoveryApp(settings, LoopClock(), store, Remembered(fleet[:1]), known=Remembered(fleet))
+        app = DiscoveryApp(settings, LoopClock(), store, StoredTopology(fleet[:1]), known=StoredTopology(fleet))
         running = asyncio.create_task(app.run(ScriptedProber(*fleet)))
         await app.wait_ready()
         running.cancel()

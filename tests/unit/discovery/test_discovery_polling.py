@@ -10,16 +10,16 @@ from operator import attrgetter
 import pytest
 
 from services.discovery.core.model import (
-    Answers,
     Delta,
     DirectoryEntry,
     ForgottenMember,
-    Limits,
     ProbeDepth,
     ProbeFailure,
+    ProbeLimits,
     ProbeResult,
+    QueryResults,
 )
-from services.discovery.core.scheduling.schedule import LONG_S, Pool, Rank, Slot
+from services.discovery.core.scheduling.schedule import SLOW_PROBE_S, Pool, ProbePriority, Rank
 from services.discovery.core.topology.topology import Topology
 from services.discovery.polling import MAX_ROUTINE
 from services.shared.topology.instance import Instance
@@ -67,7 +67,7 @@ def test_replica_that_moved_since_its_last_turn_is_found_as_soon_as_its_new_sour
             del watched.prober.answers[key("p")]
             watched.poller.suspect(key("p"), SuspicionCause.CONNECTION_CLOSED)
             await asyncio.sleep(0.01)
-            assert [each.key for each in watched.topology.replicas(key("p"))] == [key("i"), key("r")]
+            assert [each.key for each in watched.topology.get_replicas(key("p"))] == [key("i"), key("r")]
             for _ in range(5):  # A server that hangs up on us again and again does not have the others read each time.
                 watched.poller.suspect(key("i"), SuspicionCause.CONNECTION_CLOSED)
                 await asyncio.sleep(0.05)
@@ -209,9 +209,9 @@ class _Unhurried(ScriptedProber):
     """Answers after 0.4 s."""
 
     async def probe(
-        self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: Slot, on_long: Callable[[], None]
+        self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: ProbePriority, on_long: Callable[[], None]
     ) -> ProbeResult:
-        await asyncio.sleep(LONG_S)
+        await asyncio.sleep(SLOW_PROBE_S)
         on_long()
         await asyncio.sleep(0.3)
         now_ns = self.clock.boottime_ns()
@@ -262,7 +262,7 @@ class _Stubborn(Topology):
 
 def test_result_that_cannot_be_taken_ends_the_first_round_with_a_reason() -> None:
     async def scenario() -> None:
-        async with Watched(instance("p"), instance("r", "p"), topology=_Stubborn(Limits())) as watched:
+        async with Watched(instance("p"), instance("r", "p"), topology=_Stubborn(ProbeLimits())) as watched:
             assert watched.ready.is_set()
             reading = watched.topology.instances[key("r")].reading
             assert not reading.last_check_valid
@@ -360,7 +360,7 @@ def test_server_that_is_forgotten_while_its_probe_waits_is_not_connected_to_for_
 
 def test_write_probe_that_breaks_does_not_end_the_watch() -> None:
     class Broken(ScriptedRunner):
-        async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> Answers:
+        async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> QueryResults:
             await super().ask(key, queries)
             raise RuntimeError("broken")
 

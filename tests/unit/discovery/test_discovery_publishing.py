@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from datetime import timedelta
 
-from services.discovery.core.model import Delta, Limits, Remembered
+from services.discovery.core.model import Delta, ProbeLimits, StoredTopology
 from services.discovery.core.topology.topology import Topology
 from services.discovery.publisher import BUSY_COUNT, GATHER_S, PAUSE_S, Publisher
 from tests.unit.discovery.fleets import at, instance, key, result
@@ -79,4 +79,4 @@ def test_clients_learn_at_once_that_an_outdated_reading_is_recent_again() -> Non
 async def _ready() -> Publisher:
     ready = asyncio.Event()
     ready.set()
-    return Publisher(Topology(Limits()), LoopClock(), NoStore(), Remembered(), ready)
+    return Publisher(Topology(ProbeLimits()), LoopClock(), NoStore(), StoredTopology(), ready)

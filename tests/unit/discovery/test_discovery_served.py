@@ -23,8 +23,8 @@ from services.analysis.core.checks.preflight import report
 from services.analysis.core.view import ClusterContext
 from services.discovery.app import DiscoveryApp, HistoryQueries
 from services.discovery.assemble import filters
-from services.discovery.core.clusters.classification import Classifiers, label_queries
-from services.discovery.core.model import Answers, Remembered
+from services.discovery.core.clusters.classification import Classifiers, split_label_queries
+from services.discovery.core.model import QueryResults, StoredTopology
 from services.discovery.inspection import Inspector
 from services.discovery.resolver import SystemResolver
 from services.discovery.server import DOMAIN, ERRORS, SERVICE, DiscoveryServicer
@@ -68,7 +68,7 @@ class Served:
         )
         clock = RealSystem()
         settings = settings_for(P)
-        self.app = DiscoveryApp(settings, clock, self.writer, Remembered(), filters=ignored)
+        self.app = DiscoveryApp(settings, clock, self.writer, StoredTopology(), filters=ignored)
         self.prober = ScriptedProber(replace(P, reported_replicas=(R1.key, R2.key)), R1, R2)
         self.prober.clock = clock
         self.queries = ScriptedRunner()
@@ -349,13 +349,15 @@ async def test_stream_of_one_cluster_has_its_changes_only(served: Served) -> Non
 
 async def test_discovered_server_has_its_labels() -> None:
     class SlowRunner(ScriptedRunner):
-        async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> Answers:
+        async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> QueryResults:
             await asyncio.sleep(0.05)  # The duration of the query.
-            return Answers({name: [{"data_center": "dc2"}] for name in queries})
+            return QueryResults({name: [{"data_center": "dc2"}] for name in queries})
 
     clock, prober = RealSystem(), ScriptedProber(P)
     prober.clock = clock
-    app = DiscoveryApp(settings_for(), clock, NoStore(), Remembered(), Classifiers(label_queries("SELECT site")))
+    app = DiscoveryApp(
+        settings_for(), clock, NoStore(), StoredTopology(), Classifiers(split_label_queries("SELECT site"))
+    )
     running = asyncio.create_task(app.run(prober, SlowRunner()))
     try:
         server, _ = await app.discover(P.key)

@@ -11,7 +11,7 @@ import pytest
 
 import services.discovery
 from lab.eventually import eventually
-from services.discovery.core.model import Remembered
+from services.discovery.core.model import StoredTopology
 from services.discovery.store import METADATA, SCHEMA_VERSION, SqlStore, StoreWriter
 from services.shared.runtime.sql_store import StoreUnusable
 from services.shared.topology.instance import Instance
@@ -34,7 +34,7 @@ def store(path: Path) -> Iterator[SqlStore]:
     opened.close()
 
 
-def reopened(path: Path) -> Remembered:
+def reopened(path: Path) -> StoredTopology:
     store = SqlStore.open(f"sqlite:///{path}")
     try:
         return store.load()
@@ -43,17 +43,17 @@ def reopened(path: Path) -> Remembered:
 
 
 def test_new_store_is_empty_and_keeps_what_is_written(store: SqlStore, path: Path) -> None:
-    assert store.load() == Remembered()
+    assert store.load() == StoredTopology()
     a, b = instance("a"), instance("b", "a")
     store.write({a.key: a, b.key: b}, {"cluster": "a:3306"})
     store.write({a.key: None, b.key: instance("b")}, {"cluster": "other"})
-    assert reopened(path) == Remembered((instance("b"),), {"cluster": "other"})
+    assert reopened(path) == StoredTopology((instance("b"),), {"cluster": "other"})
 
 
 def test_instance_that_is_larger_than_a_column_of_mysql_is_kept_without_its_gtid_sets(store: SqlStore) -> None:
     a = altered(instance("a"), executed_gtid_set="x" * 2**24)
     store.write({a.key: a}, {})
-    assert store.load() == Remembered((altered(a, executed_gtid_set=""),))
+    assert store.load() == StoredTopology((altered(a, executed_gtid_set=""),))
 
 
 def test_migrations_end_with_the_schema_of_a_new_store() -> None:

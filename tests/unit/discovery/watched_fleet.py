@@ -12,16 +12,16 @@ from primacy.discovery.v1.discovery_pb2 import ResolveResponse
 
 from services.discovery.background_tasks import NameRefresher, WriteProber
 from services.discovery.core.model import (
-    Answers,
     NameNotResolved,
     PoolState,
     ProbeDepth,
     ProbeFailure,
     ProbeResult,
-    Remembered,
+    QueryResults,
+    StoredTopology,
 )
 from services.discovery.core.scheduling.frontier import IgnoreFilters
-from services.discovery.core.scheduling.schedule import LONG_S, NoSlot, Slot
+from services.discovery.core.scheduling.schedule import SLOW_PROBE_S, NoSlot, ProbePriority
 from services.discovery.core.topology.naming import LookupResult
 from services.discovery.core.topology.topology import Topology
 from services.discovery.polling import Poller
@@ -102,12 +102,12 @@ class ScriptedProber:
         self.queue_s: dict[InstanceKey, float] = {}
         self.no_place: set[InstanceKey] = set()
         self.broken: set[InstanceKey] = set()
-        self.asked: list[tuple[InstanceKey, ProbeDepth, Slot]] = []
+        self.asked: list[tuple[InstanceKey, ProbeDepth, ProbePriority]] = []
         self.clock: Clock = LoopClock()
         self._waiting = self.most_waiting = 0
 
     async def probe(
-        self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: Slot, on_long: Callable[[], None]
+        self, key: InstanceKey, depth: ProbeDepth, deadline: timedelta, slot: ProbePriority, on_long: Callable[[], None]
     ) -> ProbeResult:
         self.asked.append((key, depth, slot))
         if key in self.no_place:
@@ -123,9 +123,9 @@ class ScriptedProber:
         if key in self.answers:
             await asyncio.sleep(0.001)
         else:
-            await asyncio.sleep(LONG_S)
+            await asyncio.sleep(SLOW_PROBE_S)
             on_long()
-            await asyncio.sleep(deadline.total_seconds() - LONG_S)
+            await asyncio.sleep(deadline.total_seconds() - SLOW_PROBE_S)
         outcome = self.answers.get(key, TIMED_OUT)
         return ProbeResult(key, depth, outcome, started_ns, self.clock.boottime_ns(), self.clock.utc_now())
 
@@ -136,7 +136,7 @@ class ScriptedProber:
     def kept(self, key: InstanceKey) -> list[ProbeResult]:
         return []
 
-    def prioritize(self, key: InstanceKey, slot: Slot) -> None: ...
+    def prioritize(self, key: InstanceKey, slot: ProbePriority) -> None: ...
     def pools(self) -> list[PoolState]:
         return []
 
@@ -199,7 +199,7 @@ class Watched:
         clock, self.ready = LoopClock(), asyncio.Event()
         self.prober = ScriptedProber(*fleet)
         self.topology = topology or Topology(settings.limits)
-        publishing = self.publisher = Publisher(self.topology, clock, NoStore(), Remembered(), self.ready)
+        publishing = self.publisher = Publisher(self.topology, clock, NoStore(), StoredTopology(), self.ready)
         self._writes = writes
         self._resolver = resolver
         self._names = NameRefresher(clock, self.topology, publishing)
@@ -241,12 +241,12 @@ class ScriptedRunner:
         self.rows: dict[str, list[dict[str, str]]] = {}
         self.asked: list[InstanceKey] = []
 
-    async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> Answers:
+    async def ask(self, key: InstanceKey, queries: Mapping[str, str]) -> QueryResults:
         self.asked.append(key)
         return (
-            Answers({}, self.gaps)
+            QueryResults({}, self.gaps)
             if self.gaps
-            else Answers({name: self.rows.get(sql, []) for name, sql in queries.items()})
+            else QueryResults({name: self.rows.get(sql, []) for name, sql in queries.items()})
         )
 
     def forget(self, key: InstanceKey) -> None: ...

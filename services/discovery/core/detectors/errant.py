@@ -1,7 +1,11 @@
-"""Finds errant transactions: those that a replica has and none of its sources ever had. No I/O, no clock.
+"""Finds errant transactions: transactions on a replica that none of its sources ever had. No I/O, no clock.
 
-A replica must have been read before its sources; in the other order, new transactions would look errant. Until both
-were read in this order, the previous result stays.
+A replica must be read before its sources. Until the servers were read in this order, the previous result stays.
+
+Example of the wrong order:
+1. The source is read, and has the GTIDs 1-100.
+2. The source commits 101, and the replica applies it.
+3. The replica is read, and has 1-101. So 101 would look errant.
 """
 
 from __future__ import annotations
@@ -26,66 +30,76 @@ from services.shared.topology.server import Flavor
 from services.shared.topology.value import Value
 
 
-class Errant(Value, frozen=True):
+class ErrantGtids(Value, frozen=True):
     """The errant transactions of a replica.
 
     Attributes:
-        gtids: The errant GTIDs; empty = none, or unknown.
-        unknown_reason: Why they are unknown; empty = they are known.
+        gtids: The errant GTIDs, or "" if there are none or they are unknown.
+        unknown_reason: Why the errant GTIDs are unknown, or "" if they are known.
     """
 
     gtids: str = ""
     unknown_reason: str = ""
 
 
-NOTHING_ERRANT: Final = Errant()
+NOTHING_ERRANT: Final = ErrantGtids()
 
 
-def errant_gtids(
+def find_errant_gtids(
     replica: Instance, sources: Sequence[Instance], ancestors: Iterable[Instance], *, co_primary: bool = False
-) -> Errant:
+) -> ErrantGtids:
     """Return the GTIDs of a replica that none of its sources ever had.
 
-    Transactions that originate from ancestors are ignored: a source may have been read just before it received them.
-    The same applies to those of their replication groups and upstreams, and to those that a co-primary originated.
+    Transactions that originate on an ancestor are ignored, because a source may have been read just before it received
+    them. So are transactions from the ancestors' replication groups and upstreams, and a co-primary's own transactions.
 
     Args:
-        replica: Its executed set must have been read before those of `sources`; else new transactions look errant.
-        sources: The sources of all its channels; all were read, so an empty executed set is not an unknown one.
-        ancestors: `sources`, their sources, and so on.
-        co_primary: One of its sources replicates from it.
+        replica: A reading that is older than the readings in `sources`.
+        sources: The sources of all the replica's channels. Each must have been read, so that an empty GTID set is
+            really empty.
+        ancestors: The direct and indirect sources of the replica.
+        co_primary: True if one of the sources replicates from the replica.
     """
     flavor = replica.flavor
-    strangers = [str(source.key) for source in sources if source.flavor is not flavor]
-    if flavor is None or strangers:
-        return Errant(unknown_reason=f"GTIDs of MySQL and MariaDB cannot be compared: {', '.join(strangers)}")
-    if flavor is Flavor.MARIADB and not co_primary and (alone := logged_alone(replica, sources)):
-        return Errant(alone)
+    other_flavor_sources = [str(source.key) for source in sources if source.flavor is not flavor]
+    if flavor is None or other_flavor_sources:
+        return ErrantGtids(
+            unknown_reason=f"GTIDs of MySQL and MariaDB cannot be compared: {', '.join(other_flavor_sources)}"
+        )
+    if flavor is Flavor.MARIADB and not co_primary and (local_gtids := logged_alone(replica, sources)):
+        return ErrantGtids(local_gtids)
     if any(replica.executed_gtid_set == source.executed_gtid_set for source in sources):
         return NOTHING_ERRANT
-    dropped = [*ancestors, replica] if co_primary else list(ancestors)
+    trusted_origins = [*ancestors, replica] if co_primary else list(ancestors)
     try:
-        mine = parse_gtid_set(flavor, replica.executed_gtid_set)
-        theirs = [parse_gtid_set(flavor, source.served_gtid_set) for source in sources]
+        replica_gtids = parse_gtid_set(flavor, replica.executed_gtid_set)
+        source_gtid_sets = [parse_gtid_set(flavor, source.served_gtid_set) for source in sources]
     except GtidFormatError as error:
-        return Errant(unknown_reason=f"a GTID set cannot be parsed: {error}")
-    return Errant(str(_without(mine, dropped, theirs)))
+        return ErrantGtids(unknown_reason=f"a GTID set cannot be parsed: {error}")
+    return ErrantGtids(str(_remove_explained_gtids(replica_gtids, trusted_origins, source_gtid_sets)))
 
 
-def _without(mine: GtidSet, dropped: Sequence[Instance], theirs: Iterable[GtidSet]) -> GtidSet:
-    upstreams = [channel for one in dropped for channel in one.upstreams]
-    if isinstance(mine, MysqlGtidSet):
-        imported = (channel.source_uuid for channel in upstreams)
-        groups = (one.group.name.lower() for one in dropped if one.group is not None)
-        left: GtidSet = mine.without_uuids((*(one.server_uuid for one in dropped), *groups, *imported))
+def _remove_explained_gtids(
+    replica_gtids: GtidSet, trusted_origins: Sequence[Instance], source_gtid_sets: Iterable[GtidSet]
+) -> GtidSet:
+    """Return the replica's GTIDs that no source has, and that no trusted server, its group or its upstream created."""
+    upstreams = [channel for server in trusted_origins for channel in server.upstreams]
+    if isinstance(replica_gtids, MysqlGtidSet):
+        upstream_uuids = (channel.source_uuid for channel in upstreams)
+        group_uuids = (server.group.name.lower() for server in trusted_origins if server.group is not None)
+        remaining: GtidSet = replica_gtids.without_uuids(
+            (*(server.server_uuid for server in trusted_origins), *group_uuids, *upstream_uuids)
+        )
     else:
-        left = mine.without_servers((*(one.server_id for one in dropped), *(one.source_server_id for one in upstreams)))
-    for one in theirs:
-        left = _subtract(left, one)
-    return left
+        remaining = replica_gtids.without_servers(
+            (*(server.server_id for server in trusted_origins), *(channel.source_server_id for channel in upstreams))
+        )
+    for source_gtids in source_gtid_sets:
+        remaining = _subtract_gtids(remaining, source_gtids)
+    return remaining
 
 
-def _subtract(left: GtidSet, right: GtidSet) -> GtidSet:
+def _subtract_gtids(left: GtidSet, right: GtidSet) -> GtidSet:
     match left, right:
         case MysqlGtidSet(), MysqlGtidSet():
             return left.subtract(right)
@@ -98,76 +112,85 @@ def _subtract(left: GtidSet, right: GtidSet) -> GtidSet:
 _NEVER_READ: Final = "never read: "
 
 
-class _Read(Value, frozen=True):
+class _ProbeTimes(Value, frozen=True):
     """The start and end of the last fully successful probe of an instance, in nanoseconds of boot time."""
 
     started_ns: int
     finished_ns: int
 
 
-class Comparison:
+class ErrantDetector:
     """Tracks when instances were read, and which replicas have errant transactions."""
 
     def __init__(self, graph: Graph) -> None:
         self._graph = graph
-        self._reads: dict[InstanceKey, _Read] = {}
-        self._doubtful: set[InstanceKey] = set()
+        self._probe_times: dict[InstanceKey, _ProbeTimes] = {}
+        self._possibly_errant: set[InstanceKey] = set()
         """Replicas that may have transactions that their sources lack."""
 
-    def note_read(self, key: InstanceKey, started_ns: int, finished_ns: int) -> None:
+    def record_probe_times(self, key: InstanceKey, started_ns: int, finished_ns: int) -> None:
         """Record a fully successful probe of an instance, with its start and end."""
-        self._reads[key] = _Read(started_ns, finished_ns)
+        self._probe_times[key] = _ProbeTimes(started_ns, finished_ns)
 
     def forget(self, key: InstanceKey) -> None:
         """Discard the probe times and errant transaction state of a server that is no longer monitored."""
-        self._reads.pop(key, None)
-        self._doubtful.discard(key)
+        self._probe_times.pop(key, None)
+        self._possibly_errant.discard(key)
 
-    def errant(self, instance: Instance, published: Instance, *, co_primary: bool) -> Errant:
-        """Return the errant GTIDs of an instance.
+    def find_errant(self, instance: Instance, previous: Instance, *, co_primary: bool) -> ErrantGtids:
+        """Return the errant GTIDs of a server, or those of its `previous` state if the probes ran in the wrong order.
 
         Args:
-            instance: The instance as last read.
-            published: The instance as known before.
-            co_primary: One of its sources replicates from it.
+            instance: The latest reading of the server.
+            co_primary: True if one of the server's sources replicates from it.
         """
-        keys = instance.sources
-        if not keys:
+        source_keys = instance.sources
+        if not source_keys:
             return NOTHING_ERRANT
-        sources = [self._graph.get(key) for key in keys]
-        covered = [source for source in sources if source is not None and _is_covered(instance, source)]
-        if len(covered) == len(sources) and not (instance.flavor is Flavor.MARIADB and logged_alone(instance, covered)):
-            self._doubtful.discard(instance.key)
-            return NOTHING_ERRANT  # True in either order of probes; the usual case.
-        self._doubtful.add(instance.key)
-        known = [source for source in sources if source is not None and source.server_uuid]
-        if len(known) < len(sources):
-            unread = [str(key) for key in keys if key not in {source.key for source in known}]
-            return Errant(unknown_reason=f"{_NEVER_READ}{', '.join(unread)}")
-        if not self._was_read_before(instance, known):
-            reason = published.errant_gtid_unknown_reason
-            return Errant(published.errant_gtid_set, "" if reason.startswith(_NEVER_READ) else reason)
-        return errant_gtids(instance, known, self._graph.ancestors(instance.key), co_primary=co_primary)
+        sources = [self._graph.get(key) for key in source_keys]
+        covering_sources = [source for source in sources if source is not None and _is_covered_by(instance, source)]
+        if len(covering_sources) == len(sources) and not (
+            instance.flavor is Flavor.MARIADB and logged_alone(instance, covering_sources)
+        ):
+            self._possibly_errant.discard(instance.key)
+            return NOTHING_ERRANT  # The usual case. The order of the probes does not matter here.
+        self._possibly_errant.add(instance.key)
+        read_sources = [source for source in sources if source is not None and source.server_uuid]
+        if len(read_sources) < len(sources):
+            unread_sources = [str(key) for key in source_keys if key not in {source.key for source in read_sources}]
+            return ErrantGtids(unknown_reason=f"{_NEVER_READ}{', '.join(unread_sources)}")
+        if not self._was_read_before(instance, read_sources):
+            reason = previous.errant_gtid_unknown_reason
+            return ErrantGtids(previous.errant_gtid_set, "" if reason.startswith(_NEVER_READ) else reason)
+        return find_errant_gtids(
+            instance, read_sources, self._graph.walk_ancestors(instance.key), co_primary=co_primary
+        )
 
-    def can_change(self, replica: Instance) -> bool:
-        """Return whether newer readings of its sources can change the errant transactions of a replica."""
-        errant = self.errant(replica, replica, co_primary=replica.co_primary)
-        return errant != Errant(replica.errant_gtid_set, replica.errant_gtid_unknown_reason)
+    def has_outdated_result(self, replica: Instance) -> bool:
+        """Return whether the errant GTIDs stored in `replica` differ from the result of a new comparison."""
+        errant = self.find_errant(replica, replica, co_primary=replica.co_primary)
+        return errant != ErrantGtids(replica.errant_gtid_set, replica.errant_gtid_unknown_reason)
 
-    def concerned(self, source: Instance, newer: Instance) -> AbstractSet[InstanceKey]:
-        """Return the replicas whose errant transactions may change with a newer reading of this instance."""
-        replicas = self._graph.replicas(source.key)
-        if not replicas or newer.flavor is not Flavor.MYSQL or _others_of(source) != _others_of(newer):
+    def find_affected_replicas(self, old_source: Instance, new_source: Instance) -> AbstractSet[InstanceKey]:
+        """Return the replicas whose errant GTIDs may change with this new reading of their source."""
+        replicas = self._graph.get_replicas(old_source.key)
+        if (
+            not replicas
+            or new_source.flavor is not Flavor.MYSQL
+            or _get_foreign_gtids(old_source) != _get_foreign_gtids(new_source)
+        ):
             return replicas
-        return replicas & self._doubtful  # Only its own transactions have changed.
+        return replicas & self._possibly_errant  # Only the source's own transactions have changed.
 
     def _was_read_before(self, instance: Instance, sources: Sequence[Instance]) -> bool:
-        mine = self._reads.get(instance.key)
-        theirs = [self._reads.get(source.key) for source in sources]
-        return mine is not None and all(read is not None and read.started_ns >= mine.finished_ns for read in theirs)
+        replica_times = self._probe_times.get(instance.key)
+        source_times = [self._probe_times.get(source.key) for source in sources]
+        return replica_times is not None and all(
+            times is not None and times.started_ns >= replica_times.finished_ns for times in source_times
+        )
 
 
-def _is_covered(replica: Instance, source: Instance) -> bool:
+def _is_covered_by(replica: Instance, source: Instance) -> bool:
     """Return whether a source certainly has all transactions of a replica, ignoring those that the source originated.
 
     The source's own transactions are always in transit. The rest of both GTID sets is the same text as long as
@@ -175,19 +198,21 @@ def _is_covered(replica: Instance, source: Instance) -> bool:
     """
     if replica.flavor is not source.flavor or not source.server_uuid:
         return False
-    mine, theirs = replica.executed_gtid_set, source.executed_gtid_set
-    if mine == theirs:
+    replica_gtids, source_gtids = replica.executed_gtid_set, source.executed_gtid_set
+    if replica_gtids == source_gtids:
         return True
     is_mysql = source.flavor is Flavor.MYSQL
-    return is_mysql and _around(source.server_uuid, mine) == _around(source.server_uuid, theirs)
+    return is_mysql and _split_around_uuid(source.server_uuid, replica_gtids) == _split_around_uuid(
+        source.server_uuid, source_gtids
+    )
 
 
-def _others_of(source: Instance) -> tuple[str, str]:
+def _get_foreign_gtids(source: Instance) -> tuple[str, str]:
     """Return the transactions of an instance that it did not originate."""
-    return _around(source.server_uuid, source.executed_gtid_set)
+    return _split_around_uuid(source.server_uuid, source.executed_gtid_set)
 
 
-def _around(server_uuid: str, gtid_set: str) -> tuple[str, str]:
+def _split_around_uuid(server_uuid: str, gtid_set: str) -> tuple[str, str]:
     """Return the parts of a MySQL GTID set, as text, before and after the transactions of one server."""
     before, _, after = gtid_set.partition(server_uuid)
     return before, after.partition(",")[2]

@@ -17,7 +17,7 @@ from services.shared.topology.process import has_restarted
 from services.shared.topology.value import altered
 
 _MAX_EVENTS: Final = 500
-_MAX_FILE: Final = 16 << 20
+_MAX_FILE_SIZE: Final = 16 << 20
 """Largest binary log to inspect, in bytes. Commits wait while MariaDB lists events; a restart starts a new file."""
 
 
@@ -28,12 +28,14 @@ def select_first_events(old: Instance, new: Instance) -> str:
     """
     state, end = new.mariadb_gtid_state, new.binlog_position
     is_known = new.state_before_writes is not None and not has_restarted(old, new)
-    if state is None or end is None or is_known or end.position > _MAX_FILE:
+    if state is None or end is None or is_known or end.position > _MAX_FILE_SIZE:
         return ""
-    own = str(new.server_id)
-    domains = {domain for domain, writer, _ in MARIADB_GTID.findall(new.binlog_gtid_position) if writer == own}
+    own_server_id = str(new.server_id)
+    domains = {
+        domain for domain, writer, _ in MARIADB_GTID.findall(new.binlog_gtid_position) if writer == own_server_id
+    }
     has_predecessor = domains and any(
-        domain in domains and writer != own for domain, writer, _ in MARIADB_GTID.findall(state.binlog_state)
+        domain in domains and writer != own_server_id for domain, writer, _ in MARIADB_GTID.findall(state.binlog_state)
     )
     return f"SHOW BINLOG EVENTS IN {literal(end.file)} LIMIT {_MAX_EVENTS}" if has_predecessor else ""
 
@@ -45,17 +47,24 @@ def with_state_before_writes(old: Instance, new: Instance, events: Rows | None) 
     the server has restarted since the reading `old`.
     """
     if events is not None:
-        return altered(new, state_before_writes=_state_before_writes(new.server_id, events))
+        return altered(new, state_before_writes=_compute_state_before_writes(new.server_id, events))
     is_outdated = new.state_before_writes is not None and has_restarted(old, new)
     return altered(new, state_before_writes=None) if is_outdated else new
 
 
-def _state_before_writes(server_id: int, events: Rows) -> str:
-    if (earlier := listed_earlier_gtids(events)) is None:
+def _compute_state_before_writes(server_id: int, events: Rows) -> str:
+    """Return the newest GTID of each domain and server that is logged before the server's first own transaction.
+
+    For example, on server 2, a file that begins with the state 0-1-100 and continues with 0-1-101, 0-2-102 and 0-1-103
+    gives 0-1-101. The result is "" if the events do not include the file's GTID list.
+    """
+    if (header_gtids := listed_earlier_gtids(events)) is None:
         return ""
-    newest = {f"{domain}-{writer}-": int(number) for domain, writer, number in MARIADB_GTID.findall(earlier)}
+    newest_by_origin = {
+        f"{domain}-{writer}-": int(number) for domain, writer, number in MARIADB_GTID.findall(header_gtids)
+    }
     for gtid in listed_gtids(events):
         if gtid.origin.endswith(f"-{server_id}-"):
             break
-        newest[gtid.origin] = gtid.number
-    return ",".join(f"{origin}{number}" for origin, number in newest.items())
+        newest_by_origin[gtid.origin] = gtid.number
+    return ",".join(f"{origin}{number}" for origin, number in newest_by_origin.items())

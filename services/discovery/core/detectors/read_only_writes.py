@@ -19,13 +19,13 @@ class ReadOnlyWrites:
 
     def __init__(self) -> None:
         self._baseline: Instance | None = None
-        self._unexplained = False
+        self._had_unexplained_advance = False
         """Whether the previous probe found new GTIDs of the server itself, but could not list their log events."""
 
     def select_events(self, instance: Instance) -> str:
         """Return the `SHOW BINLOG EVENTS` that lists what a read-only server has newly written; empty if not needed."""
         baseline = self._baseline
-        if baseline is None or baseline.read_only_write_time is not None or not self._has_advanced(instance):
+        if baseline is None or baseline.read_only_write_time is not None or not self._has_new_own_gtids(instance):
             return ""
         start, end = baseline.binlog_position, instance.binlog_position
         if start is None or end is None:
@@ -33,26 +33,27 @@ class ReadOnlyWrites:
         offset = f" FROM {start.position:d}" if start.file == end.file else ""  # An older file may be purged.
         return f"SHOW BINLOG EVENTS IN {literal(end.file)}{offset} LIMIT {_MAX_EVENTS}"
 
-    def observe(self, instance: Instance, events: Rows, now: datetime) -> Instance:
+    def with_write_time(self, instance: Instance, events: Rows, now: datetime) -> Instance:
         """Return the reading `instance` with the time at which the server was seen writing despite `read_only`.
 
-        `events` are its new binary log events, which distinguish real writes from harmless statements.
+        `events` are the server's new binary log events, which distinguish real writes from harmless statements.
         """
         if self._baseline is not None and not stays_partly_read_only(self._baseline, instance):
             self._baseline = None
         write_time = None if self._baseline is None else continued_write_time(self._baseline, instance, now)
         own_events = [event for event in events if int(event["Server_id"]) == instance.server_id]
-        # On a busy replica, replicated events fill the list. A backup then advances the position once, a client again.
-        unexplained = self._has_advanced(instance) and not 0 < len(events) < _MAX_EVENTS
-        if not all(map(is_harmless, own_events)) or (unexplained and self._unexplained):
+        # On a busy replica, replicated events fill the list and hide the server's own. A backup advances the position
+        # only once, so an unexplained advance counts as a write only if it occurs in two successive probes.
+        has_unexplained_advance = self._has_new_own_gtids(instance) and not 0 < len(events) < _MAX_EVENTS
+        if not all(map(is_harmless, own_events)) or (has_unexplained_advance and self._had_unexplained_advance):
             write_time = now
         if write_time != instance.read_only_write_time:
             instance = altered(instance, read_only_write_time=write_time)
         if _has_current_position(instance):
-            self._baseline, self._unexplained = instance, unexplained
+            self._baseline, self._had_unexplained_advance = instance, has_unexplained_advance
         return instance
 
-    def _has_advanced(self, instance: Instance) -> bool:
+    def _has_new_own_gtids(self, instance: Instance) -> bool:
         baseline = self._baseline
         if baseline is None or not _has_current_position(instance) or not stays_partly_read_only(baseline, instance):
             return False

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Final
 
-from services.discovery.core.probes.observe import by_name, number
+from services.discovery.core.probes.observe import parse_number, parse_variables
 from services.discovery.core.probes.replica_reports import Rows
 from services.shared.mysql.commit_waits import committed_position
 from services.shared.mysql.dialect import parse_version
@@ -20,7 +20,7 @@ MAX_PENDING: Final = 100
 A limit is needed because the server's count of waiting sessions can stay too high forever, as after a reset of
 MariaDB's binary log during a wait.
 """
-_COUNTS_ONLY_ACKNOWLEDGED: Final = (10, 11, 7)
+_FIRST_VERSION_WITH_EXACT_COUNT: Final = (10, 11, 7)
 """The first MariaDB release whose semi-sync status does not count a killed commit as acknowledged (MDEV-32551)."""
 
 
@@ -35,20 +35,21 @@ class SemiSyncWaits:
     def __init__(self) -> None:
         self._server_uuid = ""
         self._wait_start_time: datetime | None = None
-        # Of later probes, in ascending order: the number of acknowledgements that completes its commits, and its start.
+        # For each later probe, oldest first: the acknowledgement count at which its waiting commits are complete, and
+        # the start time of the probe.
         self._pending: list[tuple[int, datetime]] = []
 
-    def observe(self, instance: Instance, status: Rows, probe_start_time: datetime) -> Instance:
+    def with_wait_start_time(self, instance: Instance, status_rows: Rows, probe_start_time: datetime) -> Instance:
         """Return the reading `instance` with the `wait_start_time` and the `committed_position` of its semi-sync state.
 
-        `status` has the server's status variables, if the probe has read them.
+        `status_rows` contains the server's status variables, and is empty if the probe did not read them.
         """
         if instance.server_uuid != self._server_uuid:
             self._server_uuid, self._wait_start_time, self._pending = instance.server_uuid, None, []
         semi_sync = instance.semi_sync
-        counters = by_name(status) if semi_sync.source_status else {}
+        counters = parse_variables(status_rows) if semi_sync.source_status else {}
         if semi_sync.source_status:
-            self._count(instance, counters, probe_start_time)
+            self._advance_wait_start_time(instance, counters, probe_start_time)
         elif semi_sync.source_status is False:  # No commit waits.
             self._wait_start_time, self._pending = probe_start_time, []
         start_time = self._wait_start_time if semi_sync.source_enabled else None
@@ -57,15 +58,20 @@ class SemiSyncWaits:
             return instance
         return altered(instance, semi_sync=altered(semi_sync, wait_start_time=start_time, committed_position=position))
 
-    def _count(self, instance: Instance, counters: dict[str, str], probe_start_time: datetime) -> None:
-        acknowledged, waiting = number(counters.get("source_yes_tx")), number(counters.get("source_wait_sessions"))
+    def _advance_wait_start_time(
+        self, instance: Instance, counters: dict[str, str], probe_start_time: datetime
+    ) -> None:
+        acknowledged, waiting = (
+            parse_number(counters.get("source_yes_tx")),
+            parse_number(counters.get("source_wait_sessions")),
+        )
         if acknowledged is None or waiting is None or (waiting and _may_count_out_of_order(instance)):
             return
         # The status is not read atomically, but by name: a commit that completes in between is counted twice.
-        needed = acknowledged + waiting
-        # An earlier probe that needs as many is superseded. That also covers a reset of the counter.
-        self._pending = [(count, time) for count, time in self._pending[1 - MAX_PENDING :] if count < needed]
-        self._pending.append((needed, probe_start_time))
+        needed_count = acknowledged + waiting
+        # This probe supersedes earlier probes that need at least the same count. That also covers a counter reset.
+        self._pending = [(count, time) for count, time in self._pending[1 - MAX_PENDING :] if count < needed_count]
+        self._pending.append((needed_count, probe_start_time))
         while self._pending and self._pending[0][0] <= acknowledged:
             _, self._wait_start_time = self._pending.pop(0)
 
@@ -78,6 +84,6 @@ def _may_count_out_of_order(server: Instance) -> bool:
     if server.flavor is not Flavor.MARIADB or server.semi_sync.wait_point == AFTER_SYNC:
         return False
     try:
-        return parse_version(server.version) < _COUNTS_ONLY_ACKNOWLEDGED
+        return parse_version(server.version) < _FIRST_VERSION_WITH_EXACT_COUNT
     except ValueError:
         return True

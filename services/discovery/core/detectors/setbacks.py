@@ -3,6 +3,8 @@
 A server that is restored from a snapshot reuses the lost GTIDs for new transactions. For example, it had 1-100,
 restarts with 1-90, and commits ten more: all GTID sets agree again, but the rows do not. However, each start opens a
 new binary log file, whose header lists the transactions that the server had at that time.
+
+In all functions, `old` and `new` are two successive readings of the same server.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from services.shared.topology.process import has_restarted
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
-_MAX_SET: Final = 100_000
+_MAX_GTID_SET_LENGTH: Final = 100_000
 """The longest GTID set, in characters, for which a probe reads the binary log's header; results are limited in size."""
 
 
@@ -33,56 +35,65 @@ def needs_log_sizes(old: Instance, new: Instance) -> bool:
 
     The header of the current file is not enough if the server had no GTIDs, or the log may have rotated since.
     """
-    before, after = old.binlog_position, new.binlog_position
-    return bool(before and after and (not old.executed_gtid_set or after.file != _next_file(before.file)))
+    old_position, new_position = old.binlog_position, new.binlog_position
+    return bool(
+        old_position
+        and new_position
+        and (not old.executed_gtid_set or new_position.file != _get_next_file_name(old_position.file))
+    )
 
 
-def truncated_log_end(old: Instance, logs: Rows) -> BinlogPosition | None:
+def find_truncated_log_end(old: Instance, log_rows: Rows) -> BinlogPosition | None:
     """Return the new end of the binary log file that was current before a restart, if the file has shrunk.
 
-    `logs` are the rows of `SHOW BINARY LOGS`.
+    `log_rows` are the rows of `SHOW BINARY LOGS`.
     """
-    before = old.binlog_position
-    ends = (BinlogPosition(str(row["Log_name"]), int(row["File_size"])) for row in logs)
+    old_position = old.binlog_position
+    ends = (BinlogPosition(str(row["Log_name"]), int(row["File_size"])) for row in log_rows)
     # A file that was deleted by hand has the size 0.
     return next(
-        (end for end in ends if before and end.file == before.file and 0 < end.position < before.position), None
+        (
+            end
+            for end in ends
+            if old_position and end.file == old_position.file and 0 < end.position < old_position.position
+        ),
+        None,
     )
 
 
 def select_log_head(restarted: Instance) -> str:
     """Return the statement that lists a server's first binary log events since its restart; empty if not needed."""
-    start = _log_start(restarted)
-    if start is None or len(restarted.executed_gtid_set) > _MAX_SET:
+    start = _find_log_start(restarted)
+    if start is None or len(restarted.executed_gtid_set) > _MAX_GTID_SET_LENGTH:
         return ""
     count = 4 if restarted.flavor is Flavor.MARIADB else 3  # MariaDB: with the GTID of the first transaction.
     return f"SHOW BINLOG EVENTS IN {literal(start.file)} LIMIT {count}"
 
 
-def _log_start(restarted: Instance) -> BinlogPosition | None:
+def _find_log_start(restarted: Instance) -> BinlogPosition | None:
     """Return the start of the earliest binary log file that a server is known to have created since its restart."""
     current, truncated = restarted.binlog_position, restarted.truncated_log_end
     if current is None:
         return None
     return BinlogPosition(
-        _next_file(truncated.file) if truncated and truncated.file != current.file else current.file, 0
+        _get_next_file_name(truncated.file) if truncated and truncated.file != current.file else current.file, 0
     )
 
 
-def _next_file(file: str) -> str:
+def _get_next_file_name(file: str) -> str:
     return re.sub(r"(?<=\.)\d{1,19}$", lambda number: f"{int(number[0]) + 1:06d}", file)
 
 
-def gtids_at_start(instance: Instance, log_head: Rows) -> str | None:
-    """Return the GTID set that a server had at its restart, from its first binary log events since; None = unknown."""
+def find_gtids_at_start(instance: Instance, log_head: Rows) -> str | None:
+    """Return the GTID set that a server had at its restart, or None if the events in `log_head` do not show it."""
     state = instance.mariadb_gtid_state
-    unlogged = instance.purged_gtid_set if state is None else _applied_at_start(instance, log_head)
+    unlogged = instance.purged_gtid_set if state is None else _find_applied_at_start(instance, log_head)
     logged = listed_earlier_gtids(log_head)
     return None if logged is None else ",".join(filter(None, (logged, unlogged)))
 
 
-def _applied_at_start(instance: Instance, log_head: Rows) -> str:
-    """Return the replica position of a MariaDB server, without what it is known to have applied since its start.
+def _find_applied_at_start(instance: Instance, log_head: Rows) -> str:
+    """Return a MariaDB server's replica position, minus the transactions that it has applied since its start.
 
     A power cut can leave the tables ahead of the binary log. So only the first transaction of the new file shows where
     the applier has continued.
@@ -96,63 +107,68 @@ def _applied_at_start(instance: Instance, log_head: Rows) -> str:
     )
 
 
-def may_be_set_back(old: Instance, new: Instance) -> bool:
-    """Return whether a server may have lost transactions between two readings; a cheap check before the exact one."""
-    return old.setback is not None or _log_went_back(old, new) or has_restarted(old, new)
+def may_have_lost_transactions(old: Instance, new: Instance) -> bool:
+    """Return whether a server may have lost transactions. This is a cheap check before `find_lost_transactions`."""
+    return old.setback is not None or _has_log_gone_back(old, new) or has_restarted(old, new)
 
 
-def setback_of(
-    old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime, *, primary: bool
+def find_lost_transactions(
+    old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime, *, was_primary: bool
 ) -> Setback | None:
-    """Return the transactions that a server has lost, as of a new reading; None if there is no unresolved loss.
+    """Return the transactions that a server has lost, or None if there is no unresolved loss.
 
-    `primary` means that the server was the primary of its cluster until now.
+    `was_primary` is True if the server was the primary of its cluster until now.
     """
     if old.server_uuid != new.server_uuid or new.group is not None:
         return None
     replicas = list(replicas)
     try:
-        if (newest := _newest(old, new, replicas, now, primary=primary)) is None:
+        if (setback := _merge_losses(old, new, replicas, now, was_primary=was_primary)) is None:
             return None
-        return _remaining(newest, old, new, replicas, primary=primary) or newest.earlier
+        return _update_loss(setback, old, new, replicas, was_primary=was_primary) or setback.earlier
     except GtidFormatError:
         return old.setback
 
 
-def _remaining(
-    setback: Setback, old: Instance, new: Instance, replicas: Iterable[Instance], *, primary: bool
+def _update_loss(
+    setback: Setback, old: Instance, new: Instance, replicas: Iterable[Instance], *, was_primary: bool
 ) -> Setback | None:
     """Update a known loss of transactions, such as by marking its GTIDs as reused; None if it is resolved."""
     if setback.reused:
         return setback
-    if _has_written(new, setback.gtid_set) and not (setback.of_replica and _only_replicates(old, new)):
+    if _has_reused_gtids(new, setback.gtid_set) and not (setback.of_replica and _only_replicates(old, new)):
         return replace(setback, reused=True)
-    lacks_some = bool(difference(new.flavor, setback.gtid_set, new.executed_gtid_set))
+    is_still_missing = bool(difference(new.flavor, setback.gtid_set, new.executed_gtid_set))
     if setback.of_replica:
-        # It is harmless once a read-only replica fetches the transactions again, but no reason to start that.
-        is_unstarted = any(one.never_started for one in new.channels) if new.channels else _is_no_copy(old, new)
-        return setback if lacks_some and (is_unstarted or not new.read_only) else None
-    is_in_circle = old.co_primary or any(replica.key in new.sources and replica.read_only for replica in replicas)
+        # The loss is harmless once a read-only replica fetches the transactions again. It stays reported until
+        # replication was started, so that primacy does not start replication on such a replica.
+        is_unstarted = (
+            any(channel.never_started for channel in new.channels)
+            if new.channels
+            else _is_loss_without_rebuild(old, new)
+        )
+        return setback if is_still_missing and (is_unstarted or not new.read_only) else None
+    is_in_ring = old.co_primary or any(replica.key in new.sources and replica.read_only for replica in replicas)
     # A power cut can restore the channel of a primary, which then writes and replicates at once.
-    may_have_written = primary and (not new.read_only or (old.setback is not None and not old.read_only))
-    if new.replicating and not is_in_circle and not may_have_written:
-        return None  # It receives the original transactions from its successor.
-    if new.read_only and not primary and has_restarted(old, new) and old.read_only:
-        return setback if lacks_some else None  # It was restored by hand.
-    return replace(setback, reused=_has_skipped(new, setback.gtid_set))
+    may_have_written = was_primary and (not new.read_only or (old.setback is not None and not old.read_only))
+    if new.replicating and not is_in_ring and not may_have_written:
+        return None  # The former primary receives the original transactions from its successor.
+    if new.read_only and not was_primary and has_restarted(old, new) and old.read_only:
+        return setback if is_still_missing else None  # The server was restored by hand.
+    return replace(setback, reused=_has_skipped_lost_gtids(new, setback.gtid_set))
 
 
 def _only_replicates(old: Instance, new: Instance) -> bool:
     """Return whether a MySQL replica can have received GTIDs with its own UUID only through replication.
 
-    An example is the empty transactions that it receives after a rebuild.
+    For example, a replica receives empty transactions with its own UUID after a rebuild.
     """
     was_seen_writable = old.setback is not None and not old.read_only
     has_started = any(not channel.never_started for channel in new.channels)
     return new.flavor is Flavor.MYSQL and bool(new.super_read_only) and has_started and not was_seen_writable
 
 
-def _is_no_copy(old: Instance, new: Instance) -> bool:
+def _is_loss_without_rebuild(old: Instance, new: Instance) -> bool:
     """Return whether transactions missing on a member without a channel are a real loss, and not due to a rebuild.
 
     A rebuild removes errant transactions on purpose.
@@ -161,40 +177,40 @@ def _is_no_copy(old: Instance, new: Instance) -> bool:
     return old.role is Role.REPLICA or (is_empty and old.role in (Role.LEFT, Role.FENCED, Role.DEPOSED))
 
 
-def _newest(
-    old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime, *, primary: bool
+def _merge_losses(
+    old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime, *, was_primary: bool
 ) -> Setback | None:
     """Return the known lost transactions of a server, plus any that it lost between the two readings.
 
     An earlier loss whose GTIDs were reused is kept separately, because the cluster record may already have resolved it.
     """
-    known, is_new_process = old.setback, has_restarted(old, new)
-    if primary:
-        detected = _detect(old, new, replicas, now) if known is None or is_new_process else None
+    old_loss, is_new_process = old.setback, has_restarted(old, new)
+    if was_primary:
+        new_loss = _detect_loss(old, new, replicas, now) if old_loss is None or is_new_process else None
     else:
-        detected = _detect(old, new, replicas, now) if old.role is not None and is_new_process else None
-        detected = replace(detected, of_replica=True) if detected is not None and detected.gtid_set else None
-    if known is None or detected is None:
-        return known or detected
-    if known.reused:
-        earlier = difference(new.flavor, known.whole.gtid_set)
-        return replace(detected, earlier_gtid_set=earlier, earlier_process=known.process)
-    lost = difference(new.flavor, ",".join(filter(None, (known.gtid_set, detected.gtid_set))))
-    of_replica = known.of_replica and detected.of_replica
-    return replace(known, gtid_set=lost, process=detected.process, of_replica=of_replica)
+        new_loss = _detect_loss(old, new, replicas, now) if old.role is not None and is_new_process else None
+        new_loss = replace(new_loss, of_replica=True) if new_loss is not None and new_loss.gtid_set else None
+    if old_loss is None or new_loss is None:
+        return old_loss or new_loss
+    if old_loss.reused:
+        earlier_gtids = difference(new.flavor, old_loss.whole.gtid_set)
+        return replace(new_loss, earlier_gtid_set=earlier_gtids, earlier_process=old_loss.process)
+    lost_gtids = difference(new.flavor, ",".join(filter(None, (old_loss.gtid_set, new_loss.gtid_set))))
+    of_replica = old_loss.of_replica and new_loss.of_replica
+    return replace(old_loss, gtid_set=lost_gtids, process=new_loss.process, of_replica=of_replica)
 
 
-def _has_written(server: Instance, lost: str) -> bool:
+def _has_reused_gtids(server: Instance, lost_gtids: str) -> bool:
     """Return whether a server has reused the GTID of a lost transaction for a transaction of its own."""
     if server.flavor is not Flavor.MARIADB:
-        own = MysqlGtidSet.parse(lost).only_uuids([server.server_uuid])
-        return bool(own & MysqlGtidSet.parse(server.executed_gtid_set))
-    logged = server.mariadb_gtid_state.binlog_state if server.mariadb_gtid_state else server.executed_gtid_set
-    positions = ",".join(gtid for gtid in logged.split(",") if f"-{server.server_id}-" in gtid)
-    return bool(MariadbGtidSet.parse(lost) & MariadbGtidSet.parse(positions))
+        own_lost_gtids = MysqlGtidSet.parse(lost_gtids).only_uuids([server.server_uuid])
+        return bool(own_lost_gtids & MysqlGtidSet.parse(server.executed_gtid_set))
+    logged_gtids = server.mariadb_gtid_state.binlog_state if server.mariadb_gtid_state else server.executed_gtid_set
+    own_positions = ",".join(gtid for gtid in logged_gtids.split(",") if f"-{server.server_id}-" in gtid)
+    return bool(MariadbGtidSet.parse(lost_gtids) & MariadbGtidSet.parse(own_positions))
 
 
-def _has_skipped(server: Instance, lost: str) -> bool:
+def _has_skipped_lost_gtids(server: Instance, lost_gtids: str) -> bool:
     """Return whether a MariaDB server's position has moved past lost transactions in a domain in which it writes.
 
     Its applier skips transactions with its own server ID, so they may still be missing. Transactions from upstreams
@@ -203,31 +219,34 @@ def _has_skipped(server: Instance, lost: str) -> bool:
     state, settings = server.mariadb_gtid_state, server.settings
     if state is None:
         return False
-    own = {domain for domain, writer in newest_by_server(state.binlog_state) if writer == server.server_id}
-    passed = MariadbGtidSet.parse(lost) & MariadbGtidSet.parse(server.executed_gtid_set)
-    return any(domain in own or (settings and domain == settings.gtid_domain_id) for domain in passed.domains())
+    own_domains = {domain for domain, writer in newest_by_server(state.binlog_state) if writer == server.server_id}
+    passed_gtids = MariadbGtidSet.parse(lost_gtids) & MariadbGtidSet.parse(server.executed_gtid_set)
+    return any(
+        domain in own_domains or (settings and domain == settings.gtid_domain_id) for domain in passed_gtids.domains()
+    )
 
 
-def _detect(old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime) -> Setback | None:
+def _detect_loss(old: Instance, new: Instance, replicas: Iterable[Instance], now: datetime) -> Setback | None:
+    """Return the loss between two readings, or None. Without GTIDs, only the log position shows a loss."""
     if not old.executed_gtid_set:
         is_truncated = has_restarted(old, new) and new.truncated_log_end is not None
-        return Setback(now, process=new.process) if is_truncated or _log_went_back(old, new) else None
-    had, kept = [old.executed_gtid_set], new.executed_gtid_set
-    if has_restarted(old, new) and new.restart_gtid_set is not None and (file_start := _log_start(new)):
-        kept = new.restart_gtid_set
+        return Setback(now, process=new.process) if is_truncated or _has_log_gone_back(old, new) else None
+    earlier_gtid_sets, kept_gtids = [old.executed_gtid_set], new.executed_gtid_set
+    if has_restarted(old, new) and new.restart_gtid_set is not None and (file_start := _find_log_start(new)):
+        kept_gtids = new.restart_gtid_set
         # The last transactions before a crash may be known only from replicas that have not reconnected yet.
-        had += [
-            _received_from_source(replica, channel)
+        earlier_gtid_sets += [
+            _get_received_gtids(replica, channel)
             for replica in replicas
             for channel in replica.channels
             if channel.source == new.key and channel.read_position and file_start.follows(channel.read_position)
         ]
-    lost = difference(new.flavor, ",".join(filter(None, had)), kept)
-    return Setback(now, lost, process=new.process) if lost or _reopened_log(old, new) else None
+    lost_gtids = difference(new.flavor, ",".join(filter(None, earlier_gtid_sets)), kept_gtids)
+    return Setback(now, lost_gtids, process=new.process) if lost_gtids or _has_reused_log_name(old, new) else None
 
 
-def _received_from_source(replica: Instance, channel: ReplicationChannel) -> str:
-    """Return the GTIDs that a replica has retrieved on a channel, as evidence of what its current source once had.
+def _get_received_gtids(replica: Instance, channel: ReplicationChannel) -> str:
+    """Return the GTIDs that a replica has retrieved on a channel, which prove that its source once had them.
 
     On MySQL, the replica's errant transactions are left out. They may come from an earlier source, because MySQL keeps
     the retrieved set when the source changes while the applier runs.
@@ -237,18 +256,18 @@ def _received_from_source(replica: Instance, channel: ReplicationChannel) -> str
     return difference(replica.flavor, channel.received_gtid_set, replica.errant_gtid_set)
 
 
-def _log_went_back(old: Instance, new: Instance) -> bool:
-    before, after = old.binlog_position, new.binlog_position
-    if before is None or after is None:
+def _has_log_gone_back(old: Instance, new: Instance) -> bool:
+    old_position, new_position = old.binlog_position, new.binlog_position
+    if old_position is None or new_position is None:
         return False
-    if before.file == after.file:
-        return after.position < before.position or _reopened_log(old, new)
-    return before.follows(after)
+    if old_position.file == new_position.file:
+        return new_position.position < old_position.position or _has_reused_log_name(old, new)
+    return old_position.follows(new_position)
 
 
-def _reopened_log(old: Instance, new: Instance) -> bool:
-    """Return whether a restart has created a binary log file with the name of one that the server had already."""
-    before, after = old.binlog_position, new.binlog_position
-    if before is None or after is None or old.binlog_position_time == new.binlog_position_time:
+def _has_reused_log_name(old: Instance, new: Instance) -> bool:
+    """Return whether a restart has created a binary log file with the same name as the last file before the restart."""
+    old_position, new_position = old.binlog_position, new.binlog_position
+    if old_position is None or new_position is None or old.binlog_position_time == new.binlog_position_time:
         return False
-    return before.file == after.file and has_restarted(old, new)
+    return old_position.file == new_position.file and has_restarted(old, new)

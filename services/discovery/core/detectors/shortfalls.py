@@ -3,6 +3,10 @@
 The primary is the reference, because applications are known to work with it. Two servers are never read at the same
 moment, and a new account needs time to replicate. So a mismatch counts only if a later comparison finds it again, after
 the replica has applied the GTID set that the primary had at the first comparison.
+
+Example:
+1. The primary is at GTID 100 and has the account `app`. The replica is at 95 and lacks it. Nothing is reported.
+2. At the next comparison, the replica is at 102 and still lacks the account. Now the mismatch is reported.
 """
 
 from __future__ import annotations
@@ -12,7 +16,13 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.discovery.core.probes.profile import EVERYWHERE, LIMITS, OF_SERIES, Account, Profile
+from services.discovery.core.probes.profile import (
+    EVERYWHERE,
+    LIMIT_SETTINGS,
+    SERIES_DEPENDENT_SETTINGS,
+    Account,
+    Profile,
+)
 from services.shared.mysql.dialect import SYSTEM_DATABASES, literal
 from services.shared.mysql.gtid import GtidFormatError, difference
 from services.shared.registry.items import moment
@@ -20,12 +30,12 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.shortfall import OF_SCHEMA, Lack, SchemaComparison, Shortfall
 
-_RENEW_WITHIN: Final = timedelta(days=14)
+_CERTIFICATE_WARNING_PERIOD: Final = timedelta(days=14)
 _MAX_LISTED: Final = 20
 _MAX_REPORTED: Final = 100
-_OF_BACKUPS: Final = frozenset({("SELECT", EVERYWHERE), ("LOCK TABLES", EVERYWHERE)})
-_MAX_TEXT: Final = 500
-_Difference = tuple[Lack, str]
+_BACKUP_GRANTS: Final = frozenset({("SELECT", EVERYWHERE), ("LOCK TABLES", EVERYWHERE)})
+_MAX_TEXT_LENGTH: Final = 500
+_MismatchId = tuple[Lack, str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,8 +44,8 @@ class SchemaResult:
 
     Attributes:
         definers: For each `DEFINER` account, the name of one object that uses it.
-        gaps: What was not compared, each with its reason.
-        error: Why the schema was never read; empty = it was, at least once.
+        gaps: The parts of the schema that were not compared, each with the reason.
+        error: Why the schema could never be read, or "" if it was read at least once.
     """
 
     differences: Sequence[Shortfall] = ()
@@ -48,34 +58,44 @@ class Confirmations:
     """Withholds each mismatch between a replica and its primary until replication lag cannot explain it.
 
     Attributes:
-        has_new: The last comparison has found a difference for the first time.
+        has_new: True if the last comparison found a mismatch for the first time.
     """
 
     def __init__(self) -> None:
-        self._first_found: dict[InstanceKey, dict[_Difference, str]] = {}
+        self._gtids_when_first_seen: dict[InstanceKey, dict[_MismatchId, str]] = {}
         """By replica and mismatch, the primary's executed GTID set when that mismatch was first seen."""
         self.has_new = False
 
-    def begin(self, members: Collection[InstanceKey]) -> None:
+    def begin_comparison(self, members: Collection[InstanceKey]) -> None:
         """Begin a new comparison of replicas with their primary, and forget the servers that are not in `members`."""
-        self._first_found = {key: gtids for key, gtids in self._first_found.items() if key in members}
+        self._gtids_when_first_seen = {
+            key: gtids for key, gtids in self._gtids_when_first_seen.items() if key in members
+        }
         self.has_new = False
 
-    def confirmed(
-        self, replica: Instance, differences: Iterable[Shortfall], applied: str, of_primary: str
+    def filter_confirmed(
+        self, replica: Instance, differences: Iterable[Shortfall], replica_gtids: str, primary_gtids: str
     ) -> list[Shortfall]:
-        """Return the `differences` from the primary that replication lag cannot explain, or that are already reported.
+        """Return the `differences` that replication lag cannot explain, or that are already reported.
 
-        Lag is ruled out once the replica has applied all that the primary had when the difference was first seen.
-        `applied` and `of_primary` are the current executed GTID sets of the replica and the primary.
+        `replica_gtids` and `primary_gtids` are the current executed GTID sets of the two servers.
         """
-        current = {_id(shortfall): shortfall for shortfall in differences}
-        earlier, published = self._first_found.get(replica.key, {}), set(map(_id, replica.shortfalls))
-        self._first_found[replica.key] = {which: earlier.get(which, of_primary) for which in current}
-        self.has_new |= bool(current.keys() - earlier.keys() - published)
-        reached = {gtid_set for gtid_set in set(earlier.values()) if _has_applied(replica, applied, gtid_set)}
+        current_mismatches = {_get_mismatch_id(shortfall): shortfall for shortfall in differences}
+        earlier_gtids, reported_ids = (
+            self._gtids_when_first_seen.get(replica.key, {}),
+            set(map(_get_mismatch_id, replica.shortfalls)),
+        )
+        self._gtids_when_first_seen[replica.key] = {
+            mismatch_id: earlier_gtids.get(mismatch_id, primary_gtids) for mismatch_id in current_mismatches
+        }
+        self.has_new |= bool(current_mismatches.keys() - earlier_gtids.keys() - reported_ids)
+        applied_gtid_sets = {
+            gtid_set for gtid_set in set(earlier_gtids.values()) if _has_applied(replica, replica_gtids, gtid_set)
+        }
         return [
-            shortfall for which, shortfall in current.items() if which in published or earlier.get(which) in reached
+            shortfall
+            for mismatch_id, shortfall in current_mismatches.items()
+            if mismatch_id in reported_ids or earlier_gtids.get(mismatch_id) in applied_gtid_sets
         ]
 
 
@@ -98,11 +118,13 @@ class ClusterComparison:
         """Whether the last comparison of replicas with their primary found a new difference, which may be mere lag."""
         return self._confirmations.has_new
 
-    def schema_of(self, replica: Instance) -> SchemaComparison:
+    def get_schema_comparison(self, replica: Instance) -> SchemaComparison:
         """Return the last schema comparison of a replica, with up to 100 mismatches; an `Instance` lists only 20."""
         schema = self.schemas.get(replica.key, SchemaResult(gaps=("the schema (it was not read yet)",)))
         definers = (shortfall for shortfall in replica.shortfalls if shortfall.lack is Lack.DEFINER)
-        return SchemaComparison(replica.key, _bounded([*definers, *schema.differences], _MAX_REPORTED), schema.gaps)
+        return SchemaComparison(
+            replica.key, _limit_mismatches([*definers, *schema.differences], _MAX_REPORTED), schema.gaps
+        )
 
     def compare(
         self,
@@ -122,160 +144,189 @@ class ClusterComparison:
         keys = {member.key for member in members}
         profiles = self._profiles | {key: result for key, result in results.items() if isinstance(result, Profile)}
         self._profiles = {key: profile for key, profile in profiles.items() if key in keys}
-        self._confirmations.begin(keys)
-        if (reference := results.get(primary.key)) is None:
+        self._confirmations.begin_comparison(keys)
+        if (primary_profile := results.get(primary.key)) is None:
             return {}
-        in_use = self._accounts_in_use(reference, members) if isinstance(reference, Profile) else []
-        channel_users, shortfalls = sorted(_channel_users(members)), {}
+        used_accounts = (
+            self._find_accounts_in_use(primary_profile, members) if isinstance(primary_profile, Profile) else []
+        )
+        channel_users, shortfalls = sorted(_list_channel_users(members)), {}
         for member in (member for member in members if member.key in results):
-            own, schema = results[member.key], self.schemas.get(member.key) or published_schema(member)
-            if isinstance(own, str):
-                shortfalls[member.key] = _bounded([_not_checked(member, own), *schema.differences])
+            member_profile, schema = (
+                results[member.key],
+                self.schemas.get(member.key) or get_reported_schema_result(member),
+            )
+            if isinstance(member_profile, str):
+                shortfalls[member.key] = _limit_mismatches(
+                    [_describe_failed_check(member, member_profile), *schema.differences]
+                )
                 continue
-            if isinstance(reference, str):
-                compared = [_not_checked(primary, reference)]
+            if isinstance(primary_profile, str):
+                mismatches = [_describe_failed_check(primary, primary_profile)]
             elif member.key == primary.key:
-                compared = self._remaining(primary, own)
+                mismatches = self._find_remaining_mismatches(primary, member_profile)
             else:
-                differences = [*_differences(own, reference, in_use), *_of_replication(own, reference, channel_users)]
-                of_primary = self.schemas.get(primary.key, SchemaResult()).definers
-                differences += _of_definers(own, reference, schema.definers, of_primary)
-                compared = self._confirmations.confirmed(member, differences, own.gtid_set, reference.gtid_set)
+                differences = [
+                    *_compare_profiles(member_profile, primary_profile, used_accounts),
+                    *_check_replication_users(member_profile, primary_profile, channel_users),
+                ]
+                primary_definers = self.schemas.get(primary.key, SchemaResult()).definers
+                differences += _check_definers(member_profile, primary_profile, schema.definers, primary_definers)
+                mismatches = self._confirmations.filter_confirmed(
+                    member, differences, member_profile.gtid_set, primary_profile.gtid_set
+                )
                 if schema.error:
-                    compared.append(Shortfall(Lack.NOT_CHECKED, f"its schema is not checked ({schema.error})"))
-            shortfalls[member.key] = _bounded([*_of_certificate(own, now), *compared, *schema.differences])
+                    mismatches.append(Shortfall(Lack.NOT_CHECKED, f"its schema is not checked ({schema.error})"))
+            shortfalls[member.key] = _limit_mismatches(
+                [*_check_certificate(member_profile, now), *mismatches, *schema.differences]
+            )
         return shortfalls
 
-    def _accounts_in_use(self, primary: Profile, members: Sequence[Instance]) -> list[str]:
+    def _find_accounts_in_use(self, primary: Profile, members: Sequence[Instance]) -> list[str]:
         """Return the accounts that applications would need on a new primary.
 
-        Recovery checks its own account and those of replication. Without the Performance Schema, which is off by
-        default on MariaDB, short sessions leave no trace, so every account that may insert counts too.
+        The recovery service checks its own account and the replication accounts itself. Without the Performance Schema,
+        which is off by default on MariaDB, short sessions leave no trace, so every account that may insert counts too.
         """
         self._users = (self._users | primary.users) & {name.rpartition("@")[0] for name in primary.accounts}
-        of_channels = _channel_users(members)
-        in_use = []
+        channel_users = _list_channel_users(members)
+        used_accounts = []
         for name, account in sorted(primary.accounts.items()):
             user, _, host = name.rpartition("@")
-            if host == "localhost" or user in of_channels or user in self._own_users:
+            if host == "localhost" or user in channel_users or user in self._own_users:
                 continue
             # An installation may create `root` and an anonymous account for its own host name.
-            may_insert = user not in ("", "root") and any(right == "INSERT" for right, _ in account.grants or ())
-            is_of_host = any(host == member.hostname.lower() for member in members) and user == "root"
-            if (user in self._users and not is_of_host) or (may_insert and not primary.has_history):
-                in_use.append(name)
-        return in_use
+            may_insert = user not in ("", "root") and any(
+                privilege == "INSERT" for privilege, _ in account.grants or ()
+            )
+            is_local_root = any(host == member.hostname.lower() for member in members) and user == "root"
+            if (user in self._users and not is_local_root) or (may_insert and not primary.has_history):
+                used_accounts.append(name)
+        return used_accounts
 
-    def _remaining(self, primary: Instance, own: Profile) -> list[Shortfall]:
+    def _find_remaining_mismatches(self, primary: Instance, profile: Profile) -> list[Shortfall]:
         """Return the mismatches that a primary had as a replica and still has, such as a missing account.
 
-        `own` has the primary's accounts and settings. They are compared with the last known ones of every member, even
-        a failed one such as the old primary.
+        The primary's `profile` is compared with the last known profile of every member, including the failed old
+        primary.
         """
         subjects = [shortfall.subject for shortfall in primary.shortfalls]
-        differing = {
-            _id(shortfall) for other in self._profiles.values() for shortfall in _differences(own, other, subjects)
+        remaining_ids = {
+            _get_mismatch_id(shortfall)
+            for other_profile in self._profiles.values()
+            for shortfall in _compare_profiles(profile, other_profile, subjects)
         }
         # An account is still needed when the last server that had it is gone.
-        differing |= {_id(shortfall) for name in subjects for shortfall in _of_account(name, own, Account())}
+        remaining_ids |= {
+            _get_mismatch_id(shortfall) for name in subjects for shortfall in _compare_account(name, profile, Account())
+        }
         definers = self.schemas.get(primary.key, SchemaResult()).definers
-        differing |= set(map(_id, _of_definers(own, own, definers, ())))
-        return [shortfall for shortfall in primary.shortfalls if _id(shortfall) in differing]
+        remaining_ids |= set(map(_get_mismatch_id, _check_definers(profile, profile, definers, ())))
+        return [shortfall for shortfall in primary.shortfalls if _get_mismatch_id(shortfall) in remaining_ids]
 
 
-def published_schema(server: Instance) -> SchemaResult:
+def get_reported_schema_result(server: Instance) -> SchemaResult:
     """Return the schema mismatches that discovery last reported for a server, for use until the next schema read."""
     return SchemaResult([shortfall for shortfall in server.shortfalls if shortfall.lack in OF_SCHEMA])
 
 
-def _channel_users(members: Iterable[Instance]) -> set[str]:
+def _list_channel_users(members: Iterable[Instance]) -> set[str]:
     return {channel.settings.user for member in members for channel in member.channels if channel.settings}
 
 
-def _id(shortfall: Shortfall) -> _Difference:
+def _get_mismatch_id(shortfall: Shortfall) -> _MismatchId:
     return shortfall.lack, shortfall.subject
 
 
-def _bounded(shortfalls: Iterable[Shortfall], count: int = _MAX_LISTED) -> tuple[Shortfall, ...]:
-    """Return the first `count` mismatches, informational ones last, with texts cut to a maximum length."""
-    first = sorted(shortfalls, key=lambda shortfall: shortfall.lack is Lack.NOTE)[:count]
-    return tuple(Shortfall(one.lack, one.text[:_MAX_TEXT], one.subject[:_MAX_TEXT]) for one in first)
+def _limit_mismatches(shortfalls: Iterable[Shortfall], max_count: int = _MAX_LISTED) -> tuple[Shortfall, ...]:
+    """Return at most `max_count` mismatches, with notes last and with long texts truncated."""
+    listed = sorted(shortfalls, key=lambda shortfall: shortfall.lack is Lack.NOTE)[:max_count]
+    return tuple(
+        Shortfall(shortfall.lack, shortfall.text[:_MAX_TEXT_LENGTH], shortfall.subject[:_MAX_TEXT_LENGTH])
+        for shortfall in listed
+    )
 
 
-def _not_checked(server: Instance, error: str) -> Shortfall:
+def _describe_failed_check(server: Instance, error: str) -> Shortfall:
     return Shortfall(Lack.NOT_CHECKED, f"accounts and settings are not checked ({server.key}: {error})")
 
 
-def _has_applied(replica: Instance, applied: str, gtid_set: str) -> bool:
+def _has_applied(replica: Instance, replica_gtids: str, gtid_set: str) -> bool:
     if replica.allows_anonymous:
         return all(channel.lag == timedelta() for channel in replica.channels)
     try:
-        return not difference(replica.flavor, gtid_set, applied)
+        return not difference(replica.flavor, gtid_set, replica_gtids)
     except GtidFormatError:
         return False
 
 
-def _of_certificate(own: Profile, now: datetime) -> Iterator[Shortfall]:
-    if own.expire_time is not None and own.expire_time <= now:
-        yield Shortfall(Lack.CERTIFICATE_EXPIRED, f"its TLS certificate expired at {moment(own.expire_time)}")
-    elif own.expire_time is not None and own.expire_time - now <= _RENEW_WITHIN:
-        yield Shortfall(Lack.CERTIFICATE_EXPIRES, f"its TLS certificate expires at {moment(own.expire_time)}")
+def _check_certificate(profile: Profile, now: datetime) -> Iterator[Shortfall]:
+    if profile.expire_time is not None and profile.expire_time <= now:
+        yield Shortfall(Lack.CERTIFICATE_EXPIRED, f"its TLS certificate expired at {moment(profile.expire_time)}")
+    elif profile.expire_time is not None and profile.expire_time - now <= _CERTIFICATE_WARNING_PERIOD:
+        yield Shortfall(Lack.CERTIFICATE_EXPIRES, f"its TLS certificate expires at {moment(profile.expire_time)}")
 
 
-def _differences(own: Profile, primary: Profile, accounts: Iterable[str]) -> Iterator[Shortfall]:
-    for name in accounts:
-        if (account := primary.accounts.get(name)) is not None and not (account.state or account.missing_plugin):
-            for shortfall in _of_account(name, own, account):
-                yield replace(shortfall, lack=Lack.NOTE) if _is_of_tool(name, account) else shortfall
-    for name, expected in primary.settings.items():
-        value = own.settings.get(name, expected)
-        is_enough = name in LIMITS and (len(value), value) > (len(expected), expected)
-        if value != expected and not is_enough and not (name in OF_SERIES and own.series != primary.series):
+def _compare_profiles(profile: Profile, primary_profile: Profile, account_names: Iterable[str]) -> Iterator[Shortfall]:
+    for name in account_names:
+        if (account := primary_profile.accounts.get(name)) is not None and not (
+            account.state or account.missing_plugin
+        ):
+            for shortfall in _compare_account(name, profile, account):
+                yield replace(shortfall, lack=Lack.NOTE) if _is_tool_account(name, account) else shortfall
+    for name, expected in primary_profile.settings.items():
+        value = profile.settings.get(name, expected)
+        is_enough = name in LIMIT_SETTINGS and (len(value), value) > (len(expected), expected)
+        if (
+            value != expected
+            and not is_enough
+            and not (name in SERIES_DEPENDENT_SETTINGS and profile.series != primary_profile.series)
+        ):
             yield Shortfall(Lack.SETTING, f"its {name} is {value or 'empty'} instead of {expected or 'empty'}", name)
 
 
-def _is_of_tool(name: str, account: Account) -> bool:
-    """Return whether an account has no access to application data, or is that of a monitor or a backup on the host."""
+def _is_tool_account(name: str, account: Account) -> bool:
+    """Return whether an account has no access to application data, or belongs to a local monitor or backup tool."""
     if account.grants is None:
         return False
-    on_data = {(right, scope) for right, scope in account.grants if not _is_system(scope)}
-    return not on_data or (name.rpartition("@")[2] in ("127.0.0.1", "::1") and on_data <= _OF_BACKUPS)
+    data_grants = {(privilege, scope) for privilege, scope in account.grants if not _is_system_scope(scope)}
+    return not data_grants or (name.rpartition("@")[2] in ("127.0.0.1", "::1") and data_grants <= _BACKUP_GRANTS)
 
 
-def _is_system(scope: str) -> bool:
+def _is_system_scope(scope: str) -> bool:
     return literal(scope.partition(".")[0].replace("\\", "")) in SYSTEM_DATABASES
 
 
-def _of_definers(
-    own: Profile, primary: Profile, definers: Mapping[str, str], of_primary: Collection[str]
+def _check_definers(
+    profile: Profile, primary_profile: Profile, definers: Mapping[str, str], primary_definers: Collection[str]
 ) -> Iterator[Shortfall]:
     """Yield a mismatch for each `DEFINER` account that a server lacks, or that lacks grants it has on the primary.
 
     Roles are ignored, and so is a definer that the primary's objects use although it is missing there too.
     """
     for name, example in sorted(definers.items()):
-        expected, is_role = primary.accounts.get(name), not name.partition("@")[2]
-        if is_role or (expected is None and name in of_primary):
+        expected, is_role = primary_profile.accounts.get(name), not name.partition("@")[2]
+        if is_role or (expected is None and name in primary_definers):
             continue
-        if (account := own.accounts.get(name)) is None:
+        if (account := profile.accounts.get(name)) is None:
             yield Shortfall(Lack.DEFINER, f"the definer {name} of {example} is missing", name)
-        elif expected is not None and (lacking := _lacking_grants(account, expected)):
-            yield Shortfall(Lack.DEFINER, f"the definer {name} of {example} lacks {lacking}", name)
+        elif expected is not None and (missing_grants := _describe_missing_grants(account, expected)):
+            yield Shortfall(Lack.DEFINER, f"the definer {name} of {example} lacks {missing_grants}", name)
 
 
-def _of_replication(own: Profile, primary: Profile, users: Iterable[str]) -> Iterator[Shortfall]:
+def _check_replication_users(profile: Profile, primary_profile: Profile, users: Iterable[str]) -> Iterator[Shortfall]:
     for user in users:
-        if _may_replicate(user, primary) and not _may_replicate(user, own):
+        if _can_replicate(user, primary_profile) and not _can_replicate(user, profile):
             yield Shortfall(Lack.REPLICATION_ACCOUNT, f"the user {user} cannot replicate from it", user)
 
 
-def _may_replicate(user: str, profile: Profile) -> bool:
+def _can_replicate(user: str, profile: Profile) -> bool:
     accounts = (profile.accounts.get(name) for name in profile.replicators if name.rpartition("@")[0] == user)
     return any(account and not (account.state or account.missing_plugin) for account in accounts)
 
 
-def _of_account(name: str, own: Profile, expected: Account) -> Iterator[Shortfall]:
-    account = own.accounts.get(name) or own.accounts.get(f"{name.rpartition('@')[0]}@%")
+def _compare_account(name: str, profile: Profile, expected: Account) -> Iterator[Shortfall]:
+    account = profile.accounts.get(name) or profile.accounts.get(f"{name.rpartition('@')[0]}@%")
     if account is None or account.state:
         yield Shortfall(Lack.ACCOUNT, f"the account {name} is {account.state if account else 'missing'}", name)
         return
@@ -283,17 +334,17 @@ def _of_account(name: str, own: Profile, expected: Account) -> Iterator[Shortfal
         yield Shortfall(Lack.PLUGIN, f"{name} cannot log in, because {account.missing_plugin} is not active", name)
     if account.digest and expected.digest and account.digest != expected.digest:
         yield Shortfall(Lack.PASSWORD, f"the account {name} has another password", name)
-    if lacking := _lacking_grants(account, expected):
-        yield Shortfall(Lack.GRANTS, f"the account {name} lacks {lacking}", name)
+    if missing_grants := _describe_missing_grants(account, expected):
+        yield Shortfall(Lack.GRANTS, f"the account {name} lacks {missing_grants}", name)
 
 
-def _lacking_grants(account: Account, expected: Account) -> str:
+def _describe_missing_grants(account: Account, expected: Account) -> str:
     """Return the first few privileges that an account has neither in the expected scope nor in a wider one."""
     if account.grants is None or expected.grants is None:
         return ""
-    lacking = []
+    missing_grants = []
     for privilege, scope in sorted(expected.grants - account.grants):
-        wider = (EVERYWHERE, f"{scope.partition('.')[0]}.*", scope.rpartition(".")[0])
-        if account.grants.isdisjoint((privilege, other) for other in wider):
-            lacking.append(f"{privilege} on {scope}")
-    return ", ".join(lacking[:4])
+        wider_scopes = (EVERYWHERE, f"{scope.partition('.')[0]}.*", scope.rpartition(".")[0])
+        if account.grants.isdisjoint((privilege, wider_scope) for wider_scope in wider_scopes):
+            missing_grants.append(f"{privilege} on {scope}")
+    return ", ".join(missing_grants[:4])

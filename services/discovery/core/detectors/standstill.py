@@ -15,44 +15,48 @@ _NO_LAG: Final = timedelta(seconds=1)
 _STANDSTILL: Final = Shortfall(Lack.STANDSTILL, "it has stopped applying transactions without an error")
 
 
-class Standstills:
+class StallDetector:
     """Tracks stalled replicas. A replica stays marked if its source fails, until it applies transactions again."""
 
     def __init__(self) -> None:
         self._behind_since: dict[InstanceKey, datetime] = {}
-        self._still: set[InstanceKey] = set()
+        self._stalled: set[InstanceKey] = set()
 
-    def of(self, key: InstanceKey) -> tuple[Shortfall, ...]:
-        return (_STANDSTILL,) if key in self._still else ()
+    def get_shortfalls(self, key: InstanceKey) -> tuple[Shortfall, ...]:
+        return (_STANDSTILL,) if key in self._stalled else ()
 
-    def note(self, before: Instance, replica: Instance, source: Instance | None, now: datetime) -> bool:
-        """Apply a new reading of a replica with one source; return whether it has become or ceased to be stalled."""
-        key, was_still = replica.key, replica.key in self._still
-        has_moved = _applied(before) != _applied(replica)
-        if source is None or not _lacks(replica, replica.channels[0].executed_position, source):
+    def record_reading(self, previous: Instance, replica: Instance, source: Instance | None, now: datetime) -> bool:
+        """Record a new reading of a replica with one source. Return whether a stall has begun or ended.
+
+        A stall begins when the replica has been behind for `REASONABLE_LAG`, without progress and without a visible
+        cause.
+        """
+        key, was_stalled = replica.key, replica.key in self._stalled
+        has_advanced = _get_applied_position(previous) != _get_applied_position(replica)
+        if source is None or not _is_behind(replica, replica.channels[0].executed_position, source):
             self.forget(key)
-        elif has_moved:
+        elif has_advanced:
             self.forget(key)
-            if _hides_it(before, replica, source):  # It may have stopped just before this reading.
+            if _is_unexplained(previous, replica, source):  # The applier may have stopped just before this reading.
                 self._behind_since[key] = now
-        elif not _hides_it(before, replica, source):
+        elif not _is_unexplained(previous, replica, source):
             self._behind_since.pop(key, None)
         elif now - self._behind_since.setdefault(key, source.reading.last_seen_time or now) >= REASONABLE_LAG:
-            self._still.add(key)
-        return was_still != (key in self._still)
+            self._stalled.add(key)
+        return was_stalled != (key in self._stalled)
 
     def forget(self, key: InstanceKey) -> None:
         self._behind_since.pop(key, None)
-        self._still.discard(key)
+        self._stalled.discard(key)
 
 
-def _applied(replica: Instance) -> object:
+def _get_applied_position(replica: Instance) -> object:
     positions = [channel.executed_position for channel in replica.channels]
     has_gtids = replica.executed_gtid_set and not replica.allows_anonymous
     return replica.process, replica.executed_gtid_set if has_gtids else positions
 
 
-def _lacks(replica: Instance, position: BinlogPosition | None, source: Instance) -> bool:
+def _is_behind(replica: Instance, position: BinlogPosition | None, source: Instance) -> bool:
     """Return whether the source is ahead of a replica both by binary log position and, where comparable, by GTIDs.
 
     Neither is enough alone: replication filters leave gaps in GTID sets, and some events have no GTID.
@@ -67,16 +71,18 @@ def _lacks(replica: Instance, position: BinlogPosition | None, source: Instance)
         return False
 
 
-def _hides_it(before: Instance, replica: Instance, source: Instance) -> bool:
+def _is_unexplained(previous: Instance, replica: Instance, source: Instance) -> bool:
     """Return whether a replica's lack of progress has no visible cause.
 
     Visible causes are stopped threads, a configured delay, a long transaction, and a stalled or unreachable source.
     """
     channel = replica.channels[0]
-    if not (before.replicating and channel.replicating) or channel.sql_delay:
+    if not (previous.replicating and channel.replicating) or channel.sql_delay:
         return False
     if source.commit_wait is not None or not source.reading.last_check_valid:
         return False
     if channel.lag is not None and channel.lag <= _NO_LAG:
         return True
-    return channel.read_position == before.channels[0].read_position and _lacks(replica, channel.read_position, source)
+    return channel.read_position == previous.channels[0].read_position and _is_behind(
+        replica, channel.read_position, source
+    )

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.discovery.core.model import Limits, ProbeFailure
+from services.discovery.core.model import ProbeFailure, ProbeLimits
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading, ReadingGap
@@ -19,15 +19,15 @@ from services.shared.topology.value import altered
 _TICK: Final = timedelta(microseconds=1)
 
 
-def after_success(
+def record_success(
     reading: Reading, now: datetime, latency: timedelta, *, slow: bool = False, gaps: tuple[ReadingGap, ...] = ()
 ) -> Reading:
-    """Return a server's probe status (times, latency, validity) after a successful probe that ended at `now`."""
-    end = _not_before(now, reading.last_checked_time)
+    """Return the probe status after a successful probe that ended at `now`."""
+    end_time = _clamp_not_before(now, reading.last_checked_time)
     return Reading(
-        last_attempted_check_time=end,
-        last_checked_time=end,
-        last_seen_time=end,
+        last_attempted_check_time=end_time,
+        last_checked_time=end_time,
+        last_seen_time=end_time,
         partial_success=False,
         last_check_valid=True,
         latency=latency,
@@ -36,13 +36,13 @@ def after_success(
     )
 
 
-def after_failure(
-    reading: Reading, now: datetime, failure: ProbeFailure, limits: Limits, elapsed: timedelta = timedelta()
+def record_failure(
+    reading: Reading, now: datetime, failure: ProbeFailure, limits: ProbeLimits, elapsed: timedelta = timedelta()
 ) -> Reading:
-    """Return a server's probe status (times, error, validity) after a probe that ran for `elapsed` and then failed."""
+    """Return the probe status after a probe that ran for `elapsed` and then failed."""
     failed = altered(
         reading,
-        last_checked_time=_after(now, reading.last_seen_time),
+        last_checked_time=_clamp_after(now, reading.last_seen_time),
         first_missed_time=min(reading.first_missed_time or now, now - elapsed),
         partial_success=failure.partial,
         shutting_down=failure.shutting_down,
@@ -56,26 +56,29 @@ def after_failure(
     return altered(failed, last_check_valid=is_valid(failed, limits))
 
 
-def while_hanging(reading: Reading, now: datetime, limits: Limits) -> Reading:
-    """Return a server's probe status, updated to show that its running probe has had no answer for a second."""
-    attempted = _not_before(now, reading.last_attempted_check_time)
+def record_hang(reading: Reading, now: datetime, limits: ProbeLimits) -> Reading:
+    """Return the probe status while the running probe has had no response for a second."""
+    attempt_time = _clamp_not_before(now, reading.last_attempted_check_time)
     hanging = altered(
-        reading, last_attempted_check_time=attempted, first_missed_time=reading.first_missed_time or now, outdated=False
+        reading,
+        last_attempted_check_time=attempt_time,
+        first_missed_time=reading.first_missed_time or now,
+        outdated=False,
     )
     return altered(hanging, last_check_valid=is_valid(hanging, limits))
 
 
-def outdated(reading: Reading) -> Reading:
-    """Return a server's probe status marked as invalid, because its last successful probe is too old.
+def mark_outdated(reading: Reading) -> Reading:
+    """Return the probe status marked as invalid, because the last successful probe is too old.
 
     If a probe is hanging, the server counts as failed. Otherwise this node was late, and the data is merely outdated.
     """
-    attempted, seen = reading.last_attempted_check_time, reading.last_seen_time
-    hangs = attempted is not None and seen is not None and attempted > seen
-    return altered(reading, last_check_valid=False, outdated=not hangs)
+    attempt_time, seen_time = reading.last_attempted_check_time, reading.last_seen_time
+    is_hanging = attempt_time is not None and seen_time is not None and attempt_time > seen_time
+    return altered(reading, last_check_valid=False, outdated=not is_hanging)
 
 
-def is_valid(reading: Reading, limits: Limits) -> bool:
+def is_valid(reading: Reading, limits: ProbeLimits) -> bool:
     """Return whether a server's last finished probe succeeded, and no later one has been hanging for too long.
 
     The limit is the probe interval plus a grace period, counted from the last success.
@@ -83,18 +86,18 @@ def is_valid(reading: Reading, limits: Limits) -> bool:
     return reading.valid_within(limits.poll + limits.grace)
 
 
-def _not_before(now: datetime, earlier: datetime | None) -> datetime:
+def _clamp_not_before(now: datetime, earlier: datetime | None) -> datetime:
     return now if earlier is None else max(now, earlier)
 
 
-def _after(now: datetime, earlier: datetime | None) -> datetime:
+def _clamp_after(now: datetime, earlier: datetime | None) -> datetime:
     return now if earlier is None else max(now, earlier + _TICK)
 
 
-def unseen_since(instances: Iterable[Instance], time: datetime) -> Iterator[InstanceKey]:
+def find_unseen_since(instances: Iterable[Instance], time: datetime) -> Iterator[InstanceKey]:
     """Yield the addresses of the servers whose last probe failed, and that have not responded since `time`."""
     for instance in instances:
         if not instance.reading.succeeded:
-            last = instance.reading.last_seen_time or instance.first_seen_time
-            if last is not None and last < time:
+            last_seen_time = instance.reading.last_seen_time or instance.first_seen_time
+            if last_seen_time is not None and last_seen_time < time:
                 yield instance.key

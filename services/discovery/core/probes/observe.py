@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from services.discovery.core.probes.replica_reports import Row, Rows, log_readers, reported_replicas
+from services.discovery.core.probes.replica_reports import Row, Rows, parse_log_readers, parse_replica_reports
 from services.shared.mysql.binlog import MARIADB_GTID, first_listed_gtid, listed_earlier_gtids
 from services.shared.mysql.process import process_of
 from services.shared.mysql.read_only import parse_switch, read_only_of, tx_read_only_of
@@ -47,12 +47,12 @@ _DAY: Final = timedelta(days=1)
 _ROLES: Final = {role.value: role for role in GroupMemberRole}
 
 
-def number(text: str | None) -> int | None:
+def parse_number(text: str | None) -> int | None:
     """Return the value of an integer variable; None for anything else."""
     return int(text) if text is not None and text.isdecimal() else None
 
 
-def by_name(rows: Rows) -> dict[str, str]:
+def parse_variables(rows: Rows) -> dict[str, str]:
     """Return the rows of `SHOW VARIABLES` or `SHOW STATUS` as a dict with lower-case names.
 
     Semi-sync names are unified across versions: `rpl_semi_sync_master_enabled` becomes `source_enabled`.
@@ -66,72 +66,75 @@ def by_name(rows: Rows) -> dict[str, str]:
     return variables
 
 
-def with_variables(semi_sync: SemiSync, variables: Mapping[str, str], flavor: Flavor | None) -> SemiSync:
+def with_semi_sync_variables(semi_sync: SemiSync, variables: Mapping[str, str], flavor: Flavor | None) -> SemiSync:
     """Return the semi-synchronous state, updated from variables."""
-    timeout = number(variables.get("source_timeout"))
-    count = number(variables.get("source_wait_for_replica_count"))
+    timeout_ms = parse_number(variables.get("source_timeout"))
+    wait_count = parse_number(variables.get("source_wait_for_replica_count"))
     if flavor is Flavor.MARIADB and "source_enabled" in variables:
-        count = 1  # MariaDB has no such variable: it always waits for one acknowledgement.
+        wait_count = 1  # MariaDB has no such variable: it always waits for one acknowledgement.
     return altered(
         semi_sync,
         source_enabled=parse_switch(variables.get("source_enabled")),
-        wait_for_replica_count=count,
-        timeout=None if timeout is None else reported_span(timeout / 1000),
+        wait_for_replica_count=wait_count,
+        timeout=None if timeout_ms is None else reported_span(timeout_ms / 1000),
         replica_enabled=parse_switch(variables.get("replica_enabled")),
         wait_point=variables.get("source_wait_point", ""),
         waits_without_replicas=parse_switch(variables.get("source_wait_no_replica")),
     )
 
 
-def with_status(semi_sync: SemiSync, counters: Mapping[str, str] | None, now: datetime) -> SemiSync:
+def with_semi_sync_status(semi_sync: SemiSync, counters: Mapping[str, str] | None, now: datetime) -> SemiSync:
     """Return the semi-synchronous state, updated from status variables.
 
     Args:
-        counters: The status variables; None = not read this time, so the status becomes unknown instead of outdated.
+        counters: The status variables, or None if this probe did not read them. The status then becomes unknown, so
+            that it is never outdated.
     """
-    known = semi_sync.source_enabled is not None or semi_sync.replica_enabled is not None
-    if not known:
+    has_plugin = semi_sync.source_enabled is not None or semi_sync.replica_enabled is not None
+    if not has_plugin:
         return semi_sync  # Without the plugin there is no status.
     status = counters or {}
     return altered(
         semi_sync,
         source_status=parse_switch(status.get("source_status")),
-        clients=number(status.get("source_clients")),
+        clients=parse_number(status.get("source_clients")),
         replica_status=parse_switch(status.get("replica_status")),
-        unacknowledged_count=number(status.get("source_no_tx")),
+        unacknowledged_count=parse_number(status.get("source_no_tx")),
         read_time=now if counters is not None else None,
     )
 
 
-def server_settings(variables: Mapping[str, str], events: Rows = ()) -> ServerSettings:
+def parse_server_settings(variables: Mapping[str, str], events: Rows = ()) -> ServerSettings:
     """Return the settings of a server.
 
     Args:
-        variables: Its variables by name.
+        variables: The server's variables by name.
         events: The rows of `SELECT_IDLE_EVENTS`.
     """
 
-    def first(*names: str) -> str | None:
+    def get_first(*names: str) -> str | None:
         return next((variables[name] for name in names if name in variables), None)
 
     return ServerSettings(
         binlog_row_image=variables.get("binlog_row_image", ""),
-        sync_binlog=number(first("sync_binlog")),
-        flush_log_at_commit=number(first("innodb_flush_log_at_trx_commit")),
-        binlog_expire=_span(first("binlog_expire_logs_seconds"), _span(first("expire_logs_days"), None, _DAY)),
-        binlog_encryption=parse_switch(first("binlog_encryption", "encrypt_binlog")),
-        binlog_transaction_compression=parse_switch(first("binlog_transaction_compression", "log_bin_compress")),
-        report_host=variables.get("report_host", ""),
-        report_port=number(first("report_port")),
-        port=number(first("port")),
-        replica_net_timeout=_span(first("replica_net_timeout", "slave_net_timeout"), None),
-        parallel_workers=number(
-            first("replica_parallel_workers", "slave_parallel_workers", "slave_parallel_threads")
+        sync_binlog=parse_number(get_first("sync_binlog")),
+        flush_log_at_commit=parse_number(get_first("innodb_flush_log_at_trx_commit")),
+        binlog_expire=_parse_duration(
+            get_first("binlog_expire_logs_seconds"), _parse_duration(get_first("expire_logs_days"), None, _DAY)
         ),
-        preserve_commit_order=parse_switch(first("replica_preserve_commit_order", "slave_preserve_commit_order")),
-        max_connections=number(first("max_connections")),
-        offline_mode=parse_switch(first("offline_mode")),
-        gtid_domain_id=number(first("gtid_domain_id")),
+        binlog_encryption=parse_switch(get_first("binlog_encryption", "encrypt_binlog")),
+        binlog_transaction_compression=parse_switch(get_first("binlog_transaction_compression", "log_bin_compress")),
+        report_host=variables.get("report_host", ""),
+        report_port=parse_number(get_first("report_port")),
+        port=parse_number(get_first("port")),
+        replica_net_timeout=_parse_duration(get_first("replica_net_timeout", "slave_net_timeout"), None),
+        parallel_workers=parse_number(
+            get_first("replica_parallel_workers", "slave_parallel_workers", "slave_parallel_threads")
+        ),
+        preserve_commit_order=parse_switch(get_first("replica_preserve_commit_order", "slave_preserve_commit_order")),
+        max_connections=parse_number(get_first("max_connections")),
+        offline_mode=parse_switch(get_first("offline_mode")),
+        gtid_domain_id=parse_number(get_first("gtid_domain_id")),
         enforce_gtid_consistency=variables.get("enforce_gtid_consistency", ""),
         idle_events=tuple(
             IdleEvent(str(row["db"]), str(row["name"]), str(row["definer"]), str(row["status"]) != "DISABLED")
@@ -140,54 +143,57 @@ def server_settings(variables: Mapping[str, str], events: Rows = ()) -> ServerSe
     )  # fmt: skip
 
 
-def _span(text: str | None, otherwise: timedelta | None, unit: timedelta = timedelta(seconds=1)) -> timedelta | None:
-    value = number(text)
-    return otherwise if value is None else reported_span(value * unit.total_seconds())
+def _parse_duration(
+    text: str | None, default: timedelta | None, unit: timedelta = timedelta(seconds=1)
+) -> timedelta | None:
+    value = parse_number(text)
+    return default if value is None else reported_span(value * unit.total_seconds())
 
 
-def group_state(
-    previous: GroupState | None, server_uuid: str, members: Rows, variables: Mapping[str, str] | None
+def parse_group_state(
+    previous: GroupState | None, server_uuid: str, member_rows: Rows, variables: Mapping[str, str] | None
 ) -> GroupState | None:
-    """Return the replication group of a server, or None.
+    """Return the replication group of a server, or None if the server is in no group.
 
     Args:
-        previous: The group as known before.
-        server_uuid: UUID of the server that was read.
-        members: Rows of `SELECT_GROUP_MEMBERS`; columns that a version lacks are absent.
-        variables: Its variables by name; None = not read by this probe.
+        previous: The group from the previous reading.
+        member_rows: The rows of `SELECT_GROUP_MEMBERS`. Older versions return fewer columns.
+        variables: The server's variables by name, or None if this probe did not read them.
     """
-    name = previous.name if previous is not None else ""
-    single = previous.single_primary if previous is not None else None
+    group_name = previous.name if previous is not None else ""
+    single_primary = previous.single_primary if previous is not None else None
     if variables is not None:
-        name = variables.get("group_replication_group_name", "")
-        single = parse_switch(variables.get("group_replication_single_primary_mode"))
-    all_members = tuple(sorted((_member(row) for row in members if row["MEMBER_ID"]), key=lambda member: member.key))
-    own = next((member for member in all_members if member.server_uuid == server_uuid), None)
-    if not name or own is None:
+        group_name = variables.get("group_replication_group_name", "")
+        single_primary = parse_switch(variables.get("group_replication_single_primary_mode"))
+    all_members = tuple(
+        sorted((_parse_group_member(row) for row in member_rows if row["MEMBER_ID"]), key=lambda member: member.key)
+    )
+    own_member = next((member for member in all_members if member.server_uuid == server_uuid), None)
+    if not group_name or own_member is None:
         return None
-    view_id = next((str(row["VIEW_ID"]) for row in members if row.get("VIEW_ID")), "")
-    return GroupState(name, single, own.state, own.role, view_id, all_members)
+    view_id = next((str(row["VIEW_ID"]) for row in member_rows if row.get("VIEW_ID")), "")
+    return GroupState(group_name, single_primary, own_member.state, own_member.role, view_id, all_members)
 
 
-def _member(row: Row) -> GroupMember:
+def _parse_group_member(row: Row) -> GroupMember:
     return GroupMember(
         InstanceKey.reported(str(row["MEMBER_HOST"]), int(row["MEMBER_PORT"] or 0) or DEFAULT_PORT),
         str(row["MEMBER_ID"]).lower(),
         _STATES.get(str(row["MEMBER_STATE"]).lower(), GroupMemberState.UNKNOWN),
-        _role(row),
+        _parse_member_role(row),
         str(row.get("MEMBER_VERSION") or ""),
     )
 
 
-def _role(row: Row) -> GroupMemberRole:
+def _parse_member_role(row: Row) -> GroupMemberRole:
     """Return a Group Replication member's role; MySQL 5.7 shows only the primary's UUID, or none if multi-primary."""
     if "MEMBER_ROLE" in row or row.get("PRIMARY_ID") is None:
         return _ROLES.get(str(row.get("MEMBER_ROLE", "")).lower(), GroupMemberRole.UNKNOWN)
-    leads = row["PRIMARY_ID"] in ("", row["MEMBER_ID"])
-    return GroupMemberRole.PRIMARY if leads else GroupMemberRole.SECONDARY
+    is_primary = row["PRIMARY_ID"] in ("", row["MEMBER_ID"])
+    return GroupMemberRole.PRIMARY if is_primary else GroupMemberRole.SECONDARY
 
 
-_NAMES: Final = (
+_WSREP_VARIABLES: Final = (
     "wsrep_cluster_state_uuid",
     "wsrep_cluster_status",
     "wsrep_cluster_conf_id",
@@ -196,19 +202,19 @@ _NAMES: Final = (
     "wsrep_incoming_addresses",
     "wsrep_ready",
 )
-SELECT_WSREP: Final = f"SHOW GLOBAL STATUS WHERE Variable_name IN ({', '.join(map(repr, _NAMES))})"
+SELECT_WSREP: Final = f"SHOW GLOBAL STATUS WHERE Variable_name IN ({', '.join(map(repr, _WSREP_VARIABLES))})"
 _NO_UUID: Final = "00000000-0000-0000-0000-000000000000"
-_SERVING: Final = ("synced", "donor")
+_WSREP_ONLINE_STATES: Final = ("synced", "donor")
 """The prefixes of `wsrep_local_state_comment` with which a Galera member counts as online; a donor may lag."""
 
 
-def wsrep_state(status: Mapping[str, str]) -> GroupState | None:
+def parse_wsrep_state(status: Mapping[str, str]) -> GroupState | None:
     """Return the Galera cluster of a server as a replication group, or None.
 
     A member that has lost its cluster is in state ERROR but remains a member, because its data belongs to the cluster.
 
     Args:
-        status: Its status variables by name.
+        status: The server's status variables by name.
     """
     name = status.get("wsrep_cluster_state_uuid", "").lower()
     if name in ("", _NO_UUID):
@@ -216,21 +222,21 @@ def wsrep_state(status: Mapping[str, str]) -> GroupState | None:
     return GroupState(
         name,
         single_primary=False,
-        state=_state(status),
+        state=_parse_wsrep_member_state(status),
         role=GroupMemberRole.PRIMARY,
         view_id=status.get("wsrep_cluster_conf_id", ""),
-        members=tuple(sorted(_others(status), key=lambda member: member.key)),
+        members=tuple(sorted(_parse_other_wsrep_members(status), key=lambda member: member.key)),
     )
 
 
-def _state(status: Mapping[str, str]) -> GroupMemberState:
+def _parse_wsrep_member_state(status: Mapping[str, str]) -> GroupMemberState:
     comment = status.get("wsrep_local_state_comment", "").lower()
     if status.get("wsrep_cluster_status", "").lower() == "primary" and status.get("wsrep_ready", "").lower() == "on":
-        return GroupMemberState.ONLINE if comment.startswith(_SERVING) else GroupMemberState.RECOVERING
+        return GroupMemberState.ONLINE if comment.startswith(_WSREP_ONLINE_STATES) else GroupMemberState.RECOVERING
     return GroupMemberState.RECOVERING if comment.startswith("join") else GroupMemberState.ERROR
 
 
-def _others(status: Mapping[str, str]) -> Iterator[GroupMember]:
+def _parse_other_wsrep_members(status: Mapping[str, str]) -> Iterator[GroupMember]:
     """Yield the other members of a Galera cluster from `wsrep_incoming_addresses`, which has no server UUIDs."""
     for index, address in enumerate(status.get("wsrep_incoming_addresses", "").split(",")):
         host, _, port = address.strip().rpartition(":")
@@ -242,11 +248,11 @@ def _others(status: Mapping[str, str]) -> Iterator[GroupMember]:
 
 _UUID_LENGTH: Final = 36
 _MAX_TRACE_LENGTH: Final = 32
-_MAX_NAME: Final = 255
+_MAX_TEXT_LENGTH: Final = 255
 
 
 class ProbeRows(Value, frozen=True):
-    """The rows of the statements of one probe; None = not executed, not permitted, or unchanged.
+    """The result rows of one probe. A field is None if its statement was not run, was denied, or shows no change.
 
     Attributes:
         dynamic: Row of `select_dynamic`.
@@ -297,55 +303,60 @@ class ProbeRows(Value, frozen=True):
     skip_trace: Rows | None = None
 
 
-def observe(
-    previous: Instance, flavor: Flavor, rows: ProbeRows, now: datetime, signs: ContactTimes | None = None
+def parse_probe(
+    previous: Instance, flavor: Flavor, rows: ProbeRows, now: datetime, contact_times: ContactTimes | None = None
 ) -> Instance:
     """Parse the result rows of one probe, and return the server's new state.
 
     Args:
-        previous: The instance from earlier probes of the same server; values that were not read now are copied from it.
-        now: Wall time of this node at the end of the probe.
-        signs: Tracks when the replica last received anything from each source; None if the server itself reports when
-            it last received from its sources.
+        previous: The previous reading of the server. Values that this probe did not read are copied from it.
+        now: This node's wall time at the end of the probe.
+        contact_times: Tracks when the replica last received anything from each source. It is None if the server reports
+            these times itself.
     """
     read_only, super_read_only = read_only_of(rows.dynamic)
-    facts: dict[str, Any] = {
+    fields: dict[str, Any] = {
         "flavor": flavor,
         "read_only": read_only,
         "super_read_only": super_read_only,
         "tx_read_only": tx_read_only_of(rows.dynamic),
-        "gtid_mode": _short(rows.dynamic.get("gtid_mode") or ""),
-        "executed_gtid_set": _gtids(rows.dynamic["executed"]),
-        "binlog_gtid_position": _gtids(rows.dynamic.get("binlog_pos")),
+        "gtid_mode": _truncate_text(rows.dynamic.get("gtid_mode") or ""),
+        "executed_gtid_set": _normalize_gtid_text(rows.dynamic["executed"]),
+        "binlog_gtid_position": _normalize_gtid_text(rows.dynamic.get("binlog_pos")),
         "gtid_read_time": now,
-        "channels": _channels(previous, rows, now, signs, flavor),
+        "channels": _parse_channels(previous, rows, now, contact_times, flavor),
     }
     if flavor is Flavor.MARIADB:
-        replica, state = _gtids(rows.dynamic.get("replica_pos")), _gtids(rows.dynamic.get("binlog_state"))
-        facts["mariadb_gtid_state"] = MariadbGtidState(replica, state)
+        replica_position, binlog_state = (
+            _normalize_gtid_text(rows.dynamic.get("replica_pos")),
+            _normalize_gtid_text(rows.dynamic.get("binlog_state")),
+        )
+        fields["mariadb_gtid_state"] = MariadbGtidState(replica_position, binlog_state)
     if rows.static is not None:
-        facts |= _static(previous.key, rows.static)
-    if rows.oldest_events is not None and facts.get("log_replica_updates"):
-        purged = _before_oldest_log(rows.oldest_events, facts["mariadb_gtid_state"])
+        fields |= _parse_static_fields(previous.key, rows.static)
+    if rows.oldest_events is not None and fields.get("log_replica_updates"):
+        purged = _infer_mariadb_purged(rows.oldest_events, fields["mariadb_gtid_state"])
         has_transaction = any(event["Event_type"] == "Gtid" for event in rows.oldest_events)
-        facts |= {"purged_gtid_set": purged, "has_complete_log": has_transaction and not purged}
+        fields |= {"purged_gtid_set": purged, "has_complete_log": has_transaction and not purged}
     if rows.process is not None:
-        facts["process"] = process_of(rows.process)
+        fields["process"] = process_of(rows.process)
     if rows.skip_trace is not None:
-        facts["skip_trace"] = _skip_trace(rows.skip_trace, flavor, facts.get("process", previous.process))
+        fields["skip_trace"] = _parse_skip_trace(rows.skip_trace, flavor, fields.get("process", previous.process))
     if rows.binary_log is not None:
-        facts |= {"binlog_position": _binlog_position(rows.binary_log), "binlog_position_time": now}
+        fields |= {"binlog_position": _parse_binlog_position(rows.binary_log), "binlog_position_time": now}
     if rows.dump_threads is not None:
-        facts["log_readers"] = log_readers(rows.dump_threads)
+        fields["log_readers"] = parse_log_readers(rows.dump_threads)
     if rows.replicas is not None:
-        reports = reported_replicas(previous.key, rows.replicas, rows.dump_threads or (), rows.dump_uuids or ())
-        facts |= {"replica_reports": reports, "reported_replicas": tuple(sorted({one.key for one in reports}))}
-    newer = altered(previous, **facts, **_of_server(previous, flavor, rows, now, facts.get("server_uuid", "")))
-    return with_membership(previous, newer)
+        reports = parse_replica_reports(previous.key, rows.replicas, rows.dump_threads or (), rows.dump_uuids or ())
+        fields |= {"replica_reports": reports, "reported_replicas": tuple(sorted({report.key for report in reports}))}
+    instance = altered(
+        previous, **fields, **_parse_server_fields(previous, flavor, rows, now, fields.get("server_uuid", ""))
+    )
+    return with_group_membership(previous, instance)
 
 
-def _skip_trace(rows: Rows, flavor: Flavor, process: int) -> str:
-    """Return a marker that changes whenever a replica may have skipped a transaction; empty = no sign of a skip.
+def _parse_skip_trace(rows: Rows, flavor: Flavor, process: int) -> str:
+    """Return a marker that changes whenever a replica may have skipped a transaction, or "" if there is no such sign.
 
     On MySQL, it is the time of the last applier conflict. On MariaDB, it is the count of replication starts, prefixed
     with the process because a restart resets the count.
@@ -354,51 +365,57 @@ def _skip_trace(rows: Rows, flavor: Flavor, process: int) -> str:
     return f"{process}/{trace}" if trace and flavor is Flavor.MARIADB else trace
 
 
-def with_membership(previous: Instance, newer: Instance) -> Instance:
+def with_group_membership(previous: Instance, instance: Instance) -> Instance:
     """Return the new reading; a server that no longer reports its replication group stays an offline member of it.
 
     After a restart, MySQL shows no member until group replication is started, and MariaDB may run without Galera. The
     data still belongs to the group, until the server replicates from a source or is forgotten.
     """
-    if previous.group is None or newer.group is not None or newer.sources or newer.server_uuid != previous.server_uuid:
-        return newer
+    if (
+        previous.group is None
+        or instance.group is not None
+        or instance.sources
+        or instance.server_uuid != previous.server_uuid
+    ):
+        return instance
     offline = GroupMemberState.OFFLINE
-    members = () if previous.group.is_wsrep else (GroupMember(newer.key, newer.server_uuid, offline),)
+    members = () if previous.group.is_wsrep else (GroupMember(instance.key, instance.server_uuid, offline),)
     return altered(
-        newer, group=GroupState(previous.group.name, previous.group.single_primary, offline, members=members)
+        instance, group=GroupState(previous.group.name, previous.group.single_primary, offline, members=members)
     )
 
 
-def _of_server(
+def _parse_server_fields(
     previous: Instance, flavor: Flavor, rows: ProbeRows, now: datetime, server_uuid: str
 ) -> dict[str, Any]:  # fmt: skip
-    facts: dict[str, Any] = {}
+    """Return the `Instance` fields for semi-sync, uptime, settings and the replication group, by name."""
+    fields: dict[str, Any] = {}
     semi_sync = previous.semi_sync
     if rows.semi_sync is not None:
-        semi_sync = with_variables(semi_sync, by_name(rows.semi_sync), flavor)
-    status = None if rows.status is None else by_name(rows.status)
-    facts["semi_sync"] = with_status(semi_sync, status, now)
+        semi_sync = with_semi_sync_variables(semi_sync, parse_variables(rows.semi_sync), flavor)
+    status = None if rows.status is None else parse_variables(rows.status)
+    fields["semi_sync"] = with_semi_sync_status(semi_sync, status, now)
     if status is not None:
-        uptime = number(status.get("uptime"))
-        facts["uptime"] = previous.uptime if uptime is None else reported_span(uptime)
-        facts["connection_count"] = number(status.get("threads_connected"))
+        uptime = parse_number(status.get("uptime"))
+        fields["uptime"] = previous.uptime if uptime is None else reported_span(uptime)
+        fields["connection_count"] = parse_number(status.get("threads_connected"))
     elif previous.uptime is not None and previous.gtid_read_time is not None:
-        # A restart closes the connection, and a new one starts with the status. Until then the uptime is extrapolated.
-        facts["uptime"] = previous.uptime + max(now - previous.gtid_read_time, timedelta())
-    variables = None if rows.settings is None else by_name(rows.settings)
+        # A restart closes the connection, and each new connection reads the status. So the uptime can be extrapolated.
+        fields["uptime"] = previous.uptime + max(now - previous.gtid_read_time, timedelta())
+    variables = None if rows.settings is None else parse_variables(rows.settings)
     if variables is not None:
-        facts["settings"] = server_settings(variables, rows.events or ())
+        fields["settings"] = parse_server_settings(variables, rows.events or ())
     if rows.group_members is not None:
         uuid = server_uuid or previous.server_uuid
-        facts["group"] = group_state(previous.group, uuid, rows.group_members, variables)
-    galera = None if rows.wsrep is None else wsrep_state(by_name(rows.wsrep))
-    has_left = rows.wsrep is not None and previous.group is not None and previous.group.is_wsrep
-    if galera is not None or has_left:  # Otherwise the group is unchanged, also if its members could not be read.
-        facts["group"] = galera or facts.get("group")
-    return facts
+        fields["group"] = parse_group_state(previous.group, uuid, rows.group_members, variables)
+    galera = None if rows.wsrep is None else parse_wsrep_state(parse_variables(rows.wsrep))
+    was_in_galera = rows.wsrep is not None and previous.group is not None and previous.group.is_wsrep
+    if galera is not None or was_in_galera:  # Otherwise the group is unchanged, also if its members could not be read.
+        fields["group"] = galera or fields.get("group")
+    return fields
 
 
-def _with_settings(
+def _with_channel_settings(
     channels: tuple[ReplicationChannel, ...], rows: ProbeRows, flavor: Flavor
 ) -> tuple[ReplicationChannel, ...]:
     if flavor is Flavor.MARIADB:
@@ -406,45 +423,48 @@ def _with_settings(
     return with_mysql_settings(channels, rows.connections or (), rows.appliers or (), rows.filters or ())
 
 
-def _channels(
-    previous: Instance, rows: ProbeRows, now: datetime, signs: ContactTimes | None, flavor: Flavor
+def _parse_channels(
+    previous: Instance, rows: ProbeRows, now: datetime, contact_times: ContactTimes | None, flavor: Flavor
 ) -> tuple[ReplicationChannel, ...]:
     channels = previous.channels
     if rows.replication is not None:
         channels = channels_from_rows(rows.replication)
         if rows.static is not None:  # A full probe reads the settings again.
-            channels = _with_settings(channels, rows, flavor)
+            channels = _with_channel_settings(channels, rows, flavor)
         else:
-            channels = _with_kept(channels, previous.channels)
+            channels = _carry_over_channels(channels, previous.channels)
     if rows.failed_workers is not None:
         channels = with_failed_workers(channels, rows.failed_workers)
     if rows.heartbeats is not None:
         channels = with_heartbeats(channels, rows.heartbeats, now)
-    if signs is not None:
-        channels = signs.note(channels, now)
+    if contact_times is not None:
+        channels = contact_times.note(channels, now)
     return channels
 
 
-def _with_kept(
-    channels: tuple[ReplicationChannel, ...], before: tuple[ReplicationChannel, ...]
+def _carry_over_channels(
+    channels: tuple[ReplicationChannel, ...], old_channels: tuple[ReplicationChannel, ...]
 ) -> tuple[ReplicationChannel, ...]:
-    """Return `channels` with the values that only a full probe reads copied from the same channels in `before`."""
-    known = {channel.name: channel for channel in before}
-    return tuple(_kept(channel, known[channel.name]) if channel.name in known else channel for channel in channels)
+    """Return `channels`, with the values that only a full probe reads copied from `old_channels`."""
+    old_by_name = {channel.name: channel for channel in old_channels}
+    return tuple(
+        _carry_over_channel(channel, old_by_name[channel.name]) if channel.name in old_by_name else channel
+        for channel in channels
+    )
 
 
-def _kept(channel: ReplicationChannel, old: ReplicationChannel) -> ReplicationChannel:
+def _carry_over_channel(channel: ReplicationChannel, old: ReplicationChannel) -> ReplicationChannel:
     if channel.source != old.source:  # A re-point resets the heartbeat and the errors, but keeps the filters.
         return altered(channel, settings=old.settings)
     heartbeat_period = channel.heartbeat_period or old.heartbeat_period
     return altered(channel, settings=old.settings, failed_workers=old.failed_workers, heartbeat_period=heartbeat_period)
 
 
-def server_uuid(key: InstanceKey, row: Row) -> str:
+def parse_server_uuid(key: InstanceKey, row: Row) -> str:
     """Return the identity of a server from the row of `select_static`.
 
     Raises:
-        ValueError: It is longer than a server UUID, and some stores could not save it.
+        ValueError: The reported UUID is too long, so some stores could not save it.
     """
     if "server_uuid" not in row:
         return mariadb_server_uuid(key, int(row["server_id"]))
@@ -454,45 +474,47 @@ def server_uuid(key: InstanceKey, row: Row) -> str:
     return uuid
 
 
-def _short(value: object) -> str:
+def _truncate_text(value: object) -> str:
     """Truncate a text that a server reports, because the history stores every change of it."""
-    return str(value)[:_MAX_NAME]
+    return str(value)[:_MAX_TEXT_LENGTH]
 
 
-def _static(key: InstanceKey, row: Row) -> dict[str, Any]:
+def _parse_static_fields(key: InstanceKey, row: Row) -> dict[str, Any]:
     return {
-        "server_uuid": server_uuid(key, row),
+        "server_uuid": parse_server_uuid(key, row),
         "server_id": int(row["server_id"]),
-        "version": _short(row["version"]),
-        "version_comment": _short(row["version_comment"]),
-        "hostname": _short(row["hostname"]),
+        "version": _truncate_text(row["version"]),
+        "version_comment": _truncate_text(row["version_comment"]),
+        "hostname": _truncate_text(row["hostname"]),
         "log_bin": parse_switch(row["log_bin"]),
         "log_replica_updates": parse_switch(row["log_replica_updates"]),
-        "binlog_format": _short(row["binlog_format"]),
-        "purged_gtid_set": _gtids(row.get("purged")),
+        "binlog_format": _truncate_text(row["binlog_format"]),
+        "purged_gtid_set": _normalize_gtid_text(row.get("purged")),
         "has_complete_log": False,
     }
 
 
-def _before_oldest_log(events: Rows, state: MariadbGtidState) -> str:
-    """Return the position of a MariaDB server before its oldest binary log, which stands for `gtid_purged`.
+def _infer_mariadb_purged(events: Rows, state: MariadbGtidState) -> str:
+    """Return the position of a MariaDB server before its oldest binary log: the equivalent of MySQL's `gtid_purged`.
 
-    The head of that file lists what was purged. On a server that was made from a backup the list is empty, and only the
-    first transaction shows the gap. Without `gtid_strict_mode`, a replica that needs something from there gets no
-    error: it continues after the gap, as tried on MariaDB 10.11.
+    The header of that file lists the purged GTIDs. On a server that was restored from a backup, the list is empty, and
+    only the first transaction shows the gap. For example, a first GTID of 0-1-501 gives the position 0-1-500.
+
+    Without `gtid_strict_mode`, a replica that needs a transaction from the gap gets no error and continues after the
+    gap, as tested on MariaDB 10.11.
     """
-    listed = MARIADB_GTID.findall(listed_earlier_gtids(events) or "")  # The last entry of a domain is its newest.
-    position = {domain: f"{domain}-{writer}-{number}" for domain, writer, number in listed}
-    if (first := first_listed_gtid(events)) is not None and first.number > 1:
-        position.setdefault(first.origin.partition("-")[0], str(first._replace(number=first.number - 1)))
+    header_gtids = MARIADB_GTID.findall(listed_earlier_gtids(events) or "")  # The last entry of a domain is its newest.
+    position = {domain: f"{domain}-{writer}-{number}" for domain, writer, number in header_gtids}
+    if (first_gtid := first_listed_gtid(events)) is not None and first_gtid.number > 1:
+        position.setdefault(first_gtid.origin.partition("-")[0], str(first_gtid._replace(number=first_gtid.number - 1)))
     has_logged_nothing = bool(events) and not (position or state.binlog_state)
     return state.replica_position if has_logged_nothing else ",".join(position.values())
 
 
-def _binlog_position(rows: Rows) -> BinlogPosition | None:
+def _parse_binlog_position(rows: Rows) -> BinlogPosition | None:
     return BinlogPosition(str(rows[0]["File"]), int(rows[0]["Position"])) if rows else None
 
 
-def _gtids(value: object) -> str:
+def _normalize_gtid_text(value: object) -> str:
     text = str(value or "")
     return "".join(text.split()) if "\n" in text or " " in text else text

@@ -1,4 +1,4 @@
-"""The profile of a server: the accounts, settings and certificate that applications depend on. Pure."""
+"""Reads the profile of a server: the accounts, settings and certificate that applications depend on. Pure."""
 
 from __future__ import annotations
 
@@ -12,26 +12,26 @@ from services.discovery.core.probes.replica_reports import Rows
 from services.shared.mysql.auth_plugins import HAS_ACTIVE_PLUGIN
 from services.shared.mysql.dialect import Dialect, literal
 
-LIMITS: Final = ("max_connections", "max_allowed_packet")
+LIMIT_SETTINGS: Final = ("max_connections", "max_allowed_packet")
 """Settings for which a higher value on a replica than on the primary is not a mismatch."""
-OF_SERIES: Final = ("sql_mode", "character_set_server", "collation_server")
+SERIES_DEPENDENT_SETTINGS: Final = ("sql_mode", "character_set_server", "collation_server")
 """Settings that are compared only between servers of one release series, because their defaults change with it."""
 _SETTINGS: Final = {
-    **{name: f"@@GLOBAL.{name}" for name in (*LIMITS, *OF_SERIES, "lower_case_table_names")},
-    # The offset, because `SYSTEM` can mean any zone, and one zone has many names.
+    **{name: f"@@GLOBAL.{name}" for name in (*LIMIT_SETTINGS, *SERIES_DEPENDENT_SETTINGS, "lower_case_table_names")},
+    # The UTC offset is compared, because `SYSTEM` can mean any zone, and one zone has many names.
     "time_zone": "CONCAT('UTC offset ', TIME_FORMAT("
     "TIMEDIFF(CONVERT_TZ(UTC_TIMESTAMP(), '+00:00', @@GLOBAL.time_zone), UTC_TIMESTAMP()), '%H:%i'))",
 }
-_PRIVILEGES: Final = (
+_PRIVILEGES_SQL: Final = (
     "GROUP_CONCAT(IF(PRIVILEGE_TYPE IN ('SELECT', 'INSERT', 'UPDATE', 'DELETE', 'EXECUTE', 'CREATE', 'ALTER', 'DROP',"
     " 'INDEX', 'LOCK TABLES', 'CREATE TEMPORARY TABLES'), PRIVILEGE_TYPE, NULL))"
 )
 """SQL that lists only the privileges that applications use. Administrative privileges differ between versions."""
-_NAME: Final = "CONCAT(CONVERT({} USING utf8mb4), '@', CONVERT({} USING utf8mb4))"
+_ACCOUNT_NAME_SQL: Final = "CONCAT(CONVERT({} USING utf8mb4), '@', CONVERT({} USING utf8mb4))"
 EVERYWHERE: Final = "*.*"
 
 Grant = tuple[str, str]
-"""A privilege, and what it is on: `*.*`, `schema.*`, `schema.name` or `schema.table.column`."""
+"""A privilege and its scope: `*.*`, `schema.*`, `schema.name` or `schema.table.column`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,10 +39,10 @@ class Account:
     """An account on one server.
 
     Attributes:
-        state: `locked` or `expired`; empty = neither.
-        missing_plugin: Its authentication plugin, if that is not active.
-        digest: Equal for equal passwords; empty: the hash has a salt, so it cannot be compared.
-        grants: Its privileges, including those of its roles; None: they are not visible.
+        state: "locked", "expired", or "" for a usable account.
+        missing_plugin: The account's authentication plugin if that plugin is not active, otherwise "".
+        digest: A digest that is equal for equal passwords, or "" if the hash is salted and cannot be compared.
+        grants: The privileges of the account and its roles, or None if discovery's account cannot see them.
     """
 
     state: str = ""
@@ -56,9 +56,11 @@ class Profile:
     """The accounts, settings and certificate expiry of one server, as read by `select_profile`.
 
     Attributes:
-        accounts: By `user@host`.
-        users: The names that have had sessions; without `has_history`, only those that have one now.
-        expire_time: When the TLS certificate expires; None = the server reports none.
+        series: The release series, such as (8, 4).
+        accounts: The accounts by `user@host`.
+        users: The users that have had a session. Without `has_history`, only the users that are connected now.
+        has_history: True if the Performance Schema lists the users of past sessions.
+        expire_time: When the TLS certificate expires, or None if the server reports no certificate.
         replicators: The accounts with `REPLICATION SLAVE`.
     """
 
@@ -74,10 +76,10 @@ class Profile:
 
 def select_profile(dialect: Dialect) -> str:
     """Return the query that reads a server's accounts, settings and certificate expiry, but no application table."""
-    return " UNION ALL ".join(_selects(dialect))
+    return " UNION ALL ".join(_build_selects(dialect))
 
 
-def _select(kind: str, name: str, value: str = "''", detail: str = "''", *, rows: str = "DUAL") -> str:
+def _build_select(kind: str, name: str, value: str = "''", detail: str = "''", *, rows: str = "DUAL") -> str:
     """Return one `SELECT` of the `UNION` that reads accounts and settings, with all columns in one collation.
 
     A `UNION` cannot mix the collations of the system tables.
@@ -87,27 +89,30 @@ def _select(kind: str, name: str, value: str = "''", detail: str = "''", *, rows
     return f"SELECT {literal(kind)} AS kind, {', '.join(converted)} FROM {rows}"  # noqa: S608
 
 
-def _selects(dialect: Dialect) -> Iterator[str]:
-    account = _NAME.format("User", "Host")
+def _build_selects(dialect: Dialect) -> Iterator[str]:
+    account = _ACCOUNT_NAME_SQL.format("User", "Host")
     if dialect.mariadb:
         users = "mysql.user JOIN mysql.global_priv USING (User, Host) WHERE LENGTH(Host) > 0"
         is_locked, position = "Priv REGEXP '\"account_locked\": ?true'", "gtid_current_pos"
         status = "information_schema.SESSION_STATUS"
-        yield _select("role", account, _NAME.format("Role", "''"), rows="mysql.roles_mapping")
+        yield _build_select("role", account, _ACCOUNT_NAME_SQL.format("Role", "''"), rows="mysql.roles_mapping")
     else:
         users, is_locked, position = "mysql.user", "account_locked = 'Y'", "gtid_executed"
         status = "performance_schema.session_status"
         if dialect.divides_super:
-            member, role = _NAME.format("TO_USER", "TO_HOST"), _NAME.format("FROM_USER", "FROM_HOST")
-            yield _select("role", member, role, rows="mysql.role_edges")
+            member, role = (
+                _ACCOUNT_NAME_SQL.format("TO_USER", "TO_HOST"),
+                _ACCOUNT_NAME_SQL.format("FROM_USER", "FROM_HOST"),
+            )
+            yield _build_select("role", member, role, rows="mysql.role_edges")
     state = f"IF({is_locked}, 'locked', IF(CAST(password_expired AS BINARY) = 'Y', 'expired', ''))"
     # A few digits of the digest show a difference, and are of no use for guessing the password.
     digest = "IF(ASCII(authentication_string) = ASCII('*'), LEFT(SHA2(authentication_string, 256), 4), '')"
-    yield _select("account", account, state, digest, rows=users)
-    yield _select(
+    yield _build_select("account", account, state, digest, rows=users)
+    yield _build_select(
         "plugin", account, "plugin", rows=f"mysql.user WHERE LENGTH(plugin) > 0 AND NOT ({HAS_ACTIVE_PLUGIN})"
     )
-    yield _select("replicator", account, rows="mysql.user WHERE CAST(Repl_slave_priv AS BINARY) = 'Y'")
+    yield _build_select("replicator", account, rows="mysql.user WHERE CAST(Repl_slave_priv AS BINARY) = 'Y'")
     for level, scope, columns in (
         ("USER", literal(EVERYWHERE), "GRANTEE"),
         ("SCHEMA", "CONCAT(TABLE_SCHEMA, '.*')", "GRANTEE, TABLE_SCHEMA"),
@@ -119,51 +124,55 @@ def _selects(dialect: Dialect) -> Iterator[str]:
         ),
     ):
         rows = f"information_schema.{level}_PRIVILEGES GROUP BY {columns}"
-        yield _select("grant", "REPLACE(GRANTEE, '''', '')", _PRIVILEGES, scope, rows=rows)
+        yield _build_select("grant", "REPLACE(GRANTEE, '''', '')", _PRIVILEGES_SQL, scope, rows=rows)
     routine = "CONCAT(CONVERT(Db USING utf8mb4), '.', CONVERT(Routine_name USING utf8mb4))"
-    yield _select("grant", account, "'EXECUTE'", routine, rows="mysql.procs_priv WHERE Proc_priv & 1")
-    yield _select("session", "USER", rows=f"{dialect.processlist} GROUP BY USER")
-    yield _select("history", "USER", rows="performance_schema.users")
-    yield _select("certificate", "VARIABLE_VALUE", rows=f"{status} WHERE VARIABLE_NAME = 'Ssl_server_not_after'")
-    yield _select("position", f"@@GLOBAL.{position}")
-    yield from (_select("setting", literal(name), value) for name, value in _SETTINGS.items())
+    yield _build_select("grant", account, "'EXECUTE'", routine, rows="mysql.procs_priv WHERE Proc_priv & 1")
+    yield _build_select("session", "USER", rows=f"{dialect.processlist} GROUP BY USER")
+    yield _build_select("history", "USER", rows="performance_schema.users")
+    yield _build_select("certificate", "VARIABLE_VALUE", rows=f"{status} WHERE VARIABLE_NAME = 'Ssl_server_not_after'")
+    yield _build_select("position", f"@@GLOBAL.{position}")
+    yield from (_build_select("setting", literal(name), value) for name, value in _SETTINGS.items())
 
 
-def profile_of(rows: Rows, series: tuple[int, ...]) -> Profile:
+def parse_profile(rows: Rows, series: tuple[int, ...]) -> Profile:
     """Parse a server's accounts, settings and certificate expiry from `rows`; `series` is its release series."""
-    parts = defaultdict[str, list[tuple[str, str, str]]](list)
+    rows_by_kind = defaultdict[str, list[tuple[str, str, str]]](list)
     for row in rows:
-        parts[str(row["kind"])].append((str(row["name"] or ""), str(row["value"] or ""), str(row["detail"] or "")))
+        rows_by_kind[str(row["kind"])].append(
+            (str(row["name"] or ""), str(row["value"] or ""), str(row["detail"] or ""))
+        )
     grants, roles = defaultdict[str, set[Grant]](set), defaultdict[str, list[str]](list)
-    for name, privileges, scope in parts["grant"]:
+    for name, privileges, scope in rows_by_kind["grant"]:
         grants[name].update((privilege, scope) for privilege in privileges.split(",") if privilege)
-    for name, role, _ in parts["role"]:
+    for name, role, _ in rows_by_kind["role"]:
         roles[name].append(role)
-    visible = {name for name, _, scope in parts["grant"] if scope == EVERYWHERE}  # Each account has at least USAGE.
-    plugins = {name: plugin for name, plugin, _ in parts["plugin"]}
+    visible_accounts = {
+        name for name, _, scope in rows_by_kind["grant"] if scope == EVERYWHERE
+    }  # Each account has at least USAGE.
+    plugins = {name: plugin for name, plugin, _ in rows_by_kind["plugin"]}
 
-    def grants_of(name: str) -> frozenset[Grant] | None:
+    def collect_grants(name: str) -> frozenset[Grant] | None:
         holders = [name]
         for holder in holders:
             holders.extend([role for role in roles[holder] if role not in holders])
-        return frozenset(grant for holder in holders for grant in grants[holder]) if name in visible else None
+        return frozenset(grant for holder in holders for grant in grants[holder]) if name in visible_accounts else None
 
     return Profile(
         series,
-        "".join("".join(gtid_set.split()) for gtid_set, _, _ in parts["position"]),
+        "".join("".join(gtid_set.split()) for gtid_set, _, _ in rows_by_kind["position"]),
         {
-            name: Account(state, plugins.get(name, ""), digest, grants_of(name))
-            for name, state, digest in parts["account"]
+            name: Account(state, plugins.get(name, ""), digest, collect_grants(name))
+            for name, state, digest in rows_by_kind["account"]
         },
-        frozenset(name for name, _, _ in (*parts["session"], *parts["history"]) if name),
-        bool(parts["history"]),
-        {name: value for name, value, _ in parts["setting"]},
-        next((_time_of(text) for text, _, _ in parts["certificate"]), None),
-        frozenset(name for name, _, _ in parts["replicator"]),
+        frozenset(name for name, _, _ in (*rows_by_kind["session"], *rows_by_kind["history"]) if name),
+        bool(rows_by_kind["history"]),
+        {name: value for name, value, _ in rows_by_kind["setting"]},
+        next((_parse_certificate_time(text) for text, _, _ in rows_by_kind["certificate"]), None),
+        frozenset(name for name, _, _ in rows_by_kind["replicator"]),
     )
 
 
-def _time_of(text: str) -> datetime | None:
+def _parse_certificate_time(text: str) -> datetime | None:
     try:
         return datetime.strptime(text, "%b %d %H:%M:%S %Y GMT").replace(tzinfo=UTC)
     except ValueError:

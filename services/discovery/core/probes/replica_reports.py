@@ -1,4 +1,4 @@
-"""The replicas that a server reports, from the rows of `SHOW REPLICAS` and of its dump threads. Pure."""
+"""Parses the replicas that a server reports, from the rows of `SHOW REPLICAS` and of its dump threads. Pure."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ replica, and a hostile server can report any number."""
 MAX_IDLE: Final = 8
 """Maximum number of registered replicas that are reported although they do not read the binary log."""
 _MAX_READERS: Final = 50
-_MAX_READER: Final = 100
+_MAX_READER_LENGTH: Final = 100
 _GH_OST_SERVER_ID: Final = 99999
-"""Its default. Nothing else tells it from a replica on MariaDB, whose `performance_schema` is usually off."""
+"""gh-ost's default server ID. On MariaDB, whose `performance_schema` is usually off, only this ID identifies gh-ost."""
 
 
-def log_readers(dump_threads: Rows) -> tuple[str, ...]:
+def parse_log_readers(dump_threads: Rows) -> tuple[str, ...]:
     """Return `user@host` for each client of the binary log. Most clients that are not replicas do not register."""
     readers = (f"{row.get('user') or ''}@{str(row['client']).rsplit(':', 1)[0]}" for row in dump_threads)
-    return tuple(sorted(reader[:_MAX_READER] for reader in readers)[:_MAX_READERS])
+    return tuple(sorted(reader[:_MAX_READER_LENGTH] for reader in readers)[:_MAX_READERS])
 
 
-def reported_replicas(
-    key: InstanceKey, replicas: Rows, dump_threads: Rows, dump_uuids: Rows = ()
+def parse_replica_reports(
+    key: InstanceKey, replica_rows: Rows, dump_threads: Rows, dump_uuids: Rows = ()
 ) -> tuple[ReportedReplica, ...]:
     """Return the replicas that an instance reports, by endpoint.
 
@@ -43,24 +43,31 @@ def reported_replicas(
     Such a guess may lead to any server, so the caller must check the identity of the server. At most `MAX_REPLICAS` of
     each kind are returned.
 
+    For example, a replica with port 3307 and dump threads from 10.0.0.2 and 10.0.0.3 give two guesses: 10.0.0.2:3307
+    and 10.0.0.3:3307.
+
     Args:
-        replicas: Rows of `SHOW REPLICAS`.
+        replica_rows: Rows of `SHOW REPLICAS`.
         dump_threads: Rows with a column `client`, `host:port`.
-        dump_uuids: Rows of `SELECT_DUMP_UUIDS`; empty = not known.
+        dump_uuids: Rows of `SELECT_DUMP_UUIDS`, or no rows if that statement was not run.
     """
-    idle: list[Row] = []
+    idle_rows: list[Row] = []
     if dump_uuids:
-        replicas, idle = _distinguished(replicas, Counter(str(row["uuid"] or "") for row in dump_uuids))
-    tool_uuids = _uuids_of_tools(replicas, dump_uuids)
-    rows = [row for row in replicas if row["Host"]][:MAX_REPLICAS]
-    named = {_report(row, str(row["Host"]), guessed=False) for row in rows}
+        replica_rows, idle_rows = _split_active_and_idle(
+            replica_rows, Counter(str(row["uuid"] or "") for row in dump_uuids)
+        )
+    tool_uuids = _find_tool_uuids(replica_rows, dump_uuids)
+    named_rows = [row for row in replica_rows if row["Host"]][:MAX_REPLICAS]
+    named_reports = {_parse_report(row, str(row["Host"]), guessed=False) for row in named_rows}
     hosts = sorted({str(row["client"]).rpartition(":")[0] for row in dump_threads if row["client"]} - {""})
-    nameless = [row for row in replicas if not row["Host"]]
-    guessed = {_report(row, host, guessed=True) for row, host in islice(product(nameless, hosts), MAX_REPLICAS)}
-    registered = {_report(row, str(row["Host"]), guessed=False, idle=True) for row in idle if row["Host"]}
+    nameless_rows = [row for row in replica_rows if not row["Host"]]
+    guessed_reports = {
+        _parse_report(row, host, guessed=True) for row, host in islice(product(nameless_rows, hosts), MAX_REPLICAS)
+    }
+    idle_reports = {_parse_report(row, str(row["Host"]), guessed=False, idle=True) for row in idle_rows if row["Host"]}
     reports = (
         replace(report, log_reader=True) if _is_tool(report, tool_uuids) else report
-        for report in named | guessed | registered
+        for report in named_reports | guessed_reports | idle_reports
         if report.key != key
     )
     return tuple(
@@ -70,48 +77,54 @@ def reported_replicas(
     )
 
 
-def _distinguished(replicas: Rows, served: Counter[str]) -> tuple[list[Row], list[Row]]:
-    """Return the rows of the replicas that read the binary log, and the first few of the others.
+def _split_active_and_idle(replica_rows: Rows, dump_thread_counts: Counter[str]) -> tuple[list[Row], list[Row]]:
+    """Return the rows of the replicas that read the binary log, and the first few rows of those that only registered.
 
     One connection can register any number of replicas, even with the identity of a real one, but it reads the binary
     log only once.
 
     Args:
-        replicas: Rows of `SHOW REPLICAS`.
-        served: The number of threads that send the binary log, by the server UUID of the replica.
+        replica_rows: Rows of `SHOW REPLICAS`.
+        dump_thread_counts: The number of threads that send the binary log, by the server UUID of the replica.
     """
-    registered = Counter(map(_uuid, replicas))
-    reading = [row for row in replicas if registered[_uuid(row)] <= served[_uuid(row)]]
-    idle = [row for row in replicas if registered[_uuid(row)] > served[_uuid(row)]]
-    return reading, sorted(idle, key=lambda row: int(row["Port"] or 0))[:MAX_IDLE]
+    registration_counts = Counter(map(_parse_uuid, replica_rows))
+    active_rows = [
+        row for row in replica_rows if registration_counts[_parse_uuid(row)] <= dump_thread_counts[_parse_uuid(row)]
+    ]
+    idle_rows = [
+        row for row in replica_rows if registration_counts[_parse_uuid(row)] > dump_thread_counts[_parse_uuid(row)]
+    ]
+    return active_rows, sorted(idle_rows, key=lambda row: int(row["Port"] or 0))[:MAX_IDLE]
 
 
-def _uuids_of_tools(replicas: Rows, dump_uuids: Rows) -> set[str]:
-    """Return the UUIDs with which only tools have registered. Several tools may share the empty one."""
-    tools = Counter(str(row["uuid"] or "") for row in dump_uuids if int(row.get("is_tool") or 0))
-    return {uuid for uuid, count in Counter(map(_uuid, replicas)).items() if count <= tools[uuid]}
+def _find_tool_uuids(replica_rows: Rows, dump_uuids: Rows) -> set[str]:
+    """Return the UUIDs under which only tools have registered. Several tools may share the empty UUID."""
+    tool_counts = Counter(str(row["uuid"] or "") for row in dump_uuids if int(row.get("is_tool") or 0))
+    return {uuid for uuid, count in Counter(map(_parse_uuid, replica_rows)).items() if count <= tool_counts[uuid]}
 
 
 def _is_tool(report: ReportedReplica, tool_uuids: set[str]) -> bool:
     return report.server_uuid in tool_uuids or (report.server_id == _GH_OST_SERVER_ID and not report.server_uuid)
 
 
-def _uuid(row: Row) -> str:
+def _parse_uuid(row: Row) -> str:
     # The column has three names in different versions of MySQL.
     return str(row.get("Replica_UUID") or row.get("Slave_UUID") or "").lower()
 
 
-def _report(row: Row, host: str, *, guessed: bool, idle: bool = False) -> ReportedReplica:
-    number = str(row.get("Server_Id") or row.get("Server_id") or 0)
-    return ReportedReplica(InstanceKey.reported(host, _port(row)), _uuid(row), int(number), guessed=guessed, idle=idle)
+def _parse_report(row: Row, host: str, *, guessed: bool, idle: bool = False) -> ReportedReplica:
+    server_id = str(row.get("Server_Id") or row.get("Server_id") or 0)
+    return ReportedReplica(
+        InstanceKey.reported(host, _parse_port(row)), _parse_uuid(row), int(server_id), guessed=guessed, idle=idle
+    )
 
 
-def unnamed_replicas(replicas: Iterable[Row] | None) -> bool:
+def has_unnamed_replicas(replica_rows: Iterable[Row] | None) -> bool:
     """Return whether a replica reports no host, so that the dump threads must be read."""
-    return any(not row["Host"] for row in replicas or ())
+    return any(not row["Host"] for row in replica_rows or ())
 
 
-def _port(row: Row) -> int:
+def _parse_port(row: Row) -> int:
     port = int(row["Port"] or 0)
     if port > _MAX_PORT:
         raise ValueError(f"{port} is not a port")

@@ -23,11 +23,11 @@ _BUCKET_COUNT: Final = 64
 _TABLE_ID: Final = "CRC32(CONCAT(TABLE_SCHEMA, '.', TABLE_NAME))"
 _MAX_BATCH_ROWS: Final = 10_000
 """The number of schema rows to fetch per statement: half of discovery's limit for one result set."""
-_BY_VERSION: Final = re.compile(
+_VERSION_DEPENDENT_TEXT: Final = re.compile(
     r"(?:(?<=int)|(?<=year))\(\d+\)(?!.*zerofill)|(?<=utf8)mb3|DEFAULT_GENERATED ?| /\* mariadb-5\.3 \*/"
 )
 """Matches the parts of a column type that depend only on the server version, such as the width in `int(11)`."""
-_BY_DUMP: Final = re.compile(
+_DUMP_DEPENDENT_TEXT: Final = re.compile(
     r"""(?:\b_[a-z0-9]+)?('(?:[^'\\]|\\.)*+'?|"(?:[^"\\]|\\.)*+"?|`[^`]*+`?)"""
     r"|/\*.*?(?:\*/|\Z)|(?:--(?=\s)|\#)[^\n]*|NO_AUTO_CREATE_USER,?|\s+",
     re.DOTALL,
@@ -78,7 +78,7 @@ class Definition(NamedTuple):
     """Digests of the definition of a schema object, ignoring what a dump and a restore change.
 
     Attributes:
-        structure: Digest of what every version describes alike, such as types.
+        structure: Digest of the properties that all versions report in the same way, such as column types.
         code: Digest of bodies, defaults and other SQL text, which can be compared only within one release series.
         position: Position of a column in its table, from 1; otherwise 0.
     """
@@ -93,10 +93,11 @@ class SchemaSummary:
     """The checksums of a server's schema, one per bucket of objects, as read by `select_summary`.
 
     Attributes:
-        gtid_set: What the server had executed before the reading.
-        checksums, row_counts: By bucket; an empty bucket is absent.
+        gtid_set: The server's executed GTID set before the schema was read.
+        checksums, row_counts: The values by bucket number. Empty buckets are left out.
         definers: For each account (`user@host`) with whose privileges objects run, the name of one such object.
-        missing_privileges: Without these, the server silently omits objects or their code.
+        missing_privileges: The privileges that discovery's account lacks, so that the server silently omits objects or
+            their code.
     """
 
     gtid_set: str
@@ -105,7 +106,7 @@ class SchemaSummary:
     definers: Mapping[str, str]
     missing_privileges: frozenset[str] = frozenset()
 
-    def differing_buckets(self, other: SchemaSummary) -> set[int]:
+    def find_differing_buckets(self, other: SchemaSummary) -> set[int]:
         return {bucket for bucket, _ in self.checksums.items() ^ other.checksums.items()}
 
 
@@ -116,12 +117,12 @@ class SchemaObjects:
     gtid_set: str
     buckets: Mapping[int, Mapping[ObjectName, Definition]]
 
-    def within(self, buckets: Collection[int]) -> dict[ObjectName, Definition]:
-        return {name: value for bucket in buckets for name, value in self.buckets.get(bucket, {}).items()}
+    def collect_objects(self, buckets: Collection[int]) -> dict[ObjectName, Definition]:
+        return {name: definition for bucket in buckets for name, definition in self.buckets.get(bucket, {}).items()}
 
 
 @dataclass(frozen=True, slots=True)
-class _Source:
+class _ObjectQuery:
     """How to read one kind of schema object: a system table, and SQL expressions for its name and definition."""
 
     table: str
@@ -137,7 +138,7 @@ class _Source:
 
     @property
     def bucket(self) -> str:
-        return f"CRC32({_joined(self.database, self.name)}) % {_BUCKET_COUNT}"
+        return f"CRC32({_concat_sql(self.database, self.name)}) % {_BUCKET_COUNT}"
 
     @property
     def rows(self) -> str:
@@ -145,51 +146,51 @@ class _Source:
         return f"FROM {table} WHERE {self.database} NOT IN {SYSTEM_DATABASES} AND {self.condition}"
 
 
-def _joined(*expressions: str, separator: str = "\\n") -> str:
-    """Return SQL that concatenates expressions in one collation: those of the system tables cannot be mixed."""
+def _concat_sql(*expressions: str, separator: str = "\\n") -> str:
+    """Return SQL that concatenates expressions in one collation, because the system tables' collations do not mix."""
     texts = (f"IFNULL(CONVERT({sql} USING utf8mb4) COLLATE utf8mb4_bin, 'NULL')" for sql in expressions or ("''",))
     return f"CONCAT_WS('{separator}', {', '.join(texts)})"
 
 
-def preparation(dialect: Dialect) -> tuple[str, ...]:
-    """Return the statements that a session must run before those of `select_summary` or `select_objects`.
+def build_session_setup(dialect: Dialect) -> tuple[str, ...]:
+    """Return the statements that a session must run before the statements of `select_summary` or `select_objects`.
 
     MariaDB opens a table to list its keys, and the tables of a view to list its columns. The first opening of a MEMORY
     table after a start logs a TRUNCATE, which is an errant transaction on a replica. So the names to skip are stored in
-    variables: unlike a subquery, a condition on those is evaluated before a table is opened.
+    variables: unlike a subquery, a condition on a variable is evaluated before a table is opened.
     """
     tables, views = f"IF(ENGINE = 'MEMORY', {_TABLE_ID}, NULL)", f"IF(TABLE_TYPE = 'VIEW', {_TABLE_ID}, NULL)"
     select = (
         f"SELECT @memory_tables := IFNULL(GROUP_CONCAT({tables}), '') AS memory_tables,"
         f" @memory_views := IF(COUNT({tables}), IFNULL(GROUP_CONCAT({views}), ''), '') AS memory_views"
-        f" {_Source('TABLES', '').rows}"
+        f" {_ObjectQuery('TABLES', '').rows}"
     )
     return (select,) if dialect.mariadb else ()
 
 
-def _without_memory_tables(source: _Source) -> _Source:
-    """Return a source that opens no MEMORY table on MariaDB; see `preparation`."""
-    if source.table == "TABLES":
-        return source
-    skipped = "@memory_views" if source.table == "COLUMNS" else "@memory_tables"
-    table_id = _TABLE_ID.replace("TABLE_SCHEMA", source.database)
-    return replace(source, condition=f"{source.condition} AND NOT FIND_IN_SET({table_id}, {skipped})")
+def _without_memory_tables(query: _ObjectQuery) -> _ObjectQuery:
+    """Return a query that opens no MEMORY table on MariaDB; see `build_session_setup`."""
+    if query.table == "TABLES":
+        return query
+    skipped = "@memory_views" if query.table == "COLUMNS" else "@memory_tables"
+    table_id = _TABLE_ID.replace("TABLE_SCHEMA", query.database)
+    return replace(query, condition=f"{query.condition} AND NOT FIND_IN_SET({table_id}, {skipped})")
 
 
-def _sources(dialect: Dialect) -> Iterator[_Source]:
-    yield _Source("SCHEMATA", "'database'", "SCHEMA_NAME", "''", structure=("DEFAULT_COLLATION_NAME",))
-    of_tables = _sources_of_tables(dialect)
-    yield from map(_without_memory_tables, of_tables) if dialect.mariadb else of_tables
-    yield from _sources_of_code()
-    yield _Source("mysql.func", "'loadable function'", "''", "name")
+def _list_queries(dialect: Dialect) -> Iterator[_ObjectQuery]:
+    yield _ObjectQuery("SCHEMATA", "'database'", "SCHEMA_NAME", "''", structure=("DEFAULT_COLLATION_NAME",))
+    table_queries = _list_table_queries(dialect)
+    yield from map(_without_memory_tables, table_queries) if dialect.mariadb else table_queries
+    yield from _list_stored_code_queries()
+    yield _ObjectQuery("mysql.func", "'loadable function'", "''", "name")
     zones = "(SELECT 1 FROM mysql.time_zone_name LIMIT 1) AS zones"  # Without them, CONVERT_TZ returns NULL.
-    yield _Source(zones, "'content of'", "''", "'mysql.time_zone_name'")
+    yield _ObjectQuery(zones, "'content of'", "''", "'mysql.time_zone_name'")
 
 
-def _sources_of_tables(dialect: Dialect) -> Iterator[_Source]:
+def _list_table_queries(dialect: Dialect) -> Iterator[_ObjectQuery]:
     is_table = "TABLE_TYPE NOT IN ('VIEW', 'TEMPORARY')"
-    yield _Source("TABLES", "'table'", structure=("TABLE_TYPE", "ENGINE"), condition=is_table)
-    yield _Source(
+    yield _ObjectQuery("TABLES", "'table'", structure=("TABLE_TYPE", "ENGINE"), condition=is_table)
+    yield _ObjectQuery(
         "COLUMNS",
         "'column'",
         part="COLUMN_NAME",
@@ -197,7 +198,7 @@ def _sources_of_tables(dialect: Dialect) -> Iterator[_Source]:
         code=("QUOTE(COLUMN_DEFAULT)", "GENERATION_EXPRESSION"),
         position="ORDINAL_POSITION",
     )
-    yield _Source(
+    yield _ObjectQuery(
         "STATISTICS",
         "IF(NON_UNIQUE, 'index', 'unique key')",
         part="INDEX_NAME",
@@ -205,7 +206,7 @@ def _sources_of_tables(dialect: Dialect) -> Iterator[_Source]:
         code=("EXPRESSION", "IS_VISIBLE") if dialect.has_check_constraints and not dialect.mariadb else (),
         condition="NOT COLUMN_NAME <=> 'row_end'",  # Only some versions of MariaDB list this hidden column.
     )
-    yield _Source(
+    yield _ObjectQuery(
         "KEY_COLUMN_USAGE",
         "'foreign key'",
         part="CONSTRAINT_NAME",
@@ -213,13 +214,15 @@ def _sources_of_tables(dialect: Dialect) -> Iterator[_Source]:
         condition="REFERENCED_TABLE_NAME IS NOT NULL",
     )
     actions = tuple(f"REPLACE({rule}, 'NO ACTION', 'RESTRICT')" for rule in ("UPDATE_RULE", "DELETE_RULE"))
-    yield _Source("REFERENTIAL_CONSTRAINTS", "'foreign key'", "CONSTRAINT_SCHEMA", part="CONSTRAINT_NAME", code=actions)
+    yield _ObjectQuery(
+        "REFERENTIAL_CONSTRAINTS", "'foreign key'", "CONSTRAINT_SCHEMA", part="CONSTRAINT_NAME", code=actions
+    )
     if dialect.has_check_constraints:
         with_table = (  # DISTINCT materializes it. Otherwise MySQL reads all tables of a database for each constraint.
             "information_schema.CHECK_CONSTRAINTS NATURAL JOIN (SELECT DISTINCT CONSTRAINT_SCHEMA, CONSTRAINT_NAME,"
             " TABLE_NAME, ENFORCED FROM information_schema.TABLE_CONSTRAINTS WHERE CONSTRAINT_TYPE = 'CHECK') AS owners"
         )
-        yield _Source(
+        yield _ObjectQuery(
             "CHECK_CONSTRAINTS" if dialect.mariadb else with_table,
             "'check constraint'",
             "CONSTRAINT_SCHEMA",
@@ -227,7 +230,7 @@ def _sources_of_tables(dialect: Dialect) -> Iterator[_Source]:
             part="CHECK_CLAUSE" if dialect.mariadb else "CONSTRAINT_NAME",
             code=() if dialect.mariadb else ("ENFORCED", "CHECK_CLAUSE"),
         )
-    yield _Source(
+    yield _ObjectQuery(
         "PARTITIONS",
         "'partition'",
         part="PARTITION_NAME",
@@ -236,12 +239,12 @@ def _sources_of_tables(dialect: Dialect) -> Iterator[_Source]:
     )
 
 
-def _sources_of_code() -> Iterator[_Source]:
+def _list_stored_code_queries() -> Iterator[_ObjectQuery]:
     definer, routine = "IF(SECURITY_TYPE = 'DEFINER', DEFINER, '')", "LOWER(SUBSTRING_INDEX(ROUTINE_TYPE, ' ', 1))"
-    yield _Source(
+    yield _ObjectQuery(
         "VIEWS", "'view'", structure=("CHECK_OPTION", "SECURITY_TYPE"), code=("VIEW_DEFINITION",), definer=definer
     )
-    yield _Source(
+    yield _ObjectQuery(
         "ROUTINES",
         routine,
         "ROUTINE_SCHEMA",
@@ -251,8 +254,8 @@ def _sources_of_code() -> Iterator[_Source]:
         definer=definer,
     )
     signature = ("ORDINAL_POSITION", "PARAMETER_MODE", "PARAMETER_NAME", "DTD_IDENTIFIER")
-    yield _Source("PARAMETERS", routine, "SPECIFIC_SCHEMA", "SPECIFIC_NAME", structure=signature)
-    yield _Source(
+    yield _ObjectQuery("PARAMETERS", routine, "SPECIFIC_SCHEMA", "SPECIFIC_NAME", structure=signature)
+    yield _ObjectQuery(
         "TRIGGERS",
         "'trigger'",
         "EVENT_OBJECT_SCHEMA",
@@ -262,7 +265,7 @@ def _sources_of_code() -> Iterator[_Source]:
         code=("SQL_MODE", "ACTION_STATEMENT"),
         definer="DEFINER",
     )
-    yield _Source(
+    yield _ObjectQuery(
         "EVENTS",
         "'event'",
         "EVENT_SCHEMA",
@@ -279,32 +282,32 @@ def _select_position(dialect: Dialect) -> str:
 
 @lru_cache(maxsize=16)
 def select_summary(dialect: Dialect) -> tuple[str, ...]:
-    """Return the statements that read the grants, the GTID position and the schema checksums, for `summary_of`."""
+    """Return the statements that read the grants, the GTID position and the schema checksums, for `parse_summary`."""
 
-    def select(source: _Source) -> str:
-        name = _joined(source.database, source.name, separator=".")
-        row = _joined(source.kind, name, source.part, source.position, *source.structure, *source.code)
+    def select(query: _ObjectQuery) -> str:
+        name = _concat_sql(query.database, query.name, separator=".")
+        row = _concat_sql(query.kind, name, query.part, query.position, *query.structure, *query.code)
         return (
-            f"SELECT {source.bucket} AS bucket, {_joined(source.definer)} AS account, COUNT(*) AS n,"
-            f" SUM(CRC32(CRC32({row}))) AS crc, MIN({name}) AS example {source.rows} GROUP BY 1, 2"
+            f"SELECT {query.bucket} AS bucket, {_concat_sql(query.definer)} AS account, COUNT(*) AS n,"
+            f" SUM(CRC32(CRC32({row}))) AS crc, MIN({name}) AS example {query.rows} GROUP BY 1, 2"
         )
 
-    return "SHOW GRANTS", _select_position(dialect), " UNION ALL ".join(map(select, _sources(dialect)))
+    return "SHOW GRANTS", _select_position(dialect), " UNION ALL ".join(map(select, _list_queries(dialect)))
 
 
-def summary_of(dialect: Dialect, grants: Rows, position: Rows, groups: Rows) -> SchemaSummary:
+def parse_summary(dialect: Dialect, grant_rows: Rows, position_rows: Rows, checksum_rows: Rows) -> SchemaSummary:
     """Parse a server's schema checksums, GTID position and missing privileges from the rows of `select_summary`.
 
     Malformed rows raise `LookupError`, `TypeError` or `ValueError`.
     """
     checksums, row_counts = Counter[int](), Counter[int]()
-    for group in groups:
+    for group in checksum_rows:
         checksums[int(group["bucket"])] += int(group["crc"])
         row_counts[int(group["bucket"])] += int(group["n"])
-    definers = {str(group["account"]): str(group["example"]) for group in groups if group["account"]}
-    statements = [str(*row.values()) for row in grants]
+    definers = {str(group["account"]): str(group["example"]) for group in checksum_rows if group["account"]}
+    statements = [str(*row.values()) for row in grant_rows]
     missing = missing_privileges(statements, [Task.PROBE, Task.LIST_EVENTS, Task.COMPARE_SCHEMA], dialect)
-    return SchemaSummary(_gtid_set(position), checksums, row_counts, definers, frozenset(missing))
+    return SchemaSummary(_parse_gtid_set(position_rows), checksums, row_counts, definers, frozenset(missing))
 
 
 def select_objects(dialect: Dialect, row_counts: Mapping[int, int]) -> list[str]:
@@ -314,50 +317,55 @@ def select_objects(dialect: Dialect, row_counts: Mapping[int, int]) -> list[str]
     to read, so that large reads can be split.
     """
 
-    def select(source: _Source, buckets: Collection[int]) -> str:
+    def select(query: _ObjectQuery, buckets: Collection[int]) -> str:
         return (
-            f"SELECT {source.bucket} AS bucket, {_joined(source.kind)} AS kind, {_joined(source.database)} AS db,"
-            f" {_joined(source.name)} AS name, {_joined(source.part)} AS part, {source.position} AS position,"
-            f" {_joined(*source.structure)} AS structure, {_joined(*source.code)} AS code"
-            f" {source.rows} AND {source.bucket} IN ({', '.join(map(str, buckets))})"
+            f"SELECT {query.bucket} AS bucket, {_concat_sql(query.kind)} AS kind, {_concat_sql(query.database)} AS db,"
+            f" {_concat_sql(query.name)} AS name, {_concat_sql(query.part)} AS part, {query.position} AS position,"
+            f" {_concat_sql(*query.structure)} AS structure, {_concat_sql(*query.code)} AS code"
+            f" {query.rows} AND {query.bucket} IN ({', '.join(map(str, buckets))})"
         )
 
     batches, total = defaultdict[int, list[int]](list), 0
     for bucket, row_count in sorted(row_counts.items()):
         batches[(total := total + row_count) // _MAX_BATCH_ROWS].append(bucket)
-    unions = (" UNION ALL ".join(select(source, batch) for source in _sources(dialect)) for batch in batches.values())
+    unions = (
+        " UNION ALL ".join(select(query, batch) for query in _list_queries(dialect)) for batch in batches.values()
+    )
     return [*unions, _select_position(dialect)]
 
 
-def objects_of(*results: Rows) -> SchemaObjects:
+def parse_objects(*results: Rows) -> SchemaObjects:
     """Parse schema objects from query results; malformed rows raise `LookupError`, `TypeError` or `ValueError`."""
-    *batches, position = results
-    parts = defaultdict[tuple[int, ObjectName], list[tuple[str, str, int]]](list)
+    *batches, position_rows = results
+    rows_by_object = defaultdict[tuple[int, ObjectName], list[tuple[str, str, int]]](list)
     for row in (row for batch in batches for row in batch):
         name = ObjectName(Kind(row["kind"]), str(row["db"]), str(row["name"]), str(row["part"]))
-        structure, code = _BY_VERSION.sub("", str(row["structure"])), _normalized(name.kind, str(row["code"]))
-        parts[int(row["bucket"]), name].append((structure, code, int(row["position"])))
+        structure, code = (
+            _VERSION_DEPENDENT_TEXT.sub("", str(row["structure"])),
+            _normalize_code(name.kind, str(row["code"])),
+        )
+        rows_by_object[int(row["bucket"]), name].append((structure, code, int(row["position"])))
     buckets = defaultdict[int, dict[ObjectName, Definition]](dict)
-    for (bucket, name), rows in parts.items():
+    for (bucket, name), rows in rows_by_object.items():
         structures, codes, positions = zip(*rows, strict=True)
         # The types of a view's columns are derived from its query, and from the session that has created it.
-        is_of_view = name.part and (bucket, ObjectName(Kind.VIEW, name.database, name.name)) in parts
-        digests = ("", "") if is_of_view else (_digest(structures), _digest(codes))
+        is_view_column = name.part and (bucket, ObjectName(Kind.VIEW, name.database, name.name)) in rows_by_object
+        digests = ("", "") if is_view_column else (_compute_digest(structures), _compute_digest(codes))
         buckets[bucket][name] = Definition(*digests, max(positions))
-    return SchemaObjects(_gtid_set(position), buckets)
+    return SchemaObjects(_parse_gtid_set(position_rows), buckets)
 
 
-def _normalized(kind: Kind, code: str) -> str:
+def _normalize_code(kind: Kind, code: str) -> str:
     if kind in (Kind.COLUMN, Kind.CHECK, Kind.INDEX, Kind.UNIQUE_KEY, Kind.VIEW):  # The server has printed this text.
         return _CONVERSION.sub("", re.sub(r"\b_[a-z0-9]+(?=\\*')", "", code))
-    return _BY_DUMP.sub(r"\1", code).rstrip(";")
+    return _DUMP_DEPENDENT_TEXT.sub(r"\1", code).rstrip(";")
 
 
-def _digest(texts: Collection[str]) -> str:
-    """Return a digest that ignores the order of the texts; empty if they all are."""
+def _compute_digest(texts: Collection[str]) -> str:
+    """Return a digest that ignores the order of the texts, or "" if all texts are empty."""
     present = sorted(filter(None, texts))
     return hashlib.blake2s(repr(present).encode(), digest_size=8).hexdigest() if present else ""
 
 
-def _gtid_set(position: Rows) -> str:
-    return "".join(str(position[0]["position"] or "").split())
+def _parse_gtid_set(position_rows: Rows) -> str:
+    return "".join(str(position_rows[0]["position"] or "").split())

@@ -1,8 +1,8 @@
 """The SQL statements with which discovery reads (probes) a server, and the privileges that they need. Pure.
 
-A routine probe takes one round trip. A second one follows only if the first result requires it, such as for replicas
-without a host name or appliers with an error. Values that rarely change are read over a new connection, once a minute,
-and on request.
+A routine probe takes one round trip. A second round trip follows only if the first result requires it, such as for
+replicas without a host name or appliers with an error. Values that rarely change are read over a new connection, once a
+minute, and on request.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from services.shared.topology.channel import NO_CONFLICT_ERRORS
 from services.shared.topology.instance import Instance
 from services.shared.topology.reading import ReadingGap
 
-MANDATORY: Final = frozenset({"dynamic", "replication", "static"})
-"""The names of the probe statements that must succeed; if another one fails, the probe is only incomplete."""
+MANDATORY_STATEMENTS: Final = frozenset({"dynamic", "replication", "static"})
+"""The names of the statements that must succeed. If any other statement fails, the probe is only incomplete."""
 
 SELECT_SEMI_SYNC_VARIABLES: Final = "SHOW GLOBAL VARIABLES LIKE 'rpl_semi_sync_%'"
 SELECT_OLDEST_EVENTS: Final = "SHOW BINLOG EVENTS LIMIT 4"
@@ -151,7 +151,7 @@ _MARIADB_GRANTS: Final = {
     "oldest_events": "BINLOG MONITOR",
     "dump_threads": "PROCESS",
 }
-_PERFORMANCE_SCHEMA: Final = frozenset(
+_PERFORMANCE_SCHEMA_STATEMENTS: Final = frozenset(
     {
         "heartbeats",
         "connections",
@@ -185,7 +185,7 @@ def select_dynamic(dialect: Dialect) -> str:
             "executed": "gtid_executed",
             "gtid_mode": "gtid_mode",
         }
-    return _select(names | {"tx_read_only": dialect.transaction_read_only_variable})
+    return _select_variables(names | {"tx_read_only": dialect.transaction_read_only_variable})
 
 
 def select_static(dialect: Dialect) -> str:
@@ -201,11 +201,11 @@ def select_static(dialect: Dialect) -> str:
     }
     if not dialect.mariadb:
         names |= {"server_uuid": "server_uuid", "purged": "gtid_purged"}
-    return _select(names)
+    return _select_variables(names)
 
 
-def _select(names: Mapping[str, str]) -> str:
-    return "SELECT " + ", ".join(f"@@GLOBAL.{variable} AS {name}" for name, variable in names.items())
+def _select_variables(variables_by_column: Mapping[str, str]) -> str:
+    return "SELECT " + ", ".join(f"@@GLOBAL.{variable} AS {column}" for column, variable in variables_by_column.items())
 
 
 def _select_group_members(dialect: Dialect) -> str:
@@ -218,31 +218,32 @@ def _select_skip_trace(dialect: Dialect) -> str:
     return _SELECT_LAST_CONFLICT if dialect.shows_error_log else ""
 
 
-def statements_for(dialect: Dialect, depth: ProbeDepth, last: Instance, *, fresh: bool) -> Mapping[str, str]:
+def choose_statements(dialect: Dialect, depth: ProbeDepth, previous: Instance, *, fresh: bool) -> Mapping[str, str]:
     """Return the SQL statements of a probe by name, in the order of execution.
 
     Args:
-        last: The previous reading of the server, which shows the replication features to query.
-        fresh: The connection is new, so the probe reads everything, regardless of `depth`.
+        previous: The previous reading of the server, which shows the replication features to query.
+        fresh: True if the connection is new. The probe then reads everything, regardless of `depth`.
     """
-    asked = ProbeDepth.FULL if fresh else depth
-    semi_sync = bool(last.semi_sync.source_enabled or last.semi_sync.replica_enabled)
+    effective_depth = ProbeDepth.FULL if fresh else depth
+    uses_semi_sync = bool(previous.semi_sync.source_enabled or previous.semi_sync.replica_enabled)
     # A primary may have a channel from an upstream, and no replica.
-    is_source = not last.channels or bool(last.replica_reports) or last.read_only is False
-    return _statements(dialect, asked, semi_sync, last.group is not None, bool(last.channels), is_source)
+    is_source = not previous.channels or bool(previous.replica_reports) or previous.read_only is False
+    return _build_statements(
+        dialect, effective_depth, uses_semi_sync, previous.group is not None, bool(previous.channels), is_source
+    )
 
 
 @lru_cache(maxsize=256)
-def _statements(
-    dialect: Dialect, depth: ProbeDepth, semi_sync: bool, in_group: bool, is_replica: bool, is_source: bool
+def _build_statements(
+    dialect: Dialect, depth: ProbeDepth, uses_semi_sync: bool, in_group: bool, is_replica: bool, is_source: bool
 ) -> dict[str, str]:  # fmt: skip
     full = depth is ProbeDepth.FULL
     routine = full or depth is ProbeDepth.ROUTINE
-    # The status is read by each probe, because the proof of a failover without loss requires it to be as recent as the
-    # probe. The same applies to the semi-synchronous variables of a source, even if it was off: without an
-    # acknowledging replica it blocks every commit from the moment it is switched on. Reading them costs a server 0.8 ms
-    # of CPU.
-    wanted = {
+    # With semi-sync, each probe reads the status, because the proof of a lossless failover needs current values. On a
+    # source, each routine probe reads the semi-sync variables even if semi-sync was off: once it is switched on without
+    # an acknowledging replica, every commit blocks. Reading the variables costs a server 0.8 ms of CPU time.
+    statements = {
         "dynamic": select_dynamic(dialect),
         "replication": dialect.show_replication_status,
         "heartbeats": select_heartbeats(dialect) if not dialect.mariadb and (full or is_replica) else "",
@@ -257,20 +258,20 @@ def _statements(
         "filters": select_filters(dialect) if full and not dialect.mariadb else "",
         "group_members": _select_group_members(dialect) if not dialect.mariadb and (full or in_group) else "",
         "wsrep": SELECT_WSREP if full or in_group else "",
-        "semi_sync": SELECT_SEMI_SYNC_VARIABLES if full or (routine and (semi_sync or is_source)) else "",
+        "semi_sync": SELECT_SEMI_SYNC_VARIABLES if full or (routine and (uses_semi_sync or is_source)) else "",
         "replicas": dialect.show_replicas if routine else "",
         "binary_log": dialect.show_binary_log_status if routine else "",
         "oldest_events": SELECT_OLDEST_EVENTS if full and dialect.mariadb else "",
         "dump_threads": dialect.select_dump_threads if full else "",
-        "status": SELECT_STATUS if full or semi_sync else "",
+        "status": SELECT_STATUS if full or uses_semi_sync else "",
         "dump_uuids": SELECT_DUMP_UUIDS if full and not dialect.mariadb else "",  # After the list of replicas.
     }
-    return {name: sql for name, sql in wanted.items() if sql}
+    return {name: sql for name, sql in statements.items() if sql}
 
 
-def further_statements(
+def choose_follow_up_statements(
     dialect: Dialect,
-    seen: Instance,
+    probed: Instance,
     *,
     unnamed_replicas: bool,
     new_replicas: bool = False,
@@ -283,40 +284,42 @@ def further_statements(
     For example, if the replication status shows an applier error, the errors of the worker threads are read too.
 
     Args:
-        seen: The state of the server according to the first results.
-        unnamed_replicas: A replica reports no host, or the list of replicas cannot be read.
-        new_replicas: The server's list of replicas has changed since the last probe.
-        new_starts: A replication thread was started since the last probe, and the query for signs of a skipped
+        probed: The state of the server according to the first results.
+        unnamed_replicas: True if a replica reports no host, or the list of replicas cannot be read.
+        new_replicas: True if the server's list of replicas has changed since the last probe.
+        new_starts: True if a replication thread was started since the last probe, and the query for signs of a skipped
             transaction has not run yet.
-        heartbeats_read: The replication heartbeats were read already; they are not if no channel was known.
-        status_read: `SHOW GLOBAL STATUS` has run already; it is skipped if semi-sync was off.
+        heartbeats_read: False if the probe skipped the heartbeats, because no channel was known.
+        status_read: False if the probe skipped `SHOW GLOBAL STATUS`, because semi-sync was off.
     """
-    further = {}
-    if seen.channels and not heartbeats_read and not dialect.mariadb:
-        further["heartbeats"] = select_heartbeats(dialect)
-    if seen.semi_sync.source_enabled and not status_read:
-        further["status"] = SELECT_STATUS
+    statements = {}
+    if probed.channels and not heartbeats_read and not dialect.mariadb:
+        statements["heartbeats"] = select_heartbeats(dialect)
+    if probed.semi_sync.source_enabled and not status_read:
+        statements["status"] = SELECT_STATUS
     if new_starts:
-        further["skip_trace"] = _select_skip_trace(dialect)
+        statements["skip_trace"] = _select_skip_trace(dialect)
     if unnamed_replicas:
-        further["dump_threads"] = dialect.select_dump_threads
+        statements["dump_threads"] = dialect.select_dump_threads
     if new_replicas and not dialect.mariadb:
-        further["dump_uuids"] = SELECT_DUMP_UUIDS
-    known = any(channel.failed_workers for channel in seen.channels)
-    if not dialect.mariadb and (known or any(channel.sql_errno for channel in seen.channels)):
-        further["failed_workers"] = SELECT_FAILED_WORKERS
-    return further
+        statements["dump_uuids"] = SELECT_DUMP_UUIDS
+    had_failed_workers = any(channel.failed_workers for channel in probed.channels)
+    if not dialect.mariadb and (had_failed_workers or any(channel.sql_errno for channel in probed.channels)):
+        statements["failed_workers"] = SELECT_FAILED_WORKERS
+    return statements
 
 
-def gap(name: str, number: int, problem: str, user: str, *, mariadb: bool) -> ReadingGap:
+def describe_gap(statement_name: str, error_number: int, problem: str, user: str, *, mariadb: bool) -> ReadingGap:
     """Describe a probe statement that the server has rejected, with the `GRANT` that would permit it."""
-    return ReadingGap(name, number, problem[:1024], remedy(name, user, mariadb=mariadb))
+    return ReadingGap(
+        statement_name, error_number, problem[:1024], suggest_grant(statement_name, user, mariadb=mariadb)
+    )
 
 
-def remedy(name: str, user: str, *, mariadb: bool) -> str:
+def suggest_grant(statement_name: str, user: str, *, mariadb: bool) -> str:
     """Return the GRANT statement that permits an account to run a probe statement; empty if unknown."""
-    if name in _PERFORMANCE_SCHEMA:
+    if statement_name in _PERFORMANCE_SCHEMA_STATEMENTS:
         grant, scope = "SELECT", "performance_schema.*"
     else:
-        grant, scope = (_MARIADB_GRANTS if mariadb else _GRANTS).get(name, ""), "*.*"
+        grant, scope = (_MARIADB_GRANTS if mariadb else _GRANTS).get(statement_name, ""), "*.*"
     return f"GRANT {grant} ON {scope} TO {literal(user)}" if grant else ""

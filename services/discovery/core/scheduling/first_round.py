@@ -22,18 +22,18 @@ class FirstRound:
         self._reported: deque[InstanceKey] = deque()
         self._initial: deque[InstanceKey] = deque()
 
-    def begin(self) -> None:
+    def queue_initial_probes(self) -> None:
         """Queue the first probes of the previously known and the configured servers, recorded clusters first."""
-        topology, published = self._topology, self._topology.published_endpoints
+        topology, primary_endpoints = self._topology, self._topology.recorded_primary_endpoints
 
-        def place(key: InstanceKey) -> tuple[bool, str, InstanceKey]:
+        def sort_key(key: InstanceKey) -> tuple[bool, str, InstanceKey]:
             if (stored := topology.instances.get(key)) is None:
-                return key not in published, "", key
-            return topology.record(stored.cluster_id) is None, stored.cluster_id, key
+                return key not in primary_endpoints, "", key
+            return topology.get_record(stored.cluster_id) is None, stored.cluster_id, key
 
-        self._initial.extend(sorted(self.unread, key=place))
+        self._initial.extend(sorted(self.unread, key=sort_key))
 
-    def put_ahead(self, key: InstanceKey) -> None:
+    def queue_reported_server(self, key: InstanceKey) -> None:
         """Queue a newly reported server ahead of the other first probes, so that its cluster is completed first."""
         self._reported.append(key)
 
@@ -41,23 +41,24 @@ class FirstRound:
     def has_next(self) -> bool:
         return bool(self._reported or self._initial)
 
-    def take(self) -> InstanceKey:
+    def pop_next_key(self) -> InstanceKey:
         """Remove and return the next server to probe; it may have been probed or removed while it was queued."""
         return (self._reported or self._initial).popleft()
 
-    def has_read(self, cluster_id: str) -> bool:
+    def has_read_cluster(self, cluster_id: str) -> bool:
         """Return whether all servers of a cluster have had their first probe since discovery started.
 
         Each known member, and each source or replica that one reports, must have been probed. The list of members must
         also be complete, which only the cluster's stored record or a healthy primary can show: if the primary is dead,
         any server that is not probed yet may be its replica.
         """
-        topology, members = self._topology, self._topology.members(cluster_id)
+        topology, members = self._topology, self._topology.get_member_keys(cluster_id)
         if not (
-            self.unread.isdisjoint(members) and all(self.unread.isdisjoint(topology.neighbours(key)) for key in members)
+            self.unread.isdisjoint(members)
+            and all(self.unread.isdisjoint(topology.get_neighbours(key)) for key in members)
         ):
             return False
-        if (record := topology.record(cluster_id)) is None or not record.members:
+        if (record := topology.get_record(cluster_id)) is None or not record.members:
             return topology.is_healthy(cluster_id)
-        known = {topology.instances[key].server_uuid for key in members}
-        return all(member.server_uuid in known for member in record.members)
+        read_uuids = {topology.instances[key].server_uuid for key in members}
+        return all(member.server_uuid in read_uuids for member in record.members)

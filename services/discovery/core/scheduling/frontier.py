@@ -2,7 +2,10 @@
 
 An endpoint (`host:port`) becomes part of the topology, or *known*, if a server responds there, it is a configured
 starting point (a seed), or it is the source of a replica. Until then it is probed as long as a known server refers to
-it or an operator has requested it, unless a configured filter excludes it.
+it or an operator has requested it, unless a configured filter excludes it. These endpoints are the *frontier*.
+
+A *reporter* is a known server that lists an endpoint as its source, replica or group member. The functions `why_...`
+return the reason for a refusal, or "" if the endpoint is accepted.
 """
 
 from __future__ import annotations
@@ -25,7 +28,7 @@ from services.shared.topology.key import InstanceKey
 
 
 def _why_unexpected(probed: Instance, reports: Iterable[tuple[Instance, ReportedReplica]]) -> str:
-    """Return why the server at an endpoint is not the expected one; empty = it is.
+    """Return a refusal if the server at a guessed endpoint is not the expected replica.
 
     An endpoint that was combined from the host of a connection and the port of a replica may lead to an unrelated
     server. The server belongs to the topology only if it is one of the reported replicas.
@@ -34,62 +37,71 @@ def _why_unexpected(probed: Instance, reports: Iterable[tuple[Instance, Reported
         probed: The server at the endpoint.
         reports: The instances that report the endpoint, each with its report.
     """
-    looked_for = list(reports)
-    for reporter, report in looked_for:
-        if not report.guessed or is_reported_as(probed, report) or _reads_from(probed, reporter):
+    report_list = list(reports)
+    for reporter, report in report_list:
+        if not report.guessed or is_reported_as(probed, report) or _is_replica_of(probed, reporter):
             return ""
-    reporters = ", ".join(sorted({str(reporter.key) for reporter, _ in looked_for}))
+    reporters = ", ".join(sorted({str(reporter.key) for reporter, _ in report_list}))
     return f"server {probed.server_uuid} responds here, which is not a replica of {reporters}"
 
 
-def _reads_from(probed: Instance, reporter: Instance) -> bool:
-    named = (channel for channel in probed.channels if channel.names_source)
-    return any(channel.source == reporter.key or channel.source_uuid == reporter.server_uuid for channel in named)
+def _is_replica_of(probed: Instance, reporter: Instance) -> bool:
+    channels = (channel for channel in probed.channels if channel.names_source)
+    return any(channel.source == reporter.key or channel.source_uuid == reporter.server_uuid for channel in channels)
 
 
 def is_referred_to(topology: Topology, key: InstanceKey) -> bool:
     """Return whether a known instance refers to an endpoint as its source, replica or group member."""
-    return bool(topology.named_by(key))
+    return bool(topology.get_reporters(key))
 
 
 def why_not_in_topology(topology: Topology, probed: Instance) -> str:
-    """Return why a server does not belong to the topology; empty = it does."""
+    """Return a refusal if a probed server is not the server that a cluster record or a reporter expects there."""
     if not is_referred_to(topology, probed.key):
-        published = topology.missing_primaries().get(probed.key, probed.server_uuid)
-        if published != probed.server_uuid:
-            return f"server {probed.server_uuid} responds here, where {published} was published as a primary"
-    known = topology.named_by(probed.key)
-    reports = [(one, report) for one in known for report in one.replica_reports if report.key == probed.key]
-    in_group = any(member.key == probed.key for one in known if one.group is not None for member in one.group.members)
-    if not reports or topology.replicas(probed.key) or in_group:
+        recorded_uuid = topology.find_unread_primaries().get(probed.key, probed.server_uuid)
+        if recorded_uuid != probed.server_uuid:
+            return f"server {probed.server_uuid} responds here, where {recorded_uuid} was published as a primary"
+    reporters = topology.get_reporters(probed.key)
+    reports = [
+        (reporter, report) for reporter in reporters for report in reporter.replica_reports if report.key == probed.key
+    ]
+    in_group = any(
+        member.key == probed.key
+        for reporter in reporters
+        if reporter.group is not None
+        for member in reporter.group.members
+    )
+    if not reports or topology.get_replicas(probed.key) or in_group:
         return ""
-    return _why_unexpected(probed, reports) or _why_denied(topology, probed)
+    return _why_unexpected(probed, reports) or _why_source_denies_replica(topology, probed)
 
 
-def _why_denied(topology: Topology, probed: Instance) -> str:
-    """Return a refusal if the claimed source of a new replica is known to send it no binary log; else empty.
+def _why_source_denies_replica(topology: Topology, probed: Instance) -> str:
+    """Return a refusal if the claimed source of a new replica is known to send it no binary log.
 
     Any account that may replicate can register servers at a primary, and a hostile replica can report any number of
-    others. Each would take part in the next failover.
+    others. Each of those servers would take part in the next failover.
     """
     for channel in probed.channels:
         source = topology.instances.get(topology.endpoints.known_as(channel.source))
         if channel.io_state is not ThreadState.ON or source is None or not source.reading.last_check_valid:
             continue
-        reports = [one for one in source.replica_reports if one.key == probed.key or is_reported_as(probed, one)]
+        reports = [
+            report for report in source.replica_reports if report.key == probed.key or is_reported_as(probed, report)
+        ]
         if source.replica_reports and all(report.idle for report in reports):
             return f"it reports that it replicates from {source.key}, which does not send it a binary log"
     return ""
 
 
-def _is_only_registered(key: InstanceKey, named_by: Instance) -> bool:
-    """Return whether `named_by` refers to `key` only as a registered replica that is not reading the binary log."""
-    members = () if named_by.group is None else (member.key for member in named_by.group.members)
-    reports = [report for report in named_by.replica_reports if report.key == key]
-    return bool(reports) and all(report.idle for report in reports) and key not in (*named_by.sources, *members)
+def _is_only_registered(key: InstanceKey, reporter: Instance) -> bool:
+    """Return whether `reporter` lists `key` only as a registered replica that is not reading the binary log."""
+    members = () if reporter.group is None else (member.key for member in reporter.group.members)
+    reports = [report for report in reporter.replica_reports if report.key == key]
+    return bool(reports) and all(report.idle for report in reports) and key not in (*reporter.sources, *members)
 
 
-class Forgotten:
+class ForgottenEndpoints:
     """The servers that were recently removed from monitoring, so that probes still in flight do not add them again."""
 
     def __init__(self) -> None:
@@ -103,13 +115,13 @@ class Forgotten:
         """Allow a removed server to be discovered again, because an operator has requested it."""
         self._until_ns.pop(key, None)
 
-    def allowed(self, keys: Iterable[InstanceKey], now_ns: int) -> list[InstanceKey]:
+    def filter_allowed(self, keys: Iterable[InstanceKey], now_ns: int) -> list[InstanceKey]:
         """Return `keys` without the servers that were recently removed from monitoring."""
         self._until_ns = {key: until for key, until in self._until_ns.items() if until > now_ns}
         return [key for key in keys if key not in self._until_ns]
 
 
-_BY_ACCOUNT: Final = "ignored by ignore_accounts"
+_IGNORED_BY_ACCOUNT: Final = "ignored by ignore_accounts"
 Patterns = tuple[re.Pattern[str], ...]
 Network = IPv4Network | IPv6Network
 
@@ -119,9 +131,9 @@ class IgnoreFilters:
     """The filters that exclude servers from discovery: patterns for any part of `host:port`, and for accounts.
 
     Attributes:
-        allowed: Networks, and patterns for whole host names. Other endpoints that a server reports are ignored;
-            empty = no restriction.
-        is_genuine: Returns whether to add a replica that a source reports, but no operator has named; None = always.
+        allowed: Networks, and patterns for whole host names. If any are given, all other reported endpoints are
+            ignored.
+        is_genuine: Returns whether to add a reported replica that no operator has named. If None, all are added.
         instances: Endpoints that are never probed.
         replicas: Endpoints that are ignored if a source reports them as replicas.
         accounts: Accounts of tools that read binary logs; replicas that use them are not servers.
@@ -133,38 +145,38 @@ class IgnoreFilters:
     replicas: Patterns = ()
     accounts: Patterns = ()
 
-    def refusal(self, key: InstanceKey) -> str:
-        """Return why an endpoint is never probed; empty = it may be probed."""
-        return _first(self.instances, str(key), "ignored by ignore_instances")
+    def why_ignored(self, key: InstanceKey) -> str:
+        """Return a refusal if `ignore_instances` matches an endpoint, which is then never probed."""
+        return _describe_first_match(self.instances, str(key), "ignored by ignore_instances")
 
-    def refusal_from(self, key: InstanceKey, named_by: Instance) -> str:
-        """Return why an endpoint that an instance reports is ignored; empty = it is not."""
-        if reason := self.refusal(key):
+    def why_report_ignored(self, key: InstanceKey, reporter: Instance) -> str:
+        """Return a refusal if the allow list or an ignore pattern rules out a reported endpoint."""
+        if reason := self.why_ignored(key):
             return reason
         if self.allowed and not any(_is_within(key.host, network) for network in self.allowed):
-            return f"not in allow_instances, and reported by {named_by.key}: `primacy discover {key}` adds it"
-        if key in named_by.sources:
+            return f"not in allow_instances, and reported by {reporter.key}: `primacy discover {key}` adds it"
+        if key in reporter.sources:
             return ""
-        return _first(self.replicas, str(key), "ignored by ignore_replicas")
+        return _describe_first_match(self.replicas, str(key), "ignored by ignore_replicas")
 
-    def excludes(self, key: InstanceKey, named_by: Instance) -> bool:
-        """Return whether an ignore pattern matches the address `key`, which the server `named_by` has reported.
+    def is_excluded(self, key: InstanceKey, reporter: Instance) -> bool:
+        """Return whether an ignore pattern matches a reported endpoint.
 
         An address that is merely missing from the allow list does not count as excluded.
         """
-        patterns = (*self.instances, *(() if key in named_by.sources else self.replicas))
+        patterns = (*self.instances, *(() if key in reporter.sources else self.replicas))
         return any(pattern.search(str(key)) for pattern in patterns)
 
-    def refusal_of(self, probed: Instance) -> str:
-        """Return why a probed replica is ignored: its replication user matches `ignore_accounts`; empty = it is not."""
+    def why_account_ignored(self, probed: Instance) -> str:
+        """Return a refusal if the replication user of a probed replica matches `ignore_accounts`."""
         users = (channel.settings.user for channel in probed.channels if channel.settings is not None)
-        reasons = (_first(self.accounts, user, _BY_ACCOUNT) for user in users)
+        reasons = (_describe_first_match(self.accounts, user, _IGNORED_BY_ACCOUNT) for user in users)
         return next((reason for reason in reasons if reason), "")
 
 
-def _first(patterns: Patterns, text: str, what: str) -> str:
+def _describe_first_match(patterns: Patterns, text: str, prefix: str) -> str:
     matching = next((pattern for pattern in patterns if pattern.search(text)), None)
-    return "" if matching is None else f"{what}: {matching.pattern!r} matches {text}"
+    return "" if matching is None else f"{prefix}: {matching.pattern!r} matches {text}"
 
 
 def parse_allowed(text: str) -> Network | str:
@@ -188,15 +200,15 @@ def _is_within(host: str, allowed: Network | str) -> bool:
 MAX_REFUSED: Final = 1_000
 """Maximum number of endpoints that are listed and logged as ignored: a hostile server can report new ones in each
 probe."""
-MAX_OF_CLUSTER: Final = 200
+MAX_ADDED_PER_CLUSTER: Final = 200
 """Maximum number of endpoints that are added because servers of one cluster report them. A hostile host can answer
 at any number of addresses, and report hundreds more at each."""
-AT_ONCE: Final = 50
-PER_SECOND: Final = 2
-"""How many newly reported servers of a cluster discovery starts to probe per second, after the first `AT_ONCE`.
+ADDED_AT_ONCE: Final = 50
+ADDED_PER_SECOND: Final = 2
+"""How many newly reported servers of a cluster discovery starts to probe per second, after the first `ADDED_AT_ONCE`.
 
-The first probe of a server takes ten times the CPU time of later ones, so many at once would delay the failovers of all
-clusters.
+The first probe of a server takes ten times the CPU time of a later probe, so many at once would delay the failovers of
+all clusters.
 """
 OnRefused = Callable[[InstanceKey, str], None]
 
@@ -218,21 +230,21 @@ class Frontier:
         self._filters = filters
         self._seeds = set(seeds)
         self._on_refused = on_refused
-        self._known_first = set(topology.instances)  # Restored from the store, or requested by an operator.
-        self._named_in: dict[InstanceKey, str] = {}  # The cluster whose servers reported an endpoint.
-        self._brought_in: Counter[str] = Counter()
-        self._begun_ns: dict[str, int] = {}
-        self._forgotten = Forgotten()
-        self._unseen: set[InstanceKey] = set()  # Probed but not known: never responded, and not a source.
-        self._tried_out: set[InstanceKey] = set()  # Of these, the ones that an operator requested.
-        self._asked_for: set[InstanceKey] = set()  # Of those, the ones that are retried until dropped.
+        self._trusted = set(topology.instances)  # Restored from the store, or requested by an operator.
+        self._reporting_cluster: dict[InstanceKey, str] = {}  # The ID of the cluster that reported each endpoint.
+        self._added_counts: Counter[str] = Counter()
+        self._exploration_start_ns: dict[str, int] = {}
+        self._forgotten = ForgottenEndpoints()
+        self._pending: set[InstanceKey] = set()  # Probed but not known: never responded, and not a source.
+        self._requested: set[InstanceKey] = set()  # The pending endpoints that an operator requested.
+        self._retried: set[InstanceKey] = set()  # The requested endpoints that are retried until `drop`.
         self._refused: dict[InstanceKey, str] = {}
-        self._dismissed: set[str] = set()  # Server UUIDs of published primaries that were forgotten on this node.
+        self._dismissed_uuids: set[str] = set()  # Recorded primaries that were forgotten on this node.
 
     @property
     def trying(self) -> frozenset[InstanceKey]:
         """Endpoints that are probed but not known: no server has responded there yet."""
-        return frozenset(key for key in self._unseen if not self._is_further(key))
+        return frozenset(key for key in self._pending if not self._is_additional_endpoint(key))
 
     @property
     def refused(self) -> Mapping[InstanceKey, str]:
@@ -242,8 +254,8 @@ class Frontier:
     def _is_known_replica(self, key: InstanceKey) -> bool:
         """Return whether an address that a source lists as a replica is just another address of a monitored replica."""
         matches = [
-            any(is_reported_as(replica, report) for replica in self._topology.replicas(source.key))
-            for source in self._topology.named_by(key)
+            any(is_reported_as(replica, report) for replica in self._topology.get_replicas(source.key))
+            for source in self._topology.get_reporters(key)
             for report in source.replica_reports
             if report.key == key and not report.idle
         ]
@@ -251,28 +263,27 @@ class Frontier:
 
     def is_followed(self, key: InstanceKey) -> bool:
         """Return whether discovery probes an address, either as part of the topology or as a possible new server."""
-        return key in self._topology.instances or key in self._unseen
+        return key in self._topology.instances or key in self._pending
 
-    def _is_further(self, key: InstanceKey) -> bool:
+    def _is_additional_endpoint(self, key: InstanceKey) -> bool:
         return self._topology.endpoints.known_as(key) != key
 
     def is_wanted(self, key: InstanceKey) -> bool:
-        """Return whether to keep probing an address that is not in the topology yet.
+        """Return whether to keep probing an endpoint that is not in the topology yet.
 
-        That is so if it is configured as a seed, an operator has requested it, or a server or a cluster record names
-        it.
+        The endpoint must be a seed, be requested by an operator, or be listed by a server or a cluster record.
         """
-        wanted = key in self._seeds or key in self._asked_for or is_referred_to(self._topology, key)
-        return wanted or key in self._published()
+        is_named = key in self._seeds or key in self._retried or is_referred_to(self._topology, key)
+        return is_named or key in self._find_unread_primaries()
 
     def is_given_up(self, key: InstanceKey) -> bool:
         """Return whether to stop probing an address that never joined the topology, as nothing refers to it now."""
-        return key in self._unseen and not self.is_wanted(key)
+        return key in self._pending and not self.is_wanted(key)
 
     def add(self, key: InstanceKey) -> None:
         """Track an address as a possible new server to probe, unless it is already part of the topology."""
         if key not in self._topology.instances:
-            self._unseen.add(key)
+            self._pending.add(key)
 
     def request_endpoint(self, key: InstanceKey) -> None:
         """Allow the server at an address that an operator has named to join the topology, even if it was removed.
@@ -280,109 +291,124 @@ class Frontier:
         Raises:
             EndpointIgnored: A filter forbids it.
         """
-        if reason := self._filters.refusal(key):
+        if reason := self._filters.why_ignored(key):
             raise EndpointIgnored(str(key), reason)
         self._forgotten.remove(key)
-        self._known_first.add(key)
+        self._trusted.add(key)
         if key not in self._topology.instances:
-            self._tried_out.add(key)
-            self._unseen.add(key)
+            self._requested.add(key)
+            self._pending.add(key)
 
-    def ask_for(self, key: InstanceKey) -> None:
+    def request_with_retries(self, key: InstanceKey) -> None:
         """Keep probing an address that an operator has named, even while no server responds there, until `drop`.
 
         Raises:
             EndpointIgnored: A filter forbids it.
         """
         self.request_endpoint(key)
-        self._asked_for.add(key)
+        self._retried.add(key)
 
-    def settle(self, key: InstanceKey) -> None:
+    def remove_pending(self, key: InstanceKey) -> None:
         """Stop tracking an address as a possible new server, because it has become part of the topology."""
-        self._unseen.discard(key)
-        self._tried_out.discard(key)
+        self._pending.discard(key)
+        self._requested.discard(key)
 
     def drop(self, key: InstanceKey) -> None:
         """Stop probing an endpoint."""
-        self.settle(key)
-        self._known_first.discard(key)
-        if (cluster_id := self._named_in.pop(key, None)) is not None:
-            self._brought_in[cluster_id] -= 1
-        self._asked_for.discard(key)
+        self.remove_pending(key)
+        self._trusted.discard(key)
+        if (cluster_id := self._reporting_cluster.pop(key, None)) is not None:
+            self._added_counts[cluster_id] -= 1
+        self._retried.discard(key)
 
     def forget(self, key: InstanceKey, until_ns: int) -> None:
         """Stop probing an endpoint, and ignore references to it until `until_ns` (`CLOCK_BOOTTIME`)."""
         self._forgotten.add(key, until_ns)
         self.drop(key)
 
-    def dismiss(self, key: InstanceKey) -> None:
+    def dismiss_primary(self, key: InstanceKey) -> None:
         """Keep a removed primary from being discovered again merely because its cluster's record still names it."""
-        known = self._topology.instances.get(key)
-        uuid = known.server_uuid if known is not None else ""
-        self._dismissed.add(uuid or self._topology.missing_primaries().get(key, ""))
+        instance = self._topology.instances.get(key)
+        uuid = instance.server_uuid if instance is not None else ""
+        self._dismissed_uuids.add(uuid or self._topology.find_unread_primaries().get(key, ""))
 
-    def published(self, now_ns: int) -> list[InstanceKey]:
+    def find_primaries_to_probe(self, now_ns: int) -> list[InstanceKey]:
         """Return the endpoints of primaries that cluster records name, and that this node should start to probe."""
-        unknown = [key for key in sorted(self._published()) if not self.is_followed(key) and not self.is_filtered(key)]
-        return self._forgotten.allowed(unknown, now_ns)
+        new_keys = [
+            key
+            for key in sorted(self._find_unread_primaries())
+            if not self.is_followed(key) and not self.is_filtered(key)
+        ]
+        return self._forgotten.filter_allowed(new_keys, now_ns)
 
-    def _published(self) -> set[InstanceKey]:
-        return {key for key, uuid in self._topology.missing_primaries().items() if uuid not in self._dismissed}
+    def _find_unread_primaries(self) -> set[InstanceKey]:
+        return {
+            key for key, uuid in self._topology.find_unread_primaries().items() if uuid not in self._dismissed_uuids
+        }
 
     def is_filtered(self, key: InstanceKey) -> bool:
         """Return whether a filter excludes an endpoint; if so, record it as refused."""
-        return self._refuse(key, self._filters.refusal(key))
+        return self._record_refusal(key, self._filters.why_ignored(key))
 
-    def is_asked_for(self, key: InstanceKey) -> bool:
+    def is_requested(self, key: InstanceKey) -> bool:
         """Return whether an operator has named an endpoint at which no server has responded yet."""
-        return key in self._tried_out or (key in self._seeds and not self._topology.endpoints.uuid_of(key))
+        return key in self._requested or (key in self._seeds and not self._topology.endpoints.uuid_of(key))
 
     def is_unexpected(self, probed: Instance) -> bool:
         """Return whether a probed server is excluded by a filter or does not belong to the topology.
 
         Record the reason if so; otherwise clear any earlier refusal of its endpoint.
         """
-        asked_for = self.is_asked_for(probed.key)
-        reason = self._filters.refusal_of(probed) or ("" if asked_for else why_not_in_topology(self._topology, probed))
-        if self._refuse(probed.key, reason):
+        is_requested = self.is_requested(probed.key)
+        reason = self._filters.why_account_ignored(probed) or (
+            "" if is_requested else why_not_in_topology(self._topology, probed)
+        )
+        if self._record_refusal(probed.key, reason):
             return True
         self._refused.pop(probed.key, None)
         return False
 
-    def ahead(self, instance: Instance, now_ns: int) -> list[InstanceKey]:
-        """Return the not yet probed sources, replicas and group members of a server that discovery should probe now.
+    def admit_neighbours(self, instance: Instance, now_ns: int) -> list[InstanceKey]:
+        """Return the new sources, replicas and group members of a server that discovery should start to probe now.
 
-        Filtered addresses are left out, and the number of new ones is limited for each cluster.
+        Filtered endpoints are left out, and the rate is limited for each cluster. For example, of 60 new replicas, 50
+        are admitted at once, and the other 10 after five seconds.
         """
-        begun_ns = self._begun_ns.setdefault(instance.cluster_id, now_ns)
-        unfollowed = [key for key in self._unknown_neighbours(instance) if key not in self._unseen]
-        if not unfollowed or not self._is_anchored(instance):
+        start_ns = self._exploration_start_ns.setdefault(instance.cluster_id, now_ns)
+        new_keys = [key for key in self._list_unknown_neighbours(instance) if key not in self._pending]
+        if not new_keys or not self._is_trusted_reporter(instance):
             return []
-        unknown = [key for key in unfollowed if not self._refuse(key, self._why_not_followed(key, instance))]
-        allowed = self._forgotten.allowed(unknown, now_ns)
-        room = max(MAX_OF_CLUSTER - self._brought_in[instance.cluster_id], 0)
-        for key in allowed[room:]:
-            self._refuse(
-                key, f"servers of this cluster report more than {MAX_OF_CLUSTER}: run `primacy discover {key}`"
+        unfiltered_keys = [
+            key for key in new_keys if not self._record_refusal(key, self._why_not_followed(key, instance))
+        ]
+        allowed_keys = self._forgotten.filter_allowed(unfiltered_keys, now_ns)
+        free_count = max(MAX_ADDED_PER_CLUSTER - self._added_counts[instance.cluster_id], 0)
+        for key in allowed_keys[free_count:]:
+            self._record_refusal(
+                key, f"servers of this cluster report more than {MAX_ADDED_PER_CLUSTER}: run `primacy discover {key}`"
             )
-        by_now = AT_ONCE + (now_ns - begun_ns) * PER_SECOND // 1_000_000_000
-        room = min(room, max(by_now - self._brought_in[instance.cluster_id], 0))  # The others wait for the next probe.
-        self._named_in |= dict.fromkeys(allowed[:room], instance.cluster_id)
-        self._brought_in[instance.cluster_id] += len(allowed[:room])
-        return allowed[:room]
+        allowed_by_now = ADDED_AT_ONCE + (now_ns - start_ns) * ADDED_PER_SECOND // 1_000_000_000
+        free_count = min(
+            free_count, max(allowed_by_now - self._added_counts[instance.cluster_id], 0)
+        )  # The others wait for the next probe.
+        self._reporting_cluster |= dict.fromkeys(allowed_keys[:free_count], instance.cluster_id)
+        self._added_counts[instance.cluster_id] += len(allowed_keys[:free_count])
+        return allowed_keys[:free_count]
 
-    def unread(self, instance: Instance, failures: Mapping[InstanceKey, ProbeFailure]) -> tuple[UnreadEndpoint, ...]:
+    def list_unread_neighbours(
+        self, instance: Instance, failures: Mapping[InstanceKey, ProbeFailure]
+    ) -> tuple[UnreadEndpoint, ...]:
         """Return the sources, replicas and group members that an instance reports but discovery does not know."""
         unread = []
-        for key in self._unknown_neighbours(instance):
-            if not self._is_further(key):
+        for key in self._list_unknown_neighbours(instance):
+            if not self._is_additional_endpoint(key):
                 reason = failures[key].problem if key in failures else self._refused.get(key, "")
-                excluded = self._filters.excludes(key, instance) or reason.startswith(_BY_ACCOUNT)
+                excluded = self._filters.is_excluded(key, instance) or reason.startswith(_IGNORED_BY_ACCOUNT)
                 unread.append(UnreadEndpoint(key, reason, excluded))
         return tuple(unread)
 
-    def _unknown_neighbours(self, instance: Instance) -> Iterable[InstanceKey]:
-        return filterfalse(self._topology.instances.__contains__, self._topology.neighbours(instance.key))
+    def _list_unknown_neighbours(self, instance: Instance) -> Iterable[InstanceKey]:
+        return filterfalse(self._topology.instances.__contains__, self._topology.get_neighbours(instance.key))
 
     def is_seed(self, key: InstanceKey) -> bool:
         return key in self._seeds
@@ -393,36 +419,36 @@ class Frontier:
         self._seeds.discard(key)
         return was_seed
 
-    def _why_not_followed(self, key: InstanceKey, named_by: Instance) -> str:
-        """Return why an endpoint that an instance reports is ignored; empty = it is not.
+    def _why_not_followed(self, key: InstanceKey, reporter: Instance) -> str:
+        """Return a refusal if a reported endpoint must not be probed.
 
         A server's own configuration names its sources and the members of its group. But each account that may replicate
         can register a replica and read the binary log for it, so no report proves that a replica is genuine. Every
         server that is followed gets the logins of discovery and recovery, and can request their passwords.
         """
-        if reason := self._filters.refusal_from(key, named_by):
+        if reason := self._filters.why_report_ignored(key, reporter):
             return reason
-        if _is_only_registered(key, named_by):
-            return f"{named_by.key} does not send it a binary log: `primacy discover {key}` adds it"
+        if _is_only_registered(key, reporter):
+            return f"{reporter.key} does not send it a binary log: `primacy discover {key}` adds it"
         is_genuine = self._filters.is_genuine
-        if is_genuine is None or key not in named_by.reported_replicas or key in named_by.sources or is_genuine(key):
+        if is_genuine is None or key not in reporter.reported_replicas or key in reporter.sources or is_genuine(key):
             return ""
-        return f"a replica of {named_by.key} that no operator has accepted: `primacy discover {key}` adds it"
+        return f"a replica of {reporter.key} that no operator has accepted: `primacy discover {key}` adds it"
 
-    def _is_anchored(self, instance: Instance) -> bool:
+    def _is_trusted_reporter(self, instance: Instance) -> bool:
         """Return whether a server is trusted enough for discovery to probe the sources and replicas that it reports.
 
-        It is not if it was found only through another server's report, and has no replication link with any known
-        server.
+        A server is not trusted if it was found only through another server's report, and has no replication link with
+        any known server.
         """
         endpoints = {instance.key, *instance.other_endpoints}
-        asked_for = not (endpoints.isdisjoint(self._seeds) and endpoints.isdisjoint(self._known_first))
-        has_others = len(self._topology.members(instance.cluster_id)) > 1
-        if asked_for or has_others or instance.key in self._topology.published_endpoints:
+        is_requested = not (endpoints.isdisjoint(self._seeds) and endpoints.isdisjoint(self._trusted))
+        has_cluster_peers = len(self._topology.get_member_keys(instance.cluster_id)) > 1
+        if is_requested or has_cluster_peers or instance.key in self._topology.recorded_primary_endpoints:
             return True
-        return bool(self._topology.replicas(instance.key))  # It is in another cluster while its group is not known.
+        return bool(self._topology.get_replicas(instance.key))  # It is in another cluster while its group is not known.
 
-    def _refuse(self, key: InstanceKey, reason: str) -> bool:
+    def _record_refusal(self, key: InstanceKey, reason: str) -> bool:
         """Record an endpoint as ignored unless `reason` is empty; return whether the endpoint is ignored."""
         if reason and key not in self._refused and len(self._refused) < MAX_REFUSED:
             self._refused[key] = reason

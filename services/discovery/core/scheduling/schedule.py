@@ -5,11 +5,11 @@ If probes start late, this node is overloaded: servers are slow or CPU time is s
 replicas grow equally, so that primaries are still probed on time.
 
 Each pool has its own slots, so probes in different pools never wait for each other. Within a pool, a free slot goes to
-the probe with the highest rank, then to the one that has waited longest; among healthy replicas, to the one with the
-oldest reading, so that an overload delays all of them equally. The last slots are reserved for higher ranks: a hanging
-server occupies its slot until the deadline, and a pool full of hanging replicas must still have a slot for a primary. A
-probe that takes long gives its slot to the next one and continues outside the pool. Otherwise, servers that start to
-hang would block all others in their pool until their deadlines.
+the probe with the highest rank, then to the probe that has waited longest. Among healthy replicas, it goes to the
+replica with the oldest reading, so that an overload delays all of them equally. The last slots are reserved for higher
+ranks: a hanging server occupies its slot until the deadline, and a pool full of hanging replicas must still have a slot
+for a primary. A probe that takes long gives its slot to the next one and continues outside the pool. Otherwise, servers
+that start to hang would block all others in their pool until their deadlines.
 """
 
 from __future__ import annotations
@@ -29,48 +29,48 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import FailureKind
 
-_NS: Final = 1_000_000_000
-DEAD_POLL_FIRST_NS: Final = _NS
+_NS_PER_S: Final = 1_000_000_000
+DEAD_POLL_FIRST_NS: Final = _NS_PER_S
 """First interval after a failed probe: short, to detect a restarted server or a returned former primary soon."""
-_GROWTH: Final = 1.5
+_BACKOFF_FACTOR: Final = 1.5
 MAX_STRETCH: Final = 4.0
 """The largest factor by which an overloaded node lengthens the probe interval of healthy replicas."""
 _LATE_SHARE: Final = 0.1
 """A probe is late if it starts more than this share of a poll interval after its due time."""
-_FASTER, _SLOWER = 0.2, 0.5
+_SHRINK_RATE, _GROWTH_RATE = 0.2, 0.5
 """The rates at which the probe interval of replicas shrinks or grows per round of all on-time or all late probes."""
-_AT_EASE: Final = 2.0
+_FAST_SHRINK_RATE: Final = 2.0
 """The faster rate at which lengthened probe intervals return to normal once an overload is clearly over.
 
-It applies when a tenth of the fleet has been probed on time in a row. At the usual rate, `_FASTER`, probe results
+It applies when a tenth of the fleet has been probed on time in a row. At the usual rate, `_SHRINK_RATE`, probe results
 stayed old for a minute after an event such as the loss of a data centre.
 """
-_MANY: Final = 1000
-"""With more servers than this, repeat probes are delayed at startup, so that every server gets its first one sooner."""
+_LARGE_FLEET_SIZE: Final = 1000
+"""In larger fleets, repeat probes are delayed at startup, so that every server gets its first probe sooner."""
 MAX_PRIMARIES_PER_S: Final = 300
 """Maximum number of routine probes of healthy primaries per second; with more primaries, their interval grows. A killed
-primary is detected by its closed connections, so this delays only the detection of one that hangs."""
+primary is detected by its closed connections, so this delays only the detection of a hanging primary."""
 MAX_AWAITED_PER_S: Final = 50
 """The total probes per second for cluster members that do not respond.
 
-They get no backoff, because one that restarts writable is a second writer until a probe notices. If there are too many
-of them for this rate, their interval grows, at most to that of the usual backoff.
+They get no backoff, because a member that restarts writable is a second writer until a probe notices. If there are too
+many of them for this rate, their interval grows, at most to that of the usual backoff.
 """
-_BATCH, _EARLY_NS, _BATCHED_FLEET = 32, 60_000_000, 200
+_MAX_BATCH_SIZE, _EARLY_NS, _BATCHED_FLEET = 32, 60_000_000, 200
 """In fleets of 200 servers or more, probes may start up to 60 ms early, to form batches of up to 32.
 
 Batched probes cost less than one wake-up each. Batching never delays a probe.
 """
 _DEFAULT_FAILURE_TIMEOUT: Final = Policy().failure_timeout
-_FEW: Final = 50
-"""The smallest fleet size assumed when late probes lengthen the probe interval, so that one cannot weigh too much."""
+_MIN_FLEET_SIZE: Final = 50
+"""Smaller fleets count as this size, so that a single late probe cannot lengthen the probe interval too much."""
 
 
 _Heap = list[tuple[int, InstanceKey]]
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class ProbeIntervals:
     """The intervals between probes.
 
     Attributes:
@@ -90,20 +90,20 @@ class Pace:
 class Schedule:
     """Tracks when each server is next due for a probe, in nanoseconds of `CLOCK_BOOTTIME`."""
 
-    def __init__(self, pace: Pace) -> None:
-        self._pace = pace
+    def __init__(self, intervals: ProbeIntervals) -> None:
+        self._intervals = intervals
         self._due_ns: dict[InstanceKey, int] = {}
         self._pause_ns: dict[InstanceKey, int] = {}
-        self._failures: dict[InstanceKey, int] = {}
+        self._failure_counts: dict[InstanceKey, int] = {}
         self._primaries: set[InstanceKey] = set()
         self._awaited: set[InstanceKey] = set()
-        self._heaps: tuple[_Heap, _Heap] = ([], [])  # Of other instances, and of primaries.
-        self._on_time = 0  # Successive probes that started on time.
+        self._heaps: tuple[_Heap, _Heap] = ([], [])  # Index 1 has the primaries, index 0 all other servers.
+        self._on_time_count = 0  # Successive probes that started on time.
         self.stretch = 1.0
         """The factor by which the probe interval of healthy replicas is lengthened under overload; 1 = none."""
-        self._starting = True  # Some instances have never been probed: in a large fleet, these come first.
+        self._is_starting = True  # Some instances have never been probed: in a large fleet, these come first.
 
-    def pause_ns(self, key: InstanceKey) -> int:
+    def get_pause_ns(self, key: InstanceKey) -> int:
         """Return the planned interval between the last and the next probe of an instance; 0 before the first."""
         return self._pause_ns.get(key, 0)
 
@@ -111,35 +111,38 @@ class Schedule:
         """Return whether a server is probed at the shorter interval that is used for primaries."""
         return key in self._primaries
 
-    def note_started(self, now_ns: int) -> None:
+    def end_startup(self, now_ns: int) -> None:
         """End the startup phase, in which probe intervals are longer, and move far-off probes to an earlier time."""
-        self._starting = False
+        self._is_starting = False
         for key, due_ns in list(self._due_ns.items()):
-            if due_ns - now_ns > self._pace.poll_ns:
-                self.at(key, now_ns + int((due_ns - now_ns) / MAX_STRETCH))
+            if due_ns - now_ns > self._intervals.poll_ns:
+                self.schedule_at(key, now_ns + int((due_ns - now_ns) / MAX_STRETCH))
 
-    def note_begin(self, key: InstanceKey, begin_ns: int, *, is_overloaded: bool = False) -> None:
-        """Record when the probe of a healthy replica began: late starts lengthen probe intervals, others shorten them.
+    def record_probe_start(self, key: InstanceKey, begin_ns: int, *, is_overloaded: bool = False) -> None:
+        """Record when the probe of a healthy replica began, and adjust `stretch`: a late start lengthens the intervals.
 
-        Call it before `after_probe`. First probes do not count: at startup, all instances are due at once.
+        Call this before `schedule_next_probe`. First probes do not count, because all servers are due at once at
+        startup.
 
         Args:
-            is_overloaded: The event loop keeps running late, so the probe counts as late in any case.
+            is_overloaded: True if the event loop keeps running late. The probe then counts as late in any case.
         """
         if key not in self._pause_ns:
             return
-        late = is_overloaded or begin_ns - self._due_ns.get(key, begin_ns) > _LATE_SHARE * self._pace.poll_ns
-        self._on_time = 0 if late else self._on_time + 1
-        fleet = max(len(self._due_ns), _FEW)
-        faster = _AT_EASE if self._on_time > fleet // 10 else _FASTER
-        self.stretch = min(max(self.stretch * (1 + (_SLOWER if late else -faster) / fleet), 1.0), MAX_STRETCH)
+        is_late = is_overloaded or begin_ns - self._due_ns.get(key, begin_ns) > _LATE_SHARE * self._intervals.poll_ns
+        self._on_time_count = 0 if is_late else self._on_time_count + 1
+        fleet_size = max(len(self._due_ns), _MIN_FLEET_SIZE)
+        shrink_rate = _FAST_SHRINK_RATE if self._on_time_count > fleet_size // 10 else _SHRINK_RATE
+        self.stretch = min(
+            max(self.stretch * (1 + (_GROWTH_RATE if is_late else -shrink_rate) / fleet_size), 1.0), MAX_STRETCH
+        )
 
-    def at(self, key: InstanceKey, due_ns: int) -> None:
+    def schedule_at(self, key: InstanceKey, due_ns: int) -> None:
         """Schedule the next probe of a server for `due_ns`, replacing any earlier schedule."""
         self._due_ns[key] = due_ns
         heapq.heappush(self._heaps[key in self._primaries], (due_ns, key))
 
-    def after_probe(
+    def schedule_next_probe(
         self,
         key: InstanceKey,
         now_ns: int,
@@ -160,39 +163,39 @@ class Schedule:
             awaited: Whether the instance is a member of a cluster, and has not responded.
             failure_timeout: For a primary, the failure timeout of its policy.
         """
-        failures = 0 if answered else self._failures.get(key, 0) + 1
-        self._failures[key] = failures
+        failure_count = 0 if answered else self._failure_counts.get(key, 0) + 1
+        self._failure_counts[key] = failure_count
         (self._primaries.add if primary else self._primaries.discard)(key)
         (self._awaited.add if awaited else self._awaited.discard)(key)
-        wait_ns = self._wait_ns(failures)
+        wait_ns = self._compute_wait_ns(failure_count)
         if awaited:
-            wait_ns = min(wait_ns, max(self._wait_ns(1), len(self._awaited) * _NS // MAX_AWAITED_PER_S))
+            wait_ns = min(wait_ns, max(self._compute_wait_ns(1), len(self._awaited) * _NS_PER_S // MAX_AWAITED_PER_S))
         if primary:
-            shared_ns = len(self._primaries) * _NS // MAX_PRIMARIES_PER_S
-            wait_ns = min(wait_ns, max(self._primary_poll_ns(failure_timeout if answered else None), shared_ns))
-        if answered and self._starting and len(self._due_ns) > _MANY:
+            shared_ns = len(self._primaries) * _NS_PER_S // MAX_PRIMARIES_PER_S
+            wait_ns = min(wait_ns, max(self._compute_primary_poll_ns(failure_timeout if answered else None), shared_ns))
+        if answered and self._is_starting and len(self._due_ns) > _LARGE_FLEET_SIZE:
             wait_ns *= MAX_STRETCH
-        self._pause_ns[key] = int(wait_ns * (1 + self._pace.jitter * (2 * chance - 1)))
-        self.at(key, now_ns + self._pause_ns[key])
+        self._pause_ns[key] = int(wait_ns * (1 + self._intervals.jitter * (2 * chance - 1)))
+        self.schedule_at(key, now_ns + self._pause_ns[key])
 
-    def _primary_poll_ns(self, failure_timeout: timedelta | None) -> float:
+    def _compute_primary_poll_ns(self, failure_timeout: timedelta | None) -> float:
         """Return the probe interval of a primary, which adds to the time needed to detect a failure.
 
         A failure timeout below the default shortens it in proportion: half the timeout gives half the interval.
         """
         share = 1.0 if failure_timeout is None else min(failure_timeout / _DEFAULT_FAILURE_TIMEOUT, 1.0)
-        return self._pace.primary_poll_ns * share
+        return self._intervals.primary_poll_ns * share
 
-    def _wait_ns(self, failures: int) -> float:
-        if failures == 0:
-            return self._pace.poll_ns * self.stretch
-        grown = min(DEAD_POLL_FIRST_NS, self._pace.poll_ns) * _GROWTH ** min(failures - 1, 40)
-        return min(grown, max(self._pace.dead_poll_max_ns, self._pace.poll_ns))
+    def _compute_wait_ns(self, failure_count: int) -> float:
+        if failure_count == 0:
+            return self._intervals.poll_ns * self.stretch
+        backoff_ns = min(DEAD_POLL_FIRST_NS, self._intervals.poll_ns) * _BACKOFF_FACTOR ** min(failure_count - 1, 40)
+        return min(backoff_ns, max(self._intervals.dead_poll_max_ns, self._intervals.poll_ns))
 
     def remove(self, key: InstanceKey) -> None:
         """Stop scheduling probes of a server; do nothing if it is not scheduled."""
         self._due_ns.pop(key, None)
-        self._failures.pop(key, None)
+        self._failure_counts.pop(key, None)
         self._pause_ns.pop(key, None)
         self._primaries.discard(key)
         self._awaited.discard(key)
@@ -201,34 +204,34 @@ class Schedule:
         """Return the servers that are due for a probe, primaries first; the caller must reschedule or remove each.
 
         Args:
-            room: Maximum number of primaries, and of other instances; the rest remains due.
+            room: The maximum number of primaries to return, and likewise of other servers. The rest stays due.
         """
         others, primaries = self._heaps
-        due = dict.fromkeys(islice(iter(lambda: self._pop_due(primaries, now_ns), None), room))
+        due_keys = dict.fromkeys(islice(iter(lambda: self._pop_due(primaries, now_ns), None), room))
         while room > 0 and (key := self._pop_due(others, now_ns)) is not None:
-            if key not in due:
-                due[key] = None
+            if key not in due_keys:
+                due_keys[key] = None
                 room -= 1
-        if due and len(self._due_ns) >= _BATCHED_FLEET:
-            most = min(_BATCH, len(due) + room)
+        if due_keys and len(self._due_ns) >= _BATCHED_FLEET:
+            batch_size = min(_MAX_BATCH_SIZE, len(due_keys) + room)
             for heap in (primaries, others):
-                while len(due) < most and (key := self._pop_due(heap, now_ns + _EARLY_NS)) is not None:
-                    due[key] = None
-        return list(due)
+                while len(due_keys) < batch_size and (key := self._pop_due(heap, now_ns + _EARLY_NS)) is not None:
+                    due_keys[key] = None
+        return list(due_keys)
 
     def _pop_due(self, heap: _Heap, now_ns: int) -> InstanceKey | None:
-        next_ns = self._first_ns(heap)
+        next_ns = self._peek_due_ns(heap)
         return heapq.heappop(heap)[1] if next_ns is not None and next_ns <= now_ns else None
 
-    def next_due_ns(self) -> int | None:
-        """Return when the next probe of any server is due; None = no probe is scheduled."""
-        other_ns, primary_ns = map(self._first_ns, self._heaps)
+    def find_next_due_ns(self) -> int | None:
+        """Return when the next probe of any server is due, or None if no probe is scheduled."""
+        other_ns, primary_ns = map(self._peek_due_ns, self._heaps)
         if other_ns is None or primary_ns is None:
             return primary_ns if other_ns is None else other_ns
         return min(other_ns, primary_ns)
 
-    def _first_ns(self, heap: _Heap) -> int | None:
-        while heap and self._due_ns.get(heap[0][1]) != heap[0][0]:  # It was rescheduled or removed.
+    def _peek_due_ns(self, heap: _Heap) -> int | None:
+        while heap and self._due_ns.get(heap[0][1]) != heap[0][0]:  # The probe was rescheduled or removed.
             heapq.heappop(heap)
         return heap[0][0] if heap else None
 
@@ -260,9 +263,9 @@ class Rank(enum.IntEnum):
     """An instance without replicas."""
 
 
-LONG_S: Final = 0.1
+SLOW_PROBE_S: Final = 0.1
 """After this many seconds, 100 times the usual duration, a probe no longer counts against the concurrency limit."""
-PLACES_ASIDE: Final = 64
+MAX_SET_ASIDE: Final = 64
 """The most slow probes that may run beyond the concurrency limits: enough if 40 servers per second start to hang."""
 
 MAX_WAIT_S: Final[Mapping[Pool, float]] = {
@@ -279,11 +282,11 @@ again would cost more CPU time than the probes themselves.
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Slot:
-    """The class (pool) and priority of a probe that queues for its turn to run; of two, the smaller is more urgent.
+class ProbePriority:
+    """The pool and the rank of a queued probe. A smaller value is more urgent.
 
     Attributes:
-        read_s: When the instance was last read, in seconds of wall time; 0 = never.
+        read_s: When the server was last read, in seconds of wall time, or 0 if it was never read.
     """
 
     pool: Pool
@@ -299,99 +302,91 @@ class NoSlot(Exception):
 
 
 class ProbePools:
-    """Limits the number of concurrent server probes in each class (pool), and queues the others by priority."""
+    """Limits the number of concurrent probes in each pool, and queues the other probes by priority."""
 
     def __init__(self, sizes: Mapping[Pool, int]) -> None:
-        """Create the concurrency limits for server probes, with no probe running or queued.
-
-        Args:
-            sizes: The most concurrent probes in each class (pool), at least 1.
-        """
+        """Create empty pools. `sizes` has the number of slots in each pool, at least 1."""
         self._sizes = dict(sizes)
-        self._taken = dict.fromkeys(Pool, 0)
-        self._aside: set[InstanceKey] = set()
-        self._placed: dict[InstanceKey, Pool] = {}
-        self._waiting: dict[InstanceKey, tuple[Slot, int]] = {}
+        self._running_counts = dict.fromkeys(Pool, 0)
+        self._set_aside: set[InstanceKey] = set()
+        self._running: dict[InstanceKey, Pool] = {}
+        self._waiting: dict[InstanceKey, tuple[ProbePriority, int]] = {}
         self._queues: dict[Pool, dict[Rank, list[tuple[float, int, InstanceKey]]]] = {
             pool: {rank: [] for rank in Rank} for pool in Pool
         }
-        self._asked = 0
+        self._request_count = 0
 
-    def ask(self, key: InstanceKey, slot: Slot) -> bool:
+    def request_slot(self, key: InstanceKey, priority: ProbePriority) -> bool:
         """Return whether the probe of a server may start now; if the concurrency limit is reached, queue it instead.
 
         A probe that is already waiting keeps the higher of both priorities.
         """
-        before = self._waiting.get(key)
-        if before is not None and before[0] <= slot:
+        queued = self._waiting.get(key)
+        if queued is not None and queued[0] <= priority:
             return False
         self._waiting.pop(key, None)
-        if self._has_room(slot.pool, slot.rank):
-            self._take(key, slot.pool)
+        if self._has_room(priority.pool, priority.rank):
+            self._occupy_slot(key, priority.pool)
             return True
-        self._asked += 1
-        self._waiting[key] = (slot, self._asked)
-        since_s = slot.read_s if slot.pool is Pool.ROUTINE else 0.0
-        heapq.heappush(self._queues[slot.pool][slot.rank], (since_s, self._asked, key))
+        self._request_count += 1
+        self._waiting[key] = (priority, self._request_count)
+        since_s = priority.read_s if priority.pool is Pool.ROUTINE else 0.0
+        heapq.heappush(self._queues[priority.pool][priority.rank], (since_s, self._request_count, key))
         return False
 
-    def state(self, pool: Pool, waited: Mapping[InstanceKey, timedelta]) -> PoolState:
-        """Return the concurrency limit, the running and queued probes, and the longest wait of one class of probes.
-
-        Args:
-            waited: The waiting time of each waiting probe.
-        """
-        waiting = [key for key, (slot, _) in self._waiting.items() if slot.pool is pool]
-        longest = max((waited[key] for key in waiting if key in waited), default=None)
-        return PoolState(pool.name.lower(), self._sizes[pool], self._taken[pool], len(waiting), longest)
+    def get_state(self, pool: Pool, wait_times: Mapping[InstanceKey, timedelta]) -> PoolState:
+        """Return the size, the running and queued probes, and the longest wait of a pool."""
+        waiting_keys = [key for key, (priority, _) in self._waiting.items() if priority.pool is pool]
+        max_wait = max((wait_times[key] for key in waiting_keys if key in wait_times), default=None)
+        return PoolState(pool.name.lower(), self._sizes[pool], self._running_counts[pool], len(waiting_keys), max_wait)
 
     def set_aside(self, key: InstanceKey) -> list[InstanceKey]:
         """Stop counting a slow routine probe against its pool's concurrency limit; return the probes that can start.
 
-        At most `PLACES_ASIDE` probes are exempt at a time.
+        At most `MAX_SET_ASIDE` probes are exempt at a time.
         """
-        pool = self._placed.get(key)
-        if pool not in (Pool.PRIMARY, Pool.ROUTINE) or len(self._aside) >= PLACES_ASIDE:
+        pool = self._running.get(key)
+        if pool not in (Pool.PRIMARY, Pool.ROUTINE) or len(self._set_aside) >= MAX_SET_ASIDE:
             return []
-        admitted = self.leave(key)
-        self._aside.add(key)
+        admitted = self.release_slot(key)
+        self._set_aside.add(key)
         return admitted
 
-    def leave(self, key: InstanceKey) -> list[InstanceKey]:
+    def release_slot(self, key: InstanceKey) -> list[InstanceKey]:
         """Remove a server's finished or cancelled probe; return the servers whose queued probes can start now."""
         self._waiting.pop(key, None)
-        self._aside.discard(key)
-        pool = self._placed.pop(key, None)
+        self._set_aside.discard(key)
+        pool = self._running.pop(key, None)
         if pool is None:
             return []
-        self._taken[pool] -= 1
-        return self._admit(pool) if self._waiting else []
+        self._running_counts[pool] -= 1
+        return self._admit_waiting(pool) if self._waiting else []
 
-    def _admit(self, pool: Pool) -> list[InstanceKey]:
+    def _admit_waiting(self, pool: Pool) -> list[InstanceKey]:
         admitted: list[InstanceKey] = []
-        while heads := [(*self._first(pool, rank), rank) for rank in Rank if self._is_awaited(pool, rank)]:
+        while heads := [(*self._peek_queue(pool, rank), rank) for rank in Rank if self._can_admit(pool, rank)]:
             _, _, key, rank = min(heads) if pool is Pool.ROUTINE else heads[0]
             heapq.heappop(self._queues[pool][rank])
             del self._waiting[key]
-            self._take(key, pool)
+            self._occupy_slot(key, pool)
             admitted.append(key)
         return admitted
 
-    def _first(self, pool: Pool, rank: Rank) -> tuple[float, int, InstanceKey]:
+    def _peek_queue(self, pool: Pool, rank: Rank) -> tuple[float, int, InstanceKey]:
         return self._queues[pool][rank][0]
 
-    def _is_awaited(self, pool: Pool, rank: Rank) -> bool:
-        """Return whether a probe of this class and priority is queued and could start; drop cancelled queue entries."""
+    def _can_admit(self, pool: Pool, rank: Rank) -> bool:
+        """Return whether a probe of this pool and rank is queued and could start. Drop cancelled queue entries."""
         queue = self._queues[pool][rank]
         if not queue or not self._has_room(pool, rank):
             return False
-        while queue and self._waiting.get(queue[0][2]) != (Slot(pool, rank), queue[0][1]):
+        while queue and self._waiting.get(queue[0][2]) != (ProbePriority(pool, rank), queue[0][1]):
             heapq.heappop(queue)
         return bool(queue)
 
-    def _take(self, key: InstanceKey, pool: Pool) -> None:
-        self._placed[key] = pool
-        self._taken[pool] += 1
+    def _occupy_slot(self, key: InstanceKey, pool: Pool) -> None:
+        self._running[key] = pool
+        self._running_counts[pool] += 1
 
     def _has_room(self, pool: Pool, rank: Rank) -> bool:
         """Return whether one more probe of priority `rank` may run within the concurrency limit of `pool`.
@@ -400,43 +395,45 @@ class ProbePools:
         the remaining servers 12.
         """
         size = self._sizes[pool]
-        return self._taken[pool] < max(1, size - size * rank // 8)
+        return self._running_counts[pool] < max(1, size - size * rank // 8)
 
 
-def rank_of(topology: Topology, key: InstanceKey) -> Rank:
+def rank_server(topology: Topology, key: InstanceKey) -> Rank:
     """Return the probe priority of an instance: that of a primary, of another source, or of any other server."""
     instance = topology.instances.get(key)
     has_replicas = topology.has_replicas(key)
-    if instance is not None and (is_published(topology, instance) or _looks_primary(instance, has_replicas)):
+    if instance is not None and (is_cluster_primary(topology, instance) or _looks_like_primary(instance, has_replicas)):
         return Rank.PRIMARY
     return Rank.SOURCE if has_replicas else Rank.LEAF
 
 
-def is_published(topology: Topology, instance: Instance) -> bool:
+def is_cluster_primary(topology: Topology, instance: Instance) -> bool:
     """Return whether discovery reports an instance as the primary of its cluster."""
     cluster = topology.clusters.get(instance.cluster_id)
     return cluster is not None and cluster.primary == instance.key
 
 
-def _looks_primary(instance: Instance, has_replicas: bool) -> bool:
+def _looks_like_primary(instance: Instance, has_replicas: bool) -> bool:
     if instance.channels_in_use:
         return instance.co_primary and instance.read_only is False
     return instance.read_only is False or has_replicas
 
 
-def place_of(rank: Rank, failure: ProbeFailure | None, read_time: datetime | None = None) -> Slot:
-    """Return the concurrency class (pool) and the queue priority for the next routine probe of a server.
+def prioritize_probe(rank: Rank, failure: ProbeFailure | None, read_time: datetime | None = None) -> ProbePriority:
+    """Return the pool and the rank for the next routine probe of a server.
 
     Args:
-        failure: The failure of its last probe; None = it succeeded.
-        read_time: When it was last read; None = never.
+        failure: The failure of the server's last probe, or None if that probe succeeded.
+        read_time: When the server was last read, or None if it was never read.
     """
-    suspect = Pool.ROUTINE if failure is None else Pool.SUSPECT
+    replica_pool = Pool.ROUTINE if failure is None else Pool.SUSPECT
     read_s = 0.0 if read_time is None else read_time.timestamp()
-    return Slot(Pool.PRIMARY if rank is Rank.PRIMARY else suspect, after_hanging(rank, failure), read_s)
+    return ProbePriority(
+        Pool.PRIMARY if rank is Rank.PRIMARY else replica_pool, lower_rank_after_timeout(rank, failure), read_s
+    )
 
 
-def after_hanging(rank: Rank, failure: ProbeFailure | None) -> Rank:
-    """Return a probe's priority: `rank`, or one lower if the last probe timed out, as this one may hang too."""
-    hung = failure is not None and failure.kind is FailureKind.TIMEOUT
-    return Rank(min(rank + 1, Rank.LEAF)) if hung else rank
+def lower_rank_after_timeout(rank: Rank, failure: ProbeFailure | None) -> Rank:
+    """Return `rank`, or the next lower rank if the last probe timed out, because the next probe may hang too."""
+    has_timed_out = failure is not None and failure.kind is FailureKind.TIMEOUT
+    return Rank(min(rank + 1, Rank.LEAF)) if has_timed_out else rank

@@ -1,4 +1,9 @@
-"""Classifies the difference between two probes of a server: a real change, new positions only, or new times only."""
+"""Classifies the difference between two readings of a server: a real change, new positions only, or new times only.
+
+The fields fall into groups. *Time* fields change with every probe. *Position* fields, such as GTID sets, change with
+every transaction. *Progress* fields are the positions plus values such as the lag. *Derived* fields are computed by
+discovery, and the remaining fields are *reported* by the server. Each comparison ignores some of these groups.
+"""
 
 from __future__ import annotations
 
@@ -17,15 +22,16 @@ from services.shared.topology.server import SemiSync
 _Getter = Callable[[Any], Any]
 
 
-def _all_but(kind: type[Any], *moving: str) -> attrgetter[Any]:
-    """Return a function that returns all fields of a value except some, as a tuple that is cheap to compare."""
-    names = [field.name for field in fields(kind)]
-    assert set(moving) <= set(names), set(moving) - set(names)
-    return attrgetter(*(name for name in names if name not in moving))
+def _make_getter_without(value_type: type[Any], *excluded_names: str) -> attrgetter[Any]:
+    """Return a function that gets all fields of a value except `excluded_names`, for a cheap comparison."""
+    names = [field.name for field in fields(value_type)]
+    assert set(excluded_names) <= set(names), set(excluded_names) - set(names)
+    return attrgetter(*(name for name in names if name not in excluded_names))
 
 
-_OWN_RENEWED: Final = ("uptime", "gtid_read_time", "binlog_position_time", "reading", "semi_sync", "channels")
-_OWN_PROGRESS: Final = (
+_INSTANCE_TIME_FIELDS: Final = ("uptime", "gtid_read_time", "binlog_position_time", "reading", "semi_sync", "channels")
+"""This also lists the nested values, which have getters of their own."""
+_INSTANCE_PROGRESS_FIELDS: Final = (
     "binlog_position",
     "executed_gtid_set",
     "purged_gtid_set",
@@ -34,10 +40,10 @@ _OWN_PROGRESS: Final = (
     "connection_count",
     "grey",
 )
-_POSITIONS: Final = Positions.__struct_fields__
-_CHANNEL_RENEWED: Final = ChannelUpdate.__struct_fields__
-_CHANNEL_POSITIONS: Final = ChannelPositions.__struct_fields__
-_CHANNEL_PROGRESS: Final = (
+_INSTANCE_POSITION_FIELDS: Final = Positions.__struct_fields__
+_CHANNEL_TIME_FIELDS: Final = ChannelUpdate.__struct_fields__
+_CHANNEL_POSITION_FIELDS: Final = ChannelPositions.__struct_fields__
+_CHANNEL_PROGRESS_FIELDS: Final = (
     "lag",
     "query_lag",
     "remaining_delay",
@@ -47,7 +53,7 @@ _CHANNEL_PROGRESS: Final = (
     "executed_position",
     "between_transactions",
 )
-_OWN_DERIVED: Final = (
+_INSTANCE_DERIVED_FIELDS: Final = (
     "cluster_id",
     "role",
     "drift",
@@ -79,26 +85,30 @@ _OWN_DERIVED: Final = (
     "unread_endpoints",
 )
 """The `Instance` fields that no probe reads, because they are computed or come from primacy's stored state."""
-_READING_RENEWED: Final = ("last_attempted_check_time", "last_checked_time", "last_seen_time", "latency", "age")
-_SEMI_SYNC_RENEWED: Final = ("read_time", "wait_start_time", "committed_position")
+_READING_TIME_FIELDS: Final = ("last_attempted_check_time", "last_checked_time", "last_seen_time", "latency", "age")
+_SEMI_SYNC_TIME_FIELDS: Final = ("read_time", "wait_start_time", "committed_position")
 
 _NO_LAG: Final = timedelta(seconds=1)
 """The largest lag that counts as none: it is reported in whole seconds, so an up-to-date replica may show 1."""
 
-_instance_kept = _all_but(Instance, *_OWN_RENEWED)
-_instance_placed = _all_but(Instance, *_OWN_RENEWED, *_POSITIONS)
-_channel_placed = _all_but(ReplicationChannel, *_CHANNEL_RENEWED, *_CHANNEL_POSITIONS)
-_instance_essence = _all_but(Instance, *_OWN_RENEWED, *_OWN_PROGRESS)
-_channel_kept = _all_but(ReplicationChannel, *_CHANNEL_RENEWED)
-_channel_essence = _all_but(ReplicationChannel, *_CHANNEL_RENEWED, *_CHANNEL_PROGRESS)
-_instance_shown = _all_but(Instance, *_OWN_RENEWED, *_OWN_DERIVED, *_POSITIONS)
-_channel_shown = _all_but(ReplicationChannel, *_CHANNEL_RENEWED, *_CHANNEL_POSITIONS, "query_lag")
-_instance_positions = attrgetter(*(name for name in _POSITIONS if name != "channels"))
-_channel_positions = attrgetter(*_CHANNEL_POSITIONS)
-_semi_sync_shown = _all_but(SemiSync, *_SEMI_SYNC_RENEWED, "priority")
-_reading_kept = _all_but(Reading, *_READING_RENEWED)
-_reading_essence = attrgetter("last_check_valid", "partial_success", "error_number", "failure_kind", "slow", "outdated")
-_semi_sync_kept = _all_but(SemiSync, *_SEMI_SYNC_RENEWED)
+_instance_without_times = _make_getter_without(Instance, *_INSTANCE_TIME_FIELDS)
+_instance_without_positions = _make_getter_without(Instance, *_INSTANCE_TIME_FIELDS, *_INSTANCE_POSITION_FIELDS)
+_channel_without_positions = _make_getter_without(ReplicationChannel, *_CHANNEL_TIME_FIELDS, *_CHANNEL_POSITION_FIELDS)
+_instance_without_progress = _make_getter_without(Instance, *_INSTANCE_TIME_FIELDS, *_INSTANCE_PROGRESS_FIELDS)
+_channel_without_times = _make_getter_without(ReplicationChannel, *_CHANNEL_TIME_FIELDS)
+_channel_without_progress = _make_getter_without(ReplicationChannel, *_CHANNEL_TIME_FIELDS, *_CHANNEL_PROGRESS_FIELDS)
+_instance_reported_fields = _make_getter_without(
+    Instance, *_INSTANCE_TIME_FIELDS, *_INSTANCE_DERIVED_FIELDS, *_INSTANCE_POSITION_FIELDS
+)
+_channel_reported_fields = _make_getter_without(
+    ReplicationChannel, *_CHANNEL_TIME_FIELDS, *_CHANNEL_POSITION_FIELDS, "query_lag"
+)
+_instance_positions = attrgetter(*(name for name in _INSTANCE_POSITION_FIELDS if name != "channels"))
+_channel_positions = attrgetter(*_CHANNEL_POSITION_FIELDS)
+_semi_sync_reported_fields = _make_getter_without(SemiSync, *_SEMI_SYNC_TIME_FIELDS, "priority")
+_reading_without_times = _make_getter_without(Reading, *_READING_TIME_FIELDS)
+_reading_outcome = attrgetter("last_check_valid", "partial_success", "error_number", "failure_kind", "slow", "outdated")
+_semi_sync_without_times = _make_getter_without(SemiSync, *_SEMI_SYNC_TIME_FIELDS)
 
 
 def is_urgent(old: Instance | None, new: Instance) -> bool:
@@ -106,49 +116,60 @@ def is_urgent(old: Instance | None, new: Instance) -> bool:
     return (
         old is None
         or (old.steady, old.fails_writes) != (new.steady, new.fails_writes)
-        or _reading_essence(old.reading) != _reading_essence(new.reading)
-        or not _are_same(old, new, _instance_essence, _semi_sync_kept, _channel_essence)
+        or _reading_outcome(old.reading) != _reading_outcome(new.reading)
+        or not _are_fields_equal(
+            old, new, _instance_without_progress, _semi_sync_without_times, _channel_without_progress
+        )
     )
 
 
 def is_reading_update(old: Instance, new: Instance) -> bool:
     """Return whether a newer successful reading shows an unchanged instance, except for times."""
-    return _succeeded_alike(old, new) and _are_same(old, new, _instance_kept, _semi_sync_kept, _channel_kept)
-
-
-def has_only_moved(old: Instance, new: Instance) -> bool:
-    """Return whether a newer successful reading shows the same instance, except for positions and a lag below 1 s."""
-    moved = _succeeded_alike(old, new) and _are_same(old, new, _instance_placed, _semi_sync_kept, _channel_placed)
-    return moved and all(map(_has_similar_lag, old.channels, new.channels))
-
-
-def shows_same_shape(known: Instance, seen: Instance) -> bool:
-    """Return whether a probe result matches the known instance, except for times, positions and a lag below 1 s."""
-    is_same = _are_same(known, seen, _instance_shown, _semi_sync_shown, _channel_shown)
-    return is_same and all(map(_has_similar_lag, known.channels, seen.channels))
-
-
-def shows_new_positions(known: Instance, seen: Instance) -> bool:
-    """Return whether a probe shows other GTID sets or log positions than the last known state of the server."""
-    if _instance_positions(known) != _instance_positions(seen):
-        return True
-    return list(map(_channel_positions, known.channels)) != list(map(_channel_positions, seen.channels))
-
-
-def _are_same(one: Instance, other: Instance, facts: _Getter, semi_sync: _Getter, channel: _Getter) -> bool:
-    """Return whether two instances are equal in the fields that three functions select.
-
-    `facts` selects from the instance, `semi_sync` from its semi-synchronous state, and `channel` from each channel.
-    """
-    return (
-        facts(one) == facts(other)
-        and semi_sync(one.semi_sync) == semi_sync(other.semi_sync)
-        and list(map(channel, one.channels)) == list(map(channel, other.channels))
+    return _has_same_successful_outcome(old, new) and _are_fields_equal(
+        old, new, _instance_without_times, _semi_sync_without_times, _channel_without_times
     )
 
 
-def _succeeded_alike(old: Instance, new: Instance) -> bool:
-    return new.reading.succeeded and bool(_reading_kept(old.reading) == _reading_kept(new.reading))
+def has_only_new_positions(old: Instance, new: Instance) -> bool:
+    """Return whether a newer successful reading shows the same instance, except for positions and a lag below 1 s."""
+    is_same = _has_same_successful_outcome(old, new) and _are_fields_equal(
+        old, new, _instance_without_positions, _semi_sync_without_times, _channel_without_positions
+    )
+    return is_same and all(map(_has_similar_lag, old.channels, new.channels))
+
+
+def has_same_reported_fields(stored: Instance, probed: Instance) -> bool:
+    """Return whether a probe matches the stored state of a server, except for times, positions and a lag below 1 s."""
+    is_same = _are_fields_equal(
+        stored, probed, _instance_reported_fields, _semi_sync_reported_fields, _channel_reported_fields
+    )
+    return is_same and all(map(_has_similar_lag, stored.channels, probed.channels))
+
+
+def has_new_positions(stored: Instance, probed: Instance) -> bool:
+    """Return whether a probe shows other GTID sets or log positions than the last known state of the server."""
+    if _instance_positions(stored) != _instance_positions(probed):
+        return True
+    return list(map(_channel_positions, stored.channels)) != list(map(_channel_positions, probed.channels))
+
+
+def _are_fields_equal(
+    first: Instance,
+    second: Instance,
+    get_instance_fields: _Getter,
+    get_semi_sync_fields: _Getter,
+    get_channel_fields: _Getter,
+) -> bool:
+    """Return whether two readings are equal in the fields that the three getters select."""
+    return (
+        get_instance_fields(first) == get_instance_fields(second)
+        and get_semi_sync_fields(first.semi_sync) == get_semi_sync_fields(second.semi_sync)
+        and list(map(get_channel_fields, first.channels)) == list(map(get_channel_fields, second.channels))
+    )
+
+
+def _has_same_successful_outcome(old: Instance, new: Instance) -> bool:
+    return new.reading.succeeded and bool(_reading_without_times(old.reading) == _reading_without_times(new.reading))
 
 
 def _has_similar_lag(old: ReplicationChannel, new: ReplicationChannel) -> bool:

@@ -21,97 +21,105 @@ from services.shared.topology.process import ProcessMatch, match_readings, start
 from services.shared.topology.server import Flavor
 from services.shared.topology.sources import is_mariadb_source, with_sources
 
-LEAVE_AFTER: Final = timedelta(seconds=10)
+ENDPOINT_SWITCH_DELAY: Final = timedelta(seconds=10)
 """How long a server's main address must fail before another of its addresses, which works, replaces it."""
 
 
-def is_same_server(known: Instance, probed: Instance) -> bool | None:
-    """Return whether two addresses that report the same server identity lead to one mysqld process; None = unknown.
+def is_same_server(stored: Instance, probed: Instance) -> bool | None:
+    """Return whether two endpoints that report the same server identity lead to one mysqld process.
 
-    None means that the first process may have ended before the second one started, so both may be the same server.
+    Return None if the readings cannot show this, as when mysqld may have restarted between them.
 
     Args:
-        known: The instance as read earlier.
-        probed: The instance at another endpoint, read later.
+        stored: The earlier reading.
+        probed: The later reading, from another endpoint.
     """
-    processes = match_readings(known, probed)
-    if processes is ProcessMatch.UNKNOWN:
-        return None if known.flavor is Flavor.MARIADB else _facts(known) == _facts(probed)
-    if started_after_reading(probed, known):
+    process_match = match_readings(stored, probed)
+    if process_match is ProcessMatch.UNKNOWN:
+        return (
+            None
+            if stored.flavor is Flavor.MARIADB
+            else _get_process_constants(stored) == _get_process_constants(probed)
+        )
+    if started_after_reading(probed, stored):
         return None
-    return _facts(known) == _facts(probed) and processes is ProcessMatch.SAME
+    return _get_process_constants(stored) == _get_process_constants(probed) and process_match is ProcessMatch.SAME
 
 
-def _facts(instance: Instance) -> tuple[object, ...]:
+def _get_process_constants(instance: Instance) -> tuple[object, ...]:
     """Return the values that are constant for one mysqld process: host name, port, server ID and flavor."""
-    # A probe leaves out the settings while an earlier one hangs. Without a proxy, the endpoint has the same port.
+    # A probe leaves out the settings while an earlier probe hangs. Without a proxy, the endpoint has the same port.
     port = instance.settings.port if instance.settings is not None else instance.key.port
     return instance.hostname, port, instance.server_id, instance.flavor
 
 
 class Endpoints:
-    """Maps each address of a server, such as its name, IP address or VIP, to the main one under which it is listed."""
+    """Maps each endpoint of a server, such as its name, IP address or VIP, to the server's main endpoint."""
 
     def __init__(
-        self, instances: Mapping[InstanceKey, Instance], named_by: Callable[[InstanceKey], Iterable[Instance]]
+        self, instances: Mapping[InstanceKey, Instance], get_reporters: Callable[[InstanceKey], Iterable[Instance]]
     ) -> None:
-        """Create the map of server addresses; `named_by` returns the servers that refer to a given address."""
+        """Create the map. `get_reporters` returns the servers that list an endpoint as a source, replica or peer."""
         self._instances = instances
-        self._named_by = named_by
-        self._main: dict[InstanceKey, InstanceKey] = {}
-        self._answering: set[InstanceKey] = set()
+        self._get_reporters = get_reporters
+        self._main_endpoints: dict[InstanceKey, InstanceKey] = {}
+        self._responding: set[InstanceKey] = set()
         self._failing_since: dict[InstanceKey, datetime] = {}
-        self._named: dict[tuple[object, ...], set[InstanceKey]] = {}
-        self._names: dict[InstanceKey, tuple[object, ...]] = {}
-        self._awaited: dict[str, set[InstanceKey]] = {}
+        self._keys_by_identity: dict[tuple[object, ...], set[InstanceKey]] = {}
+        self._identities: dict[InstanceKey, tuple[object, ...]] = {}
+        self._replicas_by_unknown_source_uuid: dict[str, set[InstanceKey]] = {}
         for instance in instances.values():
-            self.note(instance)
-            self._main.update(
+            self.index_identity(instance)
+            self._main_endpoints.update(
                 {endpoint: instance.key for endpoint in instance.other_endpoints if endpoint not in instances}
             )
 
     def known_as(self, endpoint: InstanceKey) -> InstanceKey:
         """Return the main endpoint of the server at an endpoint; the same endpoint if the server is unknown."""
-        return self._main.get(endpoint, endpoint)
+        return self._main_endpoints.get(endpoint, endpoint)
 
-    def others(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
+    def list_other_endpoints(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
         """Return the other addresses, such as an IP address or a VIP, of the server whose main address is `key`."""
-        return tuple(sorted(endpoint for endpoint, main in self._main.items() if main == key)) if self._main else ()
+        return (
+            tuple(sorted(endpoint for endpoint, main in self._main_endpoints.items() if main == key))
+            if self._main_endpoints
+            else ()
+        )
 
-    def answering(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
-        """Return those addresses of a server, other than its main one, at which the last probe succeeded."""
-        return tuple(endpoint for endpoint in self.others(key) if endpoint in self._answering)
+    def list_responding_endpoints(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
+        """Return the additional endpoints of a server at which the last probe succeeded."""
+        return tuple(endpoint for endpoint in self.list_other_endpoints(key) if endpoint in self._responding)
 
-    def is_left(self, key: InstanceKey) -> bool:
+    def is_only_reachable_elsewhere(self, key: InstanceKey) -> bool:
         """Return whether a server has stopped responding at its main address, but responds at another one."""
         return key in self._failing_since
 
     # Readings.
 
-    def note(self, instance: Instance) -> frozenset[InstanceKey]:
+    def index_identity(self, instance: Instance) -> frozenset[InstanceKey]:
         """Index a probed server by its identity; return the replicas whose unidentified source may be this server."""
-        name = identity_of(instance)
-        if self._names.get(instance.key) == name:
+        identity = get_identity(instance)
+        if self._identities.get(instance.key) == identity:
             return frozenset()
-        self._forget_name(instance.key)
-        if name is None:
+        self._forget_identity(instance.key)
+        if identity is None:
             return frozenset()
-        self._names[instance.key] = name
-        self._named.setdefault(name, set()).add(instance.key)
+        self._identities[instance.key] = identity
+        self._keys_by_identity.setdefault(identity, set()).add(instance.key)
         if instance.flavor is Flavor.MARIADB:
             return frozenset(map(self.known_as, instance.reported_replicas))
-        return frozenset(self._awaited.pop(instance.server_uuid, ()))
+        return frozenset(self._replicas_by_unknown_source_uuid.pop(instance.server_uuid, ()))
 
-    def note_own(self, key: InstanceKey, failed_time: datetime | None) -> None:
-        """Record since when an instance responds only at an additional endpoint; None = the main endpoint works."""
+    def set_main_failure_time(self, key: InstanceKey, failed_time: datetime | None) -> None:
+        """Record since when a server responds only at an additional endpoint. Pass None if the main endpoint works."""
         if failed_time is None:
             self._failing_since.pop(key, None)
         else:
             self._failing_since.setdefault(key, failed_time)
 
-    def note_failure(self, endpoint: InstanceKey) -> None:
-        """Record that a server does not respond at `endpoint`, one of its addresses other than the main one."""
-        self._answering.discard(endpoint)
+    def record_failure(self, endpoint: InstanceKey) -> None:
+        """Record that a server does not respond at one of its additional endpoints."""
+        self._responding.discard(endpoint)
 
     def _is_known_instance(self, key: InstanceKey, probed: Instance) -> bool:
         """Return whether `probed` is the known instance `key`, reached at another endpoint.
@@ -121,95 +129,99 @@ class Endpoints:
         the instance no longer responds, because it may have moved. A copy of its data directory looks the same until
         the next probe.
         """
-        known = self._instances[key]
-        same = is_same_server(known, probed)
-        if same is not None:
-            return same
-        if self._main.get(probed.key) == key:
+        stored = self._instances[key]
+        is_same = is_same_server(stored, probed)
+        if is_same is not None:
+            return is_same
+        if self._main_endpoints.get(probed.key) == key:
             return True
         if probed.flavor is not Flavor.MARIADB:
-            return known.reading.has_failed
-        channels = (channel for replica in self._named_by(probed.key) for channel in replica.channels)
+            return stored.reading.has_failed
+        channels = (channel for replica in self._get_reporters(probed.key) for channel in replica.channels)
         return any(channel.source == key and channel.endpoint == probed.key for channel in channels)
 
-    def server_at(self, probed: Instance) -> InstanceKey | None:
+    def find_same_server(self, probed: Instance) -> InstanceKey | None:
         """Return the main endpoint of the probed server, if it is already known under another endpoint; else None."""
-        named = self._named.get(identity_of(probed) or (), set()) - {probed.key}
-        return next((key for key in sorted(named) if self._is_known_instance(key, probed)), None)
+        keys_with_same_identity = self._keys_by_identity.get(get_identity(probed) or (), set()) - {probed.key}
+        return next((key for key in sorted(keys_with_same_identity) if self._is_known_instance(key, probed)), None)
 
     # The main endpoint.
 
-    def prefers(
+    def should_become_main(
         self,
         endpoint: InstanceKey,
         key: InstanceKey,
-        readers: Iterable[Instance],
-        recorded: InstanceKey | None,
+        replicas: Iterable[Instance],
+        recorded_endpoint: InstanceKey | None,
         seeds: Collection[InstanceKey],
     ) -> bool:
         """Return whether an additional endpoint, which responds, should become the main endpoint of a server.
 
-        All nodes must reach the same decision, and applications and replicas must be able to use the endpoint. The
-        order is: the recorded endpoint, a seed, the one that most replicas use, the one that the server itself
-        reports. The last one may be unknown to other nodes, which accept no replica for its report alone. The record
-        comes first, so that a server keeps its name while a recovery points replicas at its address. A name that only
-        channels use may be an alias or a virtual IP, which moves to another server.
+        All nodes must reach the same decision, and applications and replicas must be able to use the endpoint. Loopback
+        endpoints come last, and the others are preferred in this order:
+
+        1. The endpoint in the cluster record, so that a server keeps its name while a recovery points replicas at its
+           IP address.
+        2. A seed.
+        3. The endpoint that most replicas use. It may be an alias or a virtual IP, which moves to another server.
+        4. The server's `report_host`. Other nodes may not know it, because a report alone adds no replica there.
 
         Args:
             endpoint: The additional endpoint.
-            key: The main endpoint.
-            readers: The replicas of the server.
-            recorded: The endpoint that the record of its cluster has for the server; None = it is no member yet.
+            key: The current main endpoint.
+            recorded_endpoint: The server's endpoint in its cluster record, or None if the server is not a member yet.
         """
         if key in self._failing_since:
             return False
         instance = self._instances[key]
-        used = [channel.endpoint for replica in readers for channel in replica.channels if channel.source == key]
-        reported = instance.settings.report_host if instance.settings is not None else ""
+        used_endpoints = [
+            channel.endpoint for replica in replicas for channel in replica.channels if channel.source == key
+        ]
+        report_host = instance.settings.report_host if instance.settings is not None else ""
 
-        def order(candidate: InstanceKey) -> tuple[object, ...]:
-            in_use = candidate != recorded, candidate not in seeds, -used.count(candidate)
-            return candidate.is_loopback, *in_use, candidate.host != reported.lower(), candidate
+        def sort_key(candidate: InstanceKey) -> tuple[object, ...]:
+            preference = candidate != recorded_endpoint, candidate not in seeds, -used_endpoints.count(candidate)
+            return candidate.is_loopback, *preference, candidate.host != report_host.lower(), candidate
 
-        return order(endpoint) < order(key)
+        return sort_key(endpoint) < sort_key(key)
 
-    def has_left(self, key: InstanceKey, now: datetime) -> bool:
-        """Return whether the main endpoint of an instance has failed for `LEAVE_AFTER` while another one works.
+    def is_switch_due(self, key: InstanceKey, now: datetime) -> bool:
+        """Return whether a server's main endpoint has failed for `ENDPOINT_SWITCH_DELAY` while another endpoint works.
 
-        A MariaDB server keeps its endpoint, because a node of 0.2.0 would take it for another server at the new one.
+        A MariaDB server keeps its endpoint, because a node of 0.2.0 would treat the new endpoint as another server.
         """
-        since = self._failing_since.get(key)
-        mariadb = self._instances[key].flavor is Flavor.MARIADB
-        return since is not None and not mariadb and now - since > LEAVE_AFTER
+        failure_time = self._failing_since.get(key)
+        is_mariadb = self._instances[key].flavor is Flavor.MARIADB
+        return failure_time is not None and not is_mariadb and now - failure_time > ENDPOINT_SWITCH_DELAY
 
-    def add(self, endpoint: InstanceKey, key: InstanceKey) -> bool:
+    def add_endpoint(self, endpoint: InstanceKey, key: InstanceKey) -> bool:
         """Record that `endpoint` is another working address of the server `key`; return whether that is new."""
-        self._answering.add(endpoint)
-        new = self._main.get(endpoint) != key
-        self._main[endpoint] = key
-        return new
+        self._responding.add(endpoint)
+        is_new = self._main_endpoints.get(endpoint) != key
+        self._main_endpoints[endpoint] = key
+        return is_new
 
-    def move(self, old: InstanceKey, new: InstanceKey) -> None:
-        """Make `new` the main address, under which a server is listed; `old` remains one of its other addresses."""
-        self._main.update(dict.fromkeys((old, *self.others(old)), new))
-        self._main.pop(new, None)
-        self._failing_since.pop(old, None)
-        self._forget_name(old)
+    def change_main_endpoint(self, old_key: InstanceKey, new_key: InstanceKey) -> None:
+        """Make `new_key` the main endpoint of a server. `old_key` becomes an additional endpoint."""
+        self._main_endpoints.update(dict.fromkeys((old_key, *self.list_other_endpoints(old_key)), new_key))
+        self._main_endpoints.pop(new_key, None)
+        self._failing_since.pop(old_key, None)
+        self._forget_identity(old_key)
 
     def forget(self, endpoint: InstanceKey) -> None:
         """Remove one address of a server; if it is the main address, remove all of the server's addresses."""
-        for address in (endpoint, *self.others(endpoint)):
-            self._main.pop(address, None)
-            self._answering.discard(address)
+        for address in (endpoint, *self.list_other_endpoints(endpoint)):
+            self._main_endpoints.pop(address, None)
+            self._responding.discard(address)
         self._failing_since.pop(endpoint, None)
-        self._forget_name(endpoint)
+        self._forget_identity(endpoint)
 
-    def _forget_name(self, key: InstanceKey) -> None:
-        name = self._names.pop(key, None)
-        if name is not None:
-            self._named[name].discard(key)
-            if not self._named[name]:
-                del self._named[name]
+    def _forget_identity(self, key: InstanceKey) -> None:
+        identity = self._identities.pop(key, None)
+        if identity is not None:
+            self._keys_by_identity[identity].discard(key)
+            if not self._keys_by_identity[identity]:
+                del self._keys_by_identity[identity]
 
     # Sources of replicas.
 
@@ -217,24 +229,26 @@ class Endpoints:
         """Return a replica whose channels name each source by its main address, even if configured with an alias."""
         for channel in replica.channels:
             if channel.source_uuid and not self.with_uuid(channel.source_uuid):
-                self._awaited.setdefault(channel.source_uuid, set()).add(replica.key)
-        return with_sources(replica, self, self._listing(replica) if replica.flavor is Flavor.MARIADB else ())
+                self._replicas_by_unknown_source_uuid.setdefault(channel.source_uuid, set()).add(replica.key)
+        return with_sources(
+            replica, self, self._find_listing_sources(replica) if replica.flavor is Flavor.MARIADB else ()
+        )
 
-    def _listing(self, replica: Instance) -> Collection[Instance]:
+    def _find_listing_sources(self, replica: Instance) -> Collection[Instance]:
         """Return the possible sources of a replica: the instances that list its server ID and endpoint as a replica.
 
         The result is empty if the endpoint of each channel leads to its source.
         """
         if all(is_mariadb_source(self.at(channel.endpoint), channel) for channel in replica.channels):
             return ()
-        known = self.at(replica.key) or replica
-        hosts = (*known.addresses, *((replica.settings.report_host,) if replica.settings is not None else ()))
-        endpoints = {replica.key, known.key, *known.other_endpoints}
+        stored = self.at(replica.key) or replica
+        hosts = (*stored.addresses, *((replica.settings.report_host,) if replica.settings is not None else ()))
+        endpoints = {replica.key, stored.key, *stored.other_endpoints}
         endpoints |= {InstanceKey.reported(host, replica.key.port) for host in hosts if host}
         return {
             source.key: source
             for endpoint in sorted(endpoints)
-            for source in self._named_by(endpoint)
+            for source in self._get_reporters(endpoint)
             if any(
                 report.key == endpoint and report.server_id == replica.server_id for report in source.replica_reports
             )
@@ -251,34 +265,34 @@ class Endpoints:
 
     def with_uuid(self, server_uuid: str) -> Collection[InstanceKey]:
         """Return the MySQL instances with a server UUID: more than one if a data directory was copied."""
-        return self._named.get((server_uuid,), ())
+        return self._keys_by_identity.get((server_uuid,), ())
 
 
-def identity_of(instance: Instance) -> tuple[object, ...] | None:
+def get_identity(instance: Instance) -> tuple[object, ...] | None:
     """Return the identity of a server, which is the same at all its endpoints; None if it was never read."""
     if not instance.server_uuid:
         return None
-    return _facts(instance) if instance.flavor is Flavor.MARIADB else (instance.server_uuid,)
+    return _get_process_constants(instance) if instance.flavor is Flavor.MARIADB else (instance.server_uuid,)
 
 
-def is_from(result: ProbeResult, known: Instance | None) -> bool:
-    """Return whether a probe reached the server `known`, and not another one to which a virtual IP has moved."""
+def is_result_from(result: ProbeResult, stored: Instance | None) -> bool:
+    """Return whether a probe reached the server `stored`, and not another one to which a virtual IP has moved."""
     outcome = result.outcome
-    return isinstance(outcome, Instance) and known is not None and identity_of(outcome) == identity_of(known)
+    return isinstance(outcome, Instance) and stored is not None and get_identity(outcome) == get_identity(stored)
 
 
-def is_overtaken(known: Instance, result: ProbeResult) -> bool:
-    """Return whether a successful probe has read a server earlier than the known reading, over another connection.
+def is_overtaken(stored: Instance, result: ProbeResult) -> bool:
+    """Return whether a successful probe is older than the stored reading, which came over another connection.
 
     Example:
     1. The server responds at its name with the GTIDs 1-100, and the network loses that packet.
     2. A probe at its virtual IP returns 1-102.
     3. TCP repeats the first response. If it were applied, the server would seem to have lost 101-102.
     """
-    probed, seen_time = result.outcome, known.reading.last_seen_time
-    if not known.other_endpoints or seen_time is None or seen_time <= result.finish_time - result.latency:
+    probed, seen_time = result.outcome, stored.reading.last_seen_time
+    if not stored.other_endpoints or seen_time is None or seen_time <= result.finish_time - result.latency:
         return False
-    if isinstance(probed, Instance) and probed.server_uuid == known.server_uuid:
+    if isinstance(probed, Instance) and probed.server_uuid == stored.server_uuid:
         with suppress(GtidFormatError):
-            return bool(difference(probed.flavor, known.executed_gtid_set, probed.executed_gtid_set))
+            return bool(difference(probed.flavor, stored.executed_gtid_set, probed.executed_gtid_set))
     return False

@@ -22,20 +22,20 @@ _Name = TypeVar("_Name", bound=Hashable)
 
 
 @dataclass(frozen=True, slots=True)
-class Revised:
+class NumberedDelta:
     """A change of the topology with its revision: the sequence number after which a watching client can resume."""
 
     revision: int
     delta: Delta
 
 
-class _Latest(Generic[_Name]):
-    """For each server or cluster, the revision (sequence number) of its last change, ordered from oldest to newest."""
+class _LastChanges(Generic[_Name]):
+    """The revision of the last change of each server or cluster, ordered from oldest to newest."""
 
     def __init__(self) -> None:
         self._revisions: OrderedDict[_Name, int] = OrderedDict()
 
-    def note(self, names: Iterable[_Name], revision: int) -> None:
+    def record_changes(self, names: Iterable[_Name], revision: int) -> None:
         for name in names:
             self._revisions[name] = revision
             self._revisions.move_to_end(name)
@@ -44,9 +44,9 @@ class _Latest(Generic[_Name]):
         for name in names:
             self._revisions.pop(name, None)
 
-    def since(self, revision: int) -> Iterator[_Name]:
-        for name, changed in reversed(self._revisions.items()):
-            if changed <= revision:
+    def list_changed_since(self, revision: int) -> Iterator[_Name]:
+        for name, change_revision in reversed(self._revisions.items()):
+            if change_revision <= revision:
                 return
             yield name
 
@@ -59,51 +59,51 @@ class _Latest(Generic[_Name]):
 
 
 class Feed:
-    """Tracks the revision (sequence number) at which each server and cluster last changed, for watching clients."""
+    """Tracks the revision at which each server and cluster last changed."""
 
     def __init__(self, first_revision: int, capacity: int) -> None:
         """Create an empty feed of topology changes, which are numbered by increasing revisions.
 
         Args:
             first_revision: The current revision. It must exceed all revisions of earlier runs, so that no client
-                resumes with one of those.
+                resumes with a revision of an earlier run.
             capacity: How many removed instances, and how many removed clusters, are remembered.
         """
         self._revision = first_revision
-        self._oldest = first_revision
+        self._oldest_revision = first_revision
         self._capacity = capacity
-        self._changed: _Latest[InstanceKey] = _Latest()
-        self._whole: _Latest[InstanceKey] = _Latest()  # Changes of more than positions and times.
-        self._removed: _Latest[InstanceKey] = _Latest()
-        self._changed_clusters: _Latest[str] = _Latest()
-        self._removed_clusters: _Latest[str] = _Latest()
+        self._changed: _LastChanges[InstanceKey] = _LastChanges()
+        self._changed_in_full: _LastChanges[InstanceKey] = _LastChanges()  # Changes of more than positions and times.
+        self._removed: _LastChanges[InstanceKey] = _LastChanges()
+        self._changed_clusters: _LastChanges[str] = _LastChanges()
+        self._removed_clusters: _LastChanges[str] = _LastChanges()
 
     @property
     def revision(self) -> int:
         """The sequence number of the latest change of the topology."""
         return self._revision
 
-    def add(self, delta: Delta) -> Revised:
+    def add(self, delta: Delta) -> NumberedDelta:
         """Record a topology change under the next revision, and return both; the oldest removals may be forgotten."""
         self._revision += 1
-        self._changed.note((*delta.changed, *delta.renewed), self._revision)
+        self._changed.record_changes((*delta.changed, *delta.renewed), self._revision)
         self._changed.drop(delta.removed)
-        self._whole.note((key for key in delta.changed if key not in delta.moved), self._revision)
-        self._whole.drop(delta.removed)
-        self._removed.note(sorted(delta.removed), self._revision)
+        self._changed_in_full.record_changes((key for key in delta.changed if key not in delta.moved), self._revision)
+        self._changed_in_full.drop(delta.removed)
+        self._removed.record_changes(sorted(delta.removed), self._revision)
         self._removed.drop((*delta.changed, *delta.renewed))
-        self._changed_clusters.note(delta.changed_clusters, self._revision)
+        self._changed_clusters.record_changes(delta.changed_clusters, self._revision)
         self._changed_clusters.drop(delta.removed_clusters)
-        self._removed_clusters.note(sorted(delta.removed_clusters), self._revision)
+        self._removed_clusters.record_changes(sorted(delta.removed_clusters), self._revision)
         self._removed_clusters.drop(delta.changed_clusters)
         trimmed = max(self._removed.trim(self._capacity), self._removed_clusters.trim(self._capacity))
-        self._oldest = max(self._oldest, trimmed)
-        return Revised(self._revision, delta)
+        self._oldest_revision = max(self._oldest_revision, trimmed)
+        return NumberedDelta(self._revision, delta)
 
-    def after(
+    def list_changes_after(
         self, revision: int, instances: Mapping[InstanceKey, Instance], clusters: Mapping[str, Cluster]
-    ) -> list[Revised]:
-        """Return what a resuming client has missed: the servers and clusters changed or removed after `revision`.
+    ) -> list[NumberedDelta]:
+        """Return the servers and clusters that were changed or removed after `revision`, for a client that resumes.
 
         Args:
             revision: The last revision that the client has received.
@@ -111,20 +111,22 @@ class Feed:
         Raises:
             RevisionCompacted: Some changes since then were dropped, or the revision never existed.
         """
-        if not self._oldest <= revision <= self._revision:
-            raise RevisionCompacted(self._oldest)
-        changed = {key: instances[key] for key in self._changed.since(revision)}
+        if not self._oldest_revision <= revision <= self._revision:
+            raise RevisionCompacted(self._oldest_revision)
+        changed = {key: instances[key] for key in self._changed.list_changed_since(revision)}
         delta = Delta(
             changed=changed,
-            moved=frozenset(changed.keys() - set(self._whole.since(revision))),
-            removed=frozenset(self._removed.since(revision)),
-            changed_clusters={name: clusters[name] for name in self._changed_clusters.since(revision)},
-            removed_clusters=frozenset(self._removed_clusters.since(revision)),
+            moved=frozenset(changed.keys() - set(self._changed_in_full.list_changed_since(revision))),
+            removed=frozenset(self._removed.list_changed_since(revision)),
+            changed_clusters={
+                cluster_id: clusters[cluster_id] for cluster_id in self._changed_clusters.list_changed_since(revision)
+            },
+            removed_clusters=frozenset(self._removed_clusters.list_changed_since(revision)),
         )
-        return [Revised(self._revision, delta)] if delta else []
+        return [NumberedDelta(self._revision, delta)] if delta else []
 
 
-class Gathered:
+class DeltaMerger:
     """Merges consecutive changes of the topology into one, which has the newest state of each server and cluster."""
 
     def __init__(self) -> None:
@@ -153,8 +155,8 @@ class Gathered:
             self._changed[key] = instance
         for key, instance in delta.renewed.items():
             (self._changed if key in self._changed else self._renewed)[key] = instance
-        for name in delta.removed_clusters:
-            self._changed_clusters.pop(name, None)
+        for cluster_id in delta.removed_clusters:
+            self._changed_clusters.pop(cluster_id, None)
         self._removed_clusters |= delta.removed_clusters
         self._changed_clusters.update(delta.changed_clusters)
         self._removed_clusters.difference_update(delta.changed_clusters)
@@ -167,7 +169,8 @@ class Gathered:
         changed = {key: server for key, server in self._changed.items() if server.cluster_id in cluster_ids}
         renewed = {key: server for key, server in self._renewed.items() if server.cluster_id in cluster_ids}
         clusters = {
-            name: self._changed_clusters.pop(name) for name in sorted(self._changed_clusters.keys() & cluster_ids)
+            cluster_id: self._changed_clusters.pop(cluster_id)
+            for cluster_id in sorted(self._changed_clusters.keys() & cluster_ids)
         }
         moved = frozenset(self._moved.intersection(changed))
         taken = Delta(changed, frozenset(self._removed), clusters, frozenset(self._removed_clusters), renewed, moved)
@@ -175,7 +178,7 @@ class Gathered:
         self._removed, self._removed_clusters = set(), set()
         return taken
 
-    def delta(self) -> Delta:
+    def build_delta(self) -> Delta:
         """Return all topology changes added so far as a single change."""
         return Delta(
             self._changed,
@@ -187,7 +190,7 @@ class Gathered:
         )
 
 
-class ShownPart:
+class VisibleTopology:
     """The part of the topology that clients see during the first round of probes: the completely read clusters."""
 
     def __init__(self) -> None:
@@ -196,26 +199,33 @@ class ShownPart:
 
     def add(self, cluster: Cluster, members: Iterable[Instance]) -> Delta:
         """Make a cluster visible to clients; return the cluster and members that they have not received yet."""
-        new = {member.key: member for member in members if member.key not in self.keys}
+        new_members = {member.key: member for member in members if member.key not in self.keys}
         clusters = {} if cluster.cluster_id in self.cluster_ids else {cluster.cluster_id: cluster}
-        self.keys.update(new)
+        self.keys.update(new_members)
         self.cluster_ids.update(clusters)
-        return Delta(new, changed_clusters=clusters)
+        return Delta(new_members, changed_clusters=clusters)
 
-    def of(self, delta: Delta) -> Delta:
+    def filter_delta(self, delta: Delta) -> Delta:
         """Return a topology change without the clusters that are hidden from clients until they are fully probed.
 
         A server that moves to such a cluster is reported as removed.
         """
-        left = (key for key, instance in delta.changed.items() if instance.cluster_id not in self.cluster_ids)
-        removed, ended = delta.removed.union(left) & self.keys, delta.removed_clusters & self.cluster_ids
+        hidden_keys = (key for key, instance in delta.changed.items() if instance.cluster_id not in self.cluster_ids)
+        removed, removed_cluster_ids = (
+            delta.removed.union(hidden_keys) & self.keys,
+            delta.removed_clusters & self.cluster_ids,
+        )
         self.keys -= removed
-        self.cluster_ids -= ended
+        self.cluster_ids -= removed_cluster_ids
         return Delta(
             {key: instance for key, instance in delta.changed.items() if key in self.keys},
             removed,
-            {name: cluster for name, cluster in delta.changed_clusters.items() if name in self.cluster_ids},
-            ended,
+            {
+                cluster_id: cluster
+                for cluster_id, cluster in delta.changed_clusters.items()
+                if cluster_id in self.cluster_ids
+            },
+            removed_cluster_ids,
             {key: instance for key, instance in delta.renewed.items() if key in self.keys},
             delta.moved & self.keys,
         )
@@ -228,38 +238,42 @@ class ClusterSubscription:
         """Create the filter of topology changes for one watching client.
 
         Args:
-            cluster_id: The cluster; empty = the client watches everything.
+            cluster_id: The watched cluster, or "" if the client watches all clusters.
             members: The instances of the cluster that the client already has.
         """
         self._cluster_id = cluster_id
         self._members = set(members)
 
-    def revised(self, revised: Revised) -> Revised:
+    def filter_change(self, change: NumberedDelta) -> NumberedDelta:
         """Return the part of a topology change that concerns the cluster which this client watches; it may be empty."""
         if not self._cluster_id:
-            return revised
-        delta = revised.delta
-        inside = {key: one for key, one in delta.changed.items() if self._is_member(one)}
-        gone = self._members & (delta.removed | (delta.changed.keys() - inside.keys()))
-        self._members = (self._members | inside.keys()) - gone
-        mine = {self._cluster_id}
-        part = Delta(
-            changed=inside,
-            moved=delta.moved & inside.keys(),
-            renewed={key: one for key, one in delta.renewed.items() if self._is_member(one)},
-            removed=frozenset(gone),
-            changed_clusters={name: one for name, one in delta.changed_clusters.items() if name in mine},
-            removed_clusters=delta.removed_clusters & mine,
+            return change
+        delta = change.delta
+        changed_members = {key: instance for key, instance in delta.changed.items() if self._is_member(instance)}
+        former_members = self._members & (delta.removed | (delta.changed.keys() - changed_members.keys()))
+        self._members = (self._members | changed_members.keys()) - former_members
+        watched_ids = {self._cluster_id}
+        filtered_delta = Delta(
+            changed=changed_members,
+            moved=delta.moved & changed_members.keys(),
+            renewed={key: instance for key, instance in delta.renewed.items() if self._is_member(instance)},
+            removed=frozenset(former_members),
+            changed_clusters={
+                cluster_id: cluster
+                for cluster_id, cluster in delta.changed_clusters.items()
+                if cluster_id in watched_ids
+            },
+            removed_clusters=delta.removed_clusters & watched_ids,
         )
-        return replace(revised, delta=part)
+        return replace(change, delta=filtered_delta)
 
     def _is_member(self, instance: Instance) -> bool:
         return instance.cluster_id == self._cluster_id
 
 
-def merged(changes: Sequence[Revised]) -> Revised:
+def merge_changes(changes: Sequence[NumberedDelta]) -> NumberedDelta:
     """Merge consecutive topology changes into one, which has the revision of the last."""
-    together = Gathered()
+    merger = DeltaMerger()
     for change in changes:
-        together.add(change.delta)
-    return Revised(changes[-1].revision, together.delta())
+        merger.add(change.delta)
+    return NumberedDelta(changes[-1].revision, merger.build_delta())

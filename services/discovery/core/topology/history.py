@@ -17,10 +17,10 @@ from services.shared.topology.process import has_restarted
 from services.shared.topology.reading import Reading
 from services.shared.topology.snapshot import Cluster, TopologySnapshot
 
-_MAX_TEXT: Final = 1024
-_PERIOD: Final = timedelta(minutes=10)
-_MAX_IN_PERIOD: Final = 100
-"""The limit on history events of one server per `_PERIOD`, so that a flapping server cannot fill the history."""
+_MAX_TEXT_LENGTH: Final = 1024
+_RATE_LIMIT_PERIOD: Final = timedelta(minutes=10)
+_MAX_EVENTS_PER_PERIOD: Final = 100
+"""The limit on history events of one server, so that a flapping or hostile server cannot fill the history."""
 
 
 class HistoryKind(enum.Enum):
@@ -46,11 +46,11 @@ class HistoryEvent:
     """One event in the history of an instance.
 
     Attributes:
-        event_time: When discovery detected it.
-        cluster_id: The cluster after the event, or before it for `FORGOTTEN`; empty = unknown.
-        from_source: The previous source; None = no source, or not relevant.
-        to_source: The new source; None = no source, or not relevant.
-        state: The instance after the event, without values that change continuously; None = it was removed.
+        event_time: When discovery detected the event.
+        cluster_id: The cluster after the event, or before it for `FORGOTTEN`. It is "" if the cluster is unknown.
+        from_source: The previous source, if the event is a change of source and the server had a source.
+        to_source: The new source, if the event is a change of source and the server has a source now.
+        state: The server's `extract_stable_fields` after the event, or None if the server was removed.
     """
 
     key: InstanceKey
@@ -68,10 +68,10 @@ class HistoryQuery:
     """A filter for the history of servers, with events such as restarts; an event must match all given conditions.
 
     Attributes:
-        cluster_id: Events of instances that were in this cluster at that time; empty = all clusters.
+        cluster_id: Events of instances that were in this cluster at that time, or "" for all clusters.
         begin_time: Events at or after this time.
         end_time: Events before this time.
-        before_number: Events before the one with this number.
+        before_number: Events with a lower sequence number than this.
     """
 
     key: InstanceKey | None = None
@@ -92,61 +92,60 @@ class HistoryExpired(DomainError):
         return f"the history starts at {self.oldest_time.isoformat()}; ask for a later time"
 
 
-class Chronicle:
+class HistoryTracker:
     """Turns changes of the topology into history events, such as "restarted" or "became a replica"."""
 
-    def __init__(self, remembered: Iterable[Instance]) -> None:
-        self._known = {instance.key: instance for instance in remembered}
-        self._counted: dict[InstanceKey, tuple[datetime, int]] = {}  # Events of an instance, and since when.
+    def __init__(self, stored_instances: Iterable[Instance]) -> None:
+        self._last_states = {instance.key: instance for instance in stored_instances}
+        self._event_counts: dict[InstanceKey, tuple[datetime, int]] = {}  # The start of the period, and the count.
 
-    def note(self, delta: Delta, now: datetime) -> list[HistoryEvent]:
+    def derive_events(self, delta: Delta, now: datetime) -> list[HistoryEvent]:
         """Return the history events, such as a restart or a new source, that a change of the topology implies."""
         events: list[HistoryEvent] = []
         for key in sorted(delta.removed):
-            old = self._known.pop(key, None)
-            self._counted.pop(key, None)
+            old = self._last_states.pop(key, None)
+            self._event_counts.pop(key, None)
             if old is not None:
-                known = next((instance for instance in delta.changed.values() if key in instance.other_endpoints), None)
-                kind = HistoryKind.FORGOTTEN if known is None else HistoryKind.MOVED
-                text = "it was forgotten" if known is None else f"its server is now listed as {known.key}"
+                moved_server = next(
+                    (instance for instance in delta.changed.values() if key in instance.other_endpoints), None
+                )
+                kind = HistoryKind.FORGOTTEN if moved_server is None else HistoryKind.MOVED
+                text = "it was forgotten" if moved_server is None else f"its server is now listed as {moved_server.key}"
                 events.append(HistoryEvent(key, kind, now, old.cluster_id, text))
         for key in sorted(delta.changed):
             new = delta.changed[key]
-            happened = list(_events(self._known.get(key), new, now))
-            if happened and self._has_room(key, len(happened), now):
-                events += happened
-            self._known[key] = new
+            new_events = list(_build_events(self._last_states.get(key), new, now))
+            if new_events and self._admit_events(key, len(new_events), now):
+                events += new_events
+            self._last_states[key] = new
         return events
 
-    def _has_room(self, key: InstanceKey, count: int, now: datetime) -> bool:
-        """Count new events of an instance, and return whether they are within its rate limit.
-
-        A hostile server could otherwise fill the history by changing its state in each probe.
-        """
-        since, before = self._counted.get(key, (now, 0))
-        if now - since >= _PERIOD:
-            since, before = now, 0
-        self._counted[key] = since, before + count
-        return before < _MAX_IN_PERIOD
+    def _admit_events(self, key: InstanceKey, new_count: int, now: datetime) -> bool:
+        """Count the new events of a server, and return whether they are within its rate limit."""
+        period_start, earlier_count = self._event_counts.get(key, (now, 0))
+        if now - period_start >= _RATE_LIMIT_PERIOD:
+            period_start, earlier_count = now, 0
+        self._event_counts[key] = period_start, earlier_count + new_count
+        return earlier_count < _MAX_EVENTS_PER_PERIOD
 
 
-def _events(old: Instance | None, new: Instance, now: datetime) -> Iterator[HistoryEvent]:
-    for kind, text in _events_between(old, new):
-        before, after = (old.sources if old is not None else ()), new.sources
-        moved = kind in (HistoryKind.REPOINTED, HistoryKind.BECAME_PRIMARY, HistoryKind.BECAME_REPLICA)
+def _build_events(old: Instance | None, new: Instance, now: datetime) -> Iterator[HistoryEvent]:
+    for kind, text in _describe_changes(old, new):
+        old_sources, new_sources = (old.sources if old is not None else ()), new.sources
+        is_source_change = kind in (HistoryKind.REPOINTED, HistoryKind.BECAME_PRIMARY, HistoryKind.BECAME_REPLICA)
         yield HistoryEvent(
             new.key,
             kind,
             now,
             new.cluster_id,
-            text[:_MAX_TEXT],
-            from_source=before[0] if moved and before else None,
-            to_source=after[0] if moved and after else None,
-            state=stable_part(new),
+            text[:_MAX_TEXT_LENGTH],
+            from_source=old_sources[0] if is_source_change and old_sources else None,
+            to_source=new_sources[0] if is_source_change and new_sources else None,
+            state=extract_stable_fields(new),
         )
 
 
-def _events_between(old: Instance | None, new: Instance) -> Iterator[tuple[HistoryKind, str]]:
+def _describe_changes(old: Instance | None, new: Instance) -> Iterator[tuple[HistoryKind, str]]:
     if old is None:
         yield HistoryKind.APPEARED, f"seen for the first time, version {new.version or 'unknown'}"
         return
@@ -155,7 +154,7 @@ def _events_between(old: Instance | None, new: Instance) -> Iterator[tuple[Histo
     elif has_restarted(old, new):
         yield HistoryKind.RESTARTED, f"it restarted, after {old.uptime} of uptime"
     if old.server_uuid and old.sources != new.sources:
-        yield _changed_sources(old, new)
+        yield _describe_source_change(old, new)
     switches = [(old.read_only, old.super_read_only), (new.read_only, new.super_read_only)]
     if old.read_only is not None and switches[0] != switches[1]:
         yield HistoryKind.READ_ONLY_CHANGED, f"read_only is {new.read_only}, super_read_only {new.super_read_only}"
@@ -171,16 +170,16 @@ def _events_between(old: Instance | None, new: Instance) -> Iterator[tuple[Histo
         yield HistoryKind.REACHABLE, "it responds again" if old.server_uuid else "it responds"
 
 
-def _changed_sources(old: Instance, new: Instance) -> tuple[HistoryKind, str]:
-    before, after = (", ".join(map(str, one.sources)) for one in (old, new))
+def _describe_source_change(old: Instance, new: Instance) -> tuple[HistoryKind, str]:
+    old_sources, new_sources = (", ".join(map(str, instance.sources)) for instance in (old, new))
     if not new.sources:
-        return HistoryKind.BECAME_PRIMARY, f"it no longer has a source; it replicated from {before}"
+        return HistoryKind.BECAME_PRIMARY, f"it no longer has a source; it replicated from {old_sources}"
     if not old.sources:
-        return HistoryKind.BECAME_REPLICA, f"it reads from {after}"
-    return HistoryKind.REPOINTED, f"it replicates from {after}; it replicated from {before}"
+        return HistoryKind.BECAME_REPLICA, f"it reads from {new_sources}"
+    return HistoryKind.REPOINTED, f"it replicates from {new_sources}; it replicated from {old_sources}"
 
 
-def stable_part(instance: Instance) -> Instance:
+def extract_stable_fields(instance: Instance) -> Instance:
     """Return a server's state for the history: identity, `read_only`, location and sources, but no positions or lag."""
     return Instance(
         instance.key,
@@ -212,7 +211,9 @@ def stable_part(instance: Instance) -> Instance:
     )
 
 
-def past_topology(instances: Iterable[Instance], time: datetime, clusters: dict[str, Cluster]) -> TopologySnapshot:
+def build_past_topology(
+    instances: Iterable[Instance], time: datetime, clusters: dict[str, Cluster]
+) -> TopologySnapshot:
     """Return the topology at a past time, built from the stored states of instances.
 
     Args:
@@ -224,21 +225,28 @@ def past_topology(instances: Iterable[Instance], time: datetime, clusters: dict[
     for instance in by_key.values():
         if instance.cluster_id:
             members.setdefault(instance.cluster_id, []).append(instance)
-    then = {name: _past_cluster(name, group, clusters.get(name)) for name, group in sorted(members.items())}
-    return TopologySnapshot(snapshot_time=time, clusters=then, instances=by_key)
+    past_clusters = {
+        cluster_id: _build_past_cluster(cluster_id, cluster_members, clusters.get(cluster_id))
+        for cluster_id, cluster_members in sorted(members.items())
+    }
+    return TopologySnapshot(snapshot_time=time, clusters=past_clusters, instances=by_key)
 
 
-def _past_cluster(cluster_id: str, members: list[Instance], now: Cluster | None) -> Cluster:
+def _build_past_cluster(cluster_id: str, members: list[Instance], current_cluster: Cluster | None) -> Cluster:
     tops = [instance.key for instance in members if not instance.sources and instance.server_uuid]
     primary = tops[0] if len(tops) == 1 else None
-    label = now.alias if now is not None else str(primary or min(instance.key for instance in members))
-    return Cluster(cluster_id, label, primary=primary, instance_count=len(members))
+    alias = (
+        current_cluster.alias
+        if current_cluster is not None
+        else str(primary or min(instance.key for instance in members))
+    )
+    return Cluster(cluster_id, alias, primary=primary, instance_count=len(members))
 
 
-def of_cluster(snapshot: TopologySnapshot, cluster_id: str) -> TopologySnapshot:
+def filter_snapshot(snapshot: TopologySnapshot, cluster_id: str) -> TopologySnapshot:
     """Return the part of a snapshot that belongs to one cluster; empty if the cluster did not exist."""
     return replace(
         snapshot,
-        clusters={name: one for name, one in snapshot.clusters.items() if name == cluster_id},
-        instances={key: one for key, one in snapshot.instances.items() if one.cluster_id == cluster_id},
+        clusters={other_id: cluster for other_id, cluster in snapshot.clusters.items() if other_id == cluster_id},
+        instances={key: instance for key, instance in snapshot.instances.items() if instance.cluster_id == cluster_id},
     )

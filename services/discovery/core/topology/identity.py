@@ -2,7 +2,14 @@
 
 An attacker may control a known server. It could then claim to be the primary or a replica of any cluster, and so
 prevent the failover of that cluster, or be published or promoted there. Therefore a server changes its cluster only if
-a server of the new one confirms this.
+a server of the new cluster confirms the change.
+
+For example, db9 of cluster B reports a new channel from db1 of cluster A. The reading is rejected unless db1 lists db9
+among its replicas.
+
+The functions `why_...` return the reason for rejecting the reading `probed`, or "" if it is accepted.
+`expected_cluster_ids` are the server's current cluster or, for a new server, the clusters of the servers that report
+it.
 """
 
 from __future__ import annotations
@@ -11,18 +18,18 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from services.discovery.core.probes.replica_reports import is_reported_as
-from services.discovery.core.topology.endpoints import identity_of
+from services.discovery.core.topology.endpoints import get_identity
 from services.discovery.core.topology.topology import Topology
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 
-_UNCONFIRMED: Final = frozenset({"replicas", "dump_threads"})
-"""The probe statements that list replicas. If one fails, the source cannot confirm or deny a replica."""
+_REPLICA_LIST_STATEMENTS: Final = frozenset({"replicas", "dump_threads"})
+"""If one of these probe statements fails, the source cannot confirm or deny a replica."""
 
 
 def why_foreign(topology: Topology, probed: Instance) -> str:
-    """Return why the identity, source or group that a server reports is rejected; empty if accepted or unchanged.
+    """Return a refusal if the identity, the source or the group that a server reports belongs to another cluster.
 
     Args:
         topology: The known topology, without this reading.
@@ -30,137 +37,148 @@ def why_foreign(topology: Topology, probed: Instance) -> str:
     """
     old = topology.instances.get(topology.endpoints.known_as(probed.key))
     if old is None or not old.server_uuid:
-        named_by = [reporter for reporter in topology.named_by(probed.key) if reporter.server_uuid]
-        homes = {reporter.cluster_id for reporter in named_by}
+        reporters = [reporter for reporter in topology.get_reporters(probed.key) if reporter.server_uuid]
+        expected_cluster_ids = {reporter.cluster_id for reporter in reporters}
         # A copied data directory has the UUID of another server: that is a mistake, not a claim.
-        claims = () if not homes else (
-            _why_not_this_member(topology, probed, homes) if not probed.sources else "",
-            _why_not_this_server(topology, probed, homes, (topology.endpoints.server_at(probed),), named_by),
-            _why_no_replica(topology, probed, homes, probed.sources),
-            _why_importer(topology, probed),
-            _why_no_member(topology, probed, homes),
+        refusals = () if not expected_cluster_ids else (
+            _why_foreign_uuid(topology, probed, expected_cluster_ids) if not probed.sources else "",
+            _why_foreign_identity(
+                topology, probed, expected_cluster_ids, (topology.endpoints.find_same_server(probed),), reporters
+            ),
+            _why_foreign_source(topology, probed, expected_cluster_ids, probed.sources),
+            _why_foreign_upstream(topology, probed),
+            _why_foreign_group(topology, probed, expected_cluster_ids),
         )  # fmt: skip
-        return next(filter(None, claims), "")
-    homes = {old.cluster_id}
-    is_other = identity_of(old) != identity_of(probed)
-    if is_other and (reason := _why_not_this_member(topology, probed, homes)):
+        return next(filter(None, refusals), "")
+    expected_cluster_ids = {old.cluster_id}
+    has_new_identity = get_identity(old) != get_identity(probed)
+    if has_new_identity and (reason := _why_foreign_uuid(topology, probed, expected_cluster_ids)):
         return reason
-    if is_other:
-        keys = (*sorted(topology.endpoints.with_uuid(probed.server_uuid)), topology.endpoints.server_at(probed))
-        if reason := _why_not_this_server(topology, probed, homes, keys, ()):
+    if has_new_identity:
+        keys = (*sorted(topology.endpoints.with_uuid(probed.server_uuid)), topology.endpoints.find_same_server(probed))
+        if reason := _why_foreign_identity(topology, probed, expected_cluster_ids, keys, ()):
             return reason
     if old.sources != probed.sources:
-        new = [key for key in probed.sources if key not in old.sources]
-        if reason := _why_no_replica(topology, probed, homes, new):
+        new_sources = [key for key in probed.sources if key not in old.sources]
+        if reason := _why_foreign_source(topology, probed, expected_cluster_ids, new_sources):
             return reason
-        named = {channel.source_uuid for channel in probed.channels if channel.source in new}
+        new_source_uuids = {channel.source_uuid for channel in probed.channels if channel.source in new_sources}
         if any(
-            topology.recorded_cluster(uuid) not in ("", *homes)
-            for uuid in named
+            topology.find_recorded_cluster_id(uuid) not in ("", *expected_cluster_ids)
+            for uuid in new_source_uuids
             if not topology.endpoints.with_uuid(uuid)
         ):
-            return f"it claims to replicate from an unknown member of another cluster; {_remedy(probed)}"
+            return f"it claims to replicate from an unknown member of another cluster; {_advise_rediscovery(probed)}"
     if probed.group is not None and (old.group is None or old.group.name != probed.group.name):
-        return _why_no_member(topology, probed, homes)
+        return _why_foreign_group(topology, probed, expected_cluster_ids)
     return ""
 
 
-def _remedy(probed: Instance) -> str:
+def _advise_rediscovery(probed: Instance) -> str:
     return f"if this is right: `primacy server forget {probed.key}`, then `primacy discover {probed.key}`"
 
 
-def _why_not_this_member(topology: Topology, probed: Instance, homes: Collection[str]) -> str:
-    if topology.recorded_cluster(probed.server_uuid) in ("", *homes):
+def _why_foreign_uuid(topology: Topology, probed: Instance, expected_cluster_ids: Collection[str]) -> str:
+    if topology.find_recorded_cluster_id(probed.server_uuid) in ("", *expected_cluster_ids):
         return ""
-    return f"it has the server UUID of a member of another cluster; {_remedy(probed)}"
+    return f"it has the server UUID of a member of another cluster; {_advise_rediscovery(probed)}"
 
 
-def _why_not_this_server(
+def _why_foreign_identity(
     topology: Topology,
     probed: Instance,
-    homes: Collection[str],
-    keys: Iterable[InstanceKey | None],
-    named_by: Collection[Instance],
+    expected_cluster_ids: Collection[str],
+    twin_keys: Iterable[InstanceKey | None],
+    reporters: Collection[Instance],
 ) -> str:
-    """Return a refusal if `probed` reports the identity of a known server in another cluster; else empty.
+    """Return a refusal if `probed` reports the identity of a known server in another cluster.
 
     Args:
-        homes: The IDs of the clusters in which `probed` is expected.
-        keys: The endpoints of the known servers with the same identity.
-        named_by: The instances that refer to `probed`. The identity is accepted if the known server sends its binary
-            log to one of them, or its replicas could not be listed.
+        twin_keys: The endpoints of the known servers with the same identity.
+        reporters: The servers that refer to `probed`. The identity is accepted if the twin sends its binary log to one
+            of them, or if the twin's replicas could not be listed.
     """
-    own = (probed.key, topology.endpoints.known_as(probed.key))
-    twins = (topology.instances.get(key) for key in keys if key is not None and key not in own)
+    own_endpoints = (probed.key, topology.endpoints.known_as(probed.key))
+    twins = (topology.instances.get(key) for key in twin_keys if key is not None and key not in own_endpoints)
     for twin in twins:
         if (
             twin is not None
-            and twin.cluster_id not in homes
-            and not any(_confirms(twin, reporter) for reporter in named_by)
+            and twin.cluster_id not in expected_cluster_ids
+            and not any(_is_replica_confirmed(twin, reporter) for reporter in reporters)
         ):
-            return f"it claims to be {twin.key}, a server of another cluster; {_remedy(probed)}"
+            return f"it claims to be {twin.key}, a server of another cluster; {_advise_rediscovery(probed)}"
     return ""
 
 
-def _why_no_replica(
-    topology: Topology, probed: Instance, homes: Collection[str], sources: Iterable[InstanceKey]
+def _why_foreign_source(
+    topology: Topology, probed: Instance, expected_cluster_ids: Collection[str], sources: Iterable[InstanceKey]
 ) -> str:
     for key in sources:
         source = topology.instances.get(key)
-        if source is None or not source.server_uuid or source.cluster_id in homes:
+        if source is None or not source.server_uuid or source.cluster_id in expected_cluster_ids:
             continue
-        if not _confirms(source, probed):
+        if not _is_replica_confirmed(source, probed):
             claim = f"it claims to replicate from {key}, in another cluster, which does not send it a binary log"
-            return f"{claim}; {_removal(probed)}"
+            return f"{claim}; {_advise_channel_removal(probed)}"
     return ""
 
 
-def _why_importer(topology: Topology, probed: Instance) -> str:
+def _why_foreign_upstream(topology: Topology, probed: Instance) -> str:
     """Return a refusal if a new MariaDB replica seems to be a member of another cluster at a new address.
 
     The identity of a MariaDB server includes its address, so a moved server looks new. It is recognized by having the
     server ID and the upstream (external source) of that member: two replicas of one source cannot share a server ID.
     """
-    if probed.flavor is not Flavor.MARIADB or topology.endpoints.server_at(probed) is not None:
+    if probed.flavor is not Flavor.MARIADB or topology.endpoints.find_same_server(probed) is not None:
         return ""
-    importing = (cluster_id for cluster_id, cluster in topology.clusters.items() if cluster.upstreams)
-    for key in sorted(key for cluster_id in importing for key in topology.members(cluster_id)):
+    clusters_with_upstreams = (cluster_id for cluster_id, cluster in topology.clusters.items() if cluster.upstreams)
+    for key in sorted(key for cluster_id in clusters_with_upstreams for key in topology.get_member_keys(cluster_id)):
         member = topology.instances[key]
-        if member.server_id == probed.server_id and any(one.source in probed.sources for one in member.upstreams):
-            return f"it has the server ID and the upstream of {key}, a server of another cluster; {_removal(probed)}"
+        if member.server_id == probed.server_id and any(
+            channel.source in probed.sources for channel in member.upstreams
+        ):
+            return (
+                f"it has the server ID and the upstream of {key}, a server of another cluster;"
+                f" {_advise_channel_removal(probed)}"
+            )
     return ""
 
 
-def _removal(probed: Instance) -> str:
+def _advise_channel_removal(probed: Instance) -> str:
     return f"if the channel is left over, make {probed.key} read-only and remove its channel by SQL"
 
 
-def _why_no_member(topology: Topology, probed: Instance, homes: Collection[str]) -> str:
-    mates = topology.in_group(probed)
-    other = next((mate for mate in mates if mate.cluster_id not in homes), None)
-    if other is None or _is_listed(probed, mates, (probed.key.host, *topology.names.addresses(probed.key.host))):
+def _why_foreign_group(topology: Topology, probed: Instance, expected_cluster_ids: Collection[str]) -> str:
+    peers = topology.get_other_group_members(probed)
+    foreign_peer = next((peer for peer in peers if peer.cluster_id not in expected_cluster_ids), None)
+    if foreign_peer is None or _is_listed_by_group(
+        probed, peers, (probed.key.host, *topology.names.get_addresses(probed.key.host))
+    ):
         return ""
-    return f"it claims to be in the group of {other.key}, whose members do not list it; {_remedy(probed)}"
+    return (
+        f"it claims to be in the group of {foreign_peer.key}, whose members do not list it;"
+        f" {_advise_rediscovery(probed)}"
+    )
 
 
-def _confirms(source: Instance, replica: Instance) -> bool:
+def _is_replica_confirmed(source: Instance, replica: Instance) -> bool:
     """Return whether a source sends its binary log to a replica; also true if its replicas could not be listed."""
-    if any(gap.what in _UNCONFIRMED for gap in source.reading.gaps):
+    if any(gap.what in _REPLICA_LIST_STATEMENTS for gap in source.reading.gaps):
         return True
     reports = [report for report in source.replica_reports if not report.idle]
     # MariaDB reports no server UUID: then the endpoint is sufficient, too.
-    named = any(not report.server_uuid and report.key == replica.key for report in reports)
-    return named or any(is_reported_as(replica, report) for report in reports)
+    is_listed_by_endpoint = any(not report.server_uuid and report.key == replica.key for report in reports)
+    return is_listed_by_endpoint or any(is_reported_as(replica, report) for report in reports)
 
 
-def _is_listed(probed: Instance, mates: Collection[Instance], hosts: Collection[str]) -> bool:
-    """Return whether the other members of a replication group (`mates`) list `probed`, or list no members at all.
+def _is_listed_by_group(probed: Instance, peers: Collection[Instance], hosts: Collection[str]) -> bool:
+    """Return whether the other members of a replication group (`peers`) list `probed`, or list no members at all.
 
     Args:
         hosts: The host name and addresses of `probed`. Galera members list each other by address, not by UUID.
     """
-    listed = [member for mate in mates if mate.group is not None for member in mate.group.members]
-    return not listed or any(
+    listed_members = [member for peer in peers if peer.group is not None for member in peer.group.members]
+    return not listed_members or any(
         member.server_uuid == probed.server_uuid or (member.key.host in hosts and member.key.port == probed.key.port)
-        for member in listed
+        for member in listed_members
     )

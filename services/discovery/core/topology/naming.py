@@ -16,8 +16,8 @@ from typing import Final
 
 from services.shared.topology.key import InstanceKey, is_address
 
-RETRY: Final = timedelta(seconds=30)
-"""The delay before a failed or rejected DNS lookup is repeated: it outlasts a short outage, yet a fix shows soon."""
+RETRY_DELAY: Final = timedelta(seconds=30)
+"""The delay before a failed or rejected DNS lookup is repeated: longer than a brief outage, but short for a fix."""
 
 
 class NameMethod(enum.Enum):
@@ -48,9 +48,9 @@ class LookupResult:
     """The result of one DNS lookup.
 
     Attributes:
-        addresses: The addresses, sorted; empty = the lookup failed.
-        canonical: The canonical name; empty = none.
-        problem: The error message; empty = no error.
+        addresses: The sorted IP addresses. There are none if the lookup failed.
+        canonical: The canonical name, or "" if there is none.
+        problem: The error message, or "" if the lookup succeeded.
     """
 
     addresses: tuple[str, ...] = ()
@@ -64,10 +64,10 @@ class HostName:
 
     Attributes:
         addresses: The addresses from the last valid result, sorted.
-        canonical: Its canonical name according to `NameMethod`, or else the name itself.
-        refused: Why the last result was rejected; empty = it was not.
-        problem: The error of the last lookup; empty = no error.
-        resolve_time: The time of the last valid result; None = never.
+        canonical: The canonical name according to `NameMethod`, or else `host`.
+        refused: Why the last result was rejected, or "" if it was accepted.
+        problem: The error of the last lookup, or "" if it succeeded.
+        resolve_time: The time of the last valid result, or None if there never was one.
     """
 
     host: str
@@ -79,96 +79,96 @@ class HostName:
     expire_time: datetime
 
 
-class Names:
+class DnsCache:
     """The cache of DNS results."""
 
     def __init__(self, naming: Naming) -> None:
         self._naming = naming
-        self._known: dict[str, HostName] = {}
+        self._entries: dict[str, HostName] = {}
 
-    def due(self, hosts: Iterable[str], now: datetime) -> list[str]:
-        """Return those of `hosts` that need a new DNS lookup, sorted; drop the cache entries of hosts not listed."""
+    def find_due_hosts(self, hosts: Iterable[str], now: datetime) -> list[str]:
+        """Return the `hosts` that need a new DNS lookup, sorted. Drop the cache entries of all hosts not in `hosts`."""
         wanted = {host for host in hosts if not is_address(host)}
-        self._known = {host: name for host, name in self._known.items() if host in wanted}
-        return sorted(host for host in wanted if host not in self._known or self._known[host].expire_time <= now)
+        self._entries = {host: entry for host, entry in self._entries.items() if host in wanted}
+        return sorted(host for host in wanted if host not in self._entries or self._entries[host].expire_time <= now)
 
-    def note(self, host: str, answer: LookupResult, now: datetime) -> HostName:
+    def record_lookup(self, host: str, result: LookupResult, now: datetime) -> HostName:
         """Cache the result of a DNS lookup, and return the entry; after a failure, the old addresses stay."""
-        before = self._known.get(host) or HostName(host, (), host, "", "", None, now)
-        refused = "" if answer.problem else refusal(host, answer)
-        if answer.problem or refused:
-            known = replace(before, refused=refused, problem=answer.problem, expire_time=now + RETRY)
+        old_entry = self._entries.get(host) or HostName(host, (), host, "", "", None, now)
+        refused = "" if result.problem else why_lookup_rejected(host, result)
+        if result.problem or refused:
+            entry = replace(old_entry, refused=refused, problem=result.problem, expire_time=now + RETRY_DELAY)
         else:
-            canonical = self._canonical(host, answer)
-            known = HostName(host, answer.addresses, canonical, "", "", now, now + self._naming.expiry)
-        self._known[host] = known
-        return known
+            canonical = self._choose_canonical_name(host, result)
+            entry = HostName(host, result.addresses, canonical, "", "", now, now + self._naming.expiry)
+        self._entries[host] = entry
+        return entry
 
     def expire(self, host: str, now: datetime) -> None:
         """Make the DNS result of a host due for a new lookup, because its server may have another address."""
-        if host in self._known:
-            self._known[host] = replace(self._known[host], expire_time=now)
+        if host in self._entries:
+            self._entries[host] = replace(self._entries[host], expire_time=now)
 
-    def _canonical(self, host: str, answer: LookupResult) -> str:
+    def _choose_canonical_name(self, host: str, result: LookupResult) -> str:
         match self._naming.method:
             case NameMethod.CNAME:
-                return InstanceKey.of(answer.canonical or host, 0).host
+                return InstanceKey.of(result.canonical or host, 0).host
             case NameMethod.IP:
-                return min(answer.addresses, key=lambda address: (":" in address, address))
+                return min(result.addresses, key=lambda address: (":" in address, address))
             case NameMethod.NONE:
                 return host
 
-    def known(self, host: str) -> HostName | None:
+    def get_entry(self, host: str) -> HostName | None:
         """Return the cached DNS result of a host, or None."""
-        return self._known.get(host)
+        return self._entries.get(host)
 
-    def all(self) -> list[HostName]:
+    def list_entries(self) -> list[HostName]:
         """Return all cached DNS results, sorted by host name."""
-        return [self._known[host] for host in sorted(self._known)]
+        return [self._entries[host] for host in sorted(self._entries)]
 
-    def addresses(self, host: str) -> tuple[str, ...]:
-        """Return the addresses of a host from the last valid result (an IP address: only itself); empty = unknown."""
+    def get_addresses(self, host: str) -> tuple[str, ...]:
+        """Return a host's IP addresses from the last valid lookup, if any. An IP address resolves to itself."""
         if is_address(host):
             return (host,)
-        known = self._known.get(host)
-        return known.addresses if known is not None else ()
+        entry = self._entries.get(host)
+        return entry.addresses if entry is not None else ()
 
     def clear(self, host: str = "") -> int:
         """Clear the cached DNS result of one host, or of all hosts if `host` is empty; return the number cleared."""
-        gone = [host] if host in self._known else [] if host else list(self._known)
-        for name in gone:
-            del self._known[name]
-        return len(gone)
+        cleared_hosts = [host] if host in self._entries else [] if host else list(self._entries)
+        for name in cleared_hosts:
+            del self._entries[name]
+        return len(cleared_hosts)
 
 
-def refusal(host: str, answer: LookupResult) -> str:
-    """Return why the result of a DNS lookup is rejected; empty = it is accepted.
+def why_lookup_rejected(host: str, result: LookupResult) -> str:
+    """Return why the result of a DNS lookup is rejected, or "" if it is accepted.
 
     If the name of another host resolved to a loopback address, each node would find a different server under this name.
     Debian, for example, maps its own host name to 127.0.1.1.
     """
-    loopback = [address for address in answer.addresses if ipaddress.ip_address(_bare(address)).is_loopback]
+    loopback = [address for address in result.addresses if ipaddress.ip_address(_strip_zone(address)).is_loopback]
     if loopback and host != "localhost":
         return f"{loopback[0]} is this machine's loopback address"
     return ""
 
 
-def _bare(address: str) -> str:
+def _strip_zone(address: str) -> str:
     return address.partition("%")[0]
 
 
-def leads_elsewhere(addresses: Iterable[str], peer: str) -> bool:
+def is_resolved_elsewhere(addresses: Iterable[str], peer: str) -> bool:
     """Return whether a name no longer resolves to the address of its connection; False if unknown.
 
     Args:
         peer: The remote address of the open connection.
     """
-    there = {_plain(address) for address in addresses}
-    return bool(there) and bool(peer) and _plain(peer) not in there
+    resolved_addresses = {_normalize_address(address) for address in addresses}
+    return bool(resolved_addresses) and bool(peer) and _normalize_address(peer) not in resolved_addresses
 
 
-def _plain(address: str) -> str:
+def _normalize_address(address: str) -> str:
     """Return an address without its zone, and an IPv4-mapped IPv6 address as IPv4."""
-    parsed = ipaddress.ip_address(_bare(address))
+    parsed = ipaddress.ip_address(_strip_zone(address))
     mapped = getattr(parsed, "ipv4_mapped", None)
     return str(mapped or parsed)

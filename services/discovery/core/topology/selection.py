@@ -36,11 +36,11 @@ class InstanceFilter:
     flavor: Flavor | None = None
     only_unreachable: bool = False
 
-    def fits(self, instance: Instance, *, has_replicas: bool) -> bool:
+    def matches_instance(self, instance: Instance, *, has_replicas: bool) -> bool:
         """Return whether an instance matches all conditions of the filter."""
         return all(
             (
-                not self.roles or role_of(instance, has_replicas=has_replicas) in self.roles,
+                not self.roles or classify_role(instance, has_replicas=has_replicas) in self.roles,
                 not self.tag or self._has_tag(instance),
                 instance.version.startswith(self.version_prefix),
                 self.data_center in ("", instance.data_center),
@@ -57,8 +57,8 @@ class InstanceFilter:
         return any(tag.name == name and (not equals or tag.value == value) for tag in instance.tags)
 
 
-def role_of(instance: Instance, *, has_replicas: bool) -> InstanceRole:
-    """Return the role of an instance in its topology; `has_replicas`: whether it has replicas."""
+def classify_role(instance: Instance, *, has_replicas: bool) -> InstanceRole:
+    """Return the role of a server in its replication topology."""
     if instance.group is not None:
         return InstanceRole.GROUP_MEMBER
     if not instance.sources or instance.co_primary:

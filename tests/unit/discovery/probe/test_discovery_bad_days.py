@@ -14,7 +14,7 @@ import pytest
 
 from lab.eventually import eventually
 from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
-from services.discovery.core.scheduling.schedule import Pool, Rank, Slot
+from services.discovery.core.scheduling.schedule import Pool, ProbePriority, Rank
 from services.discovery.probe.operator_queries import OperatorQueries
 from services.discovery.probe.prober import PymysqlProber
 from services.shared.mysql.connect import ConnectionSettings
@@ -27,7 +27,7 @@ from tests.support.mysql_stand_in import mysql_stand_in
 from tests.unit.discovery.probe.test_discovery_probe import UUID, Server
 
 DEADLINE = timedelta(seconds=2)
-ROUTINE, SUSPECT = Slot(Pool.ROUTINE, Rank.LEAF), Slot(Pool.SUSPECT, Rank.LEAF)
+ROUTINE, SUSPECT = ProbePriority(Pool.ROUTINE, Rank.LEAF), ProbePriority(Pool.SUSPECT, Rank.LEAF)
 CONNECTION = ConnectionSettings("user", "", connect_timeout=timedelta(seconds=30), read_timeout=timedelta(seconds=30))
 SIZES = {Pool.BURST: 1, Pool.PRIMARY: 1, Pool.ROUTINE: 2, Pool.SUSPECT: 2}
 
@@ -53,7 +53,7 @@ async def prober(signals: Signals, caplog: pytest.LogCaptureFixture) -> AsyncIte
 
 
 async def probe(
-    prober: PymysqlProber, key: InstanceKey, slot: Slot = ROUTINE, deadline: timedelta = DEADLINE
+    prober: PymysqlProber, key: InstanceKey, slot: ProbePriority = ROUTINE, deadline: timedelta = DEADLINE
 ) -> ProbeResult:
     return await prober.probe(key, ProbeDepth.FULL, deadline, slot, lambda: None)
 
@@ -204,7 +204,9 @@ async def test_hung_servers_fill_their_pool_and_no_other(prober: PymysqlProber) 
         await eventually(lambda: _pool_usage(prober, Pool.SUSPECT) == (2, 1), within=10)
         with mysql_stand_in(Server()) as server:
             assert isinstance((await probe(prober, server.key, ROUTINE)).outcome, Instance)
-        prober.prioritize(third, Slot(Pool.BURST, Rank.PRIMARY))  # Somebody waits for it now: it begins at once.
+        prober.prioritize(
+            third, ProbePriority(Pool.BURST, Rank.PRIMARY)
+        )  # Somebody waits for it now: it begins at once.
         await eventually(reached.is_set, within=10)
         assert _pool_usage(prober, Pool.BURST) == (1, 0)
         assert _pool_usage(prober, Pool.SUSPECT) == (2, 0)

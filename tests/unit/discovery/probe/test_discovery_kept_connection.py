@@ -11,7 +11,7 @@ import pytest
 from lab.eventually import eventually
 from services.discovery.core.model import ProbeDepth, ProbeFailure, ProbeResult
 from services.discovery.core.probes.statements import select_dynamic
-from services.discovery.core.scheduling.schedule import PLACES_ASIDE, Pool
+from services.discovery.core.scheduling.schedule import MAX_SET_ASIDE, Pool
 from services.discovery.probe.prober import PymysqlProber
 from services.discovery.probe.session import ServerReading, Session
 from services.shared.mysql.connect import MysqlConnection
@@ -156,7 +156,7 @@ async def test_answer_that_is_slow_and_shorter_than_the_last_one_is_read_when_it
 async def test_servers_that_hang_all_at_once_hold_up_nobody(prober: PymysqlProber) -> None:
     answers = Server()
     with ExitStack() as servers:
-        hung = [servers.enter_context(mysql_stand_in(answers)).key for _ in range(PLACES_ASIDE + 4)]
+        hung = [servers.enter_context(mysql_stand_in(answers)).key for _ in range(MAX_SET_ASIDE + 4)]
         well = servers.enter_context(mysql_stand_in(Server())).key
         for key in (*hung, well):
             await routine(prober, key)

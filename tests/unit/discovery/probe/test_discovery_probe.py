@@ -12,7 +12,7 @@ from datetime import timedelta
 import pytest
 
 from services.discovery.core.model import ProbeDepth, ProbeFailure
-from services.discovery.core.scheduling.schedule import Pool, Rank, Slot
+from services.discovery.core.scheduling.schedule import Pool, ProbePriority, Rank
 from services.discovery.probe.prober import PymysqlProber
 from services.discovery.probe.session import Session
 from services.discovery.settings import DiscoverySettings
@@ -310,7 +310,9 @@ async def test_time_in_which_the_node_stood_still_does_not_count_towards_the_dea
         loop.call_soon(stand_still)
 
     with mysql_stand_in(answers) as server:
-        result = await prober.probe(server.key, ProbeDepth.FULL, deadline, Slot(Pool.ROUTINE, Rank.LEAF), on_long)
+        result = await prober.probe(
+            server.key, ProbeDepth.FULL, deadline, ProbePriority(Pool.ROUTINE, Rank.LEAF), on_long
+        )
         await prober.close()
     assert isinstance(result.outcome, Instance)
     assert result.latency - result.server_latency > deadline

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from services.discovery.core.detectors.errant import NOTHING_ERRANT, errant_gtids
+from services.discovery.core.detectors.errant import NOTHING_ERRANT, find_errant_gtids
 from services.shared.mysql.extra_transactions import Same, compare
 from services.shared.mysql.foreign_writes import foreign_writes, with_foreign_writes
 from services.shared.topology.instance import Instance
@@ -36,7 +36,7 @@ PRIMARY = with_foreign_writes(server_at("0-1-10", "", "0-1-10,7-99-5"), Role.PRI
 
 
 def test_replica_that_has_the_write_is_not_errant() -> None:
-    assert errant_gtids(replica_at("0-1-10,7-99-5"), [PRIMARY], [PRIMARY]) == NOTHING_ERRANT
+    assert find_errant_gtids(replica_at("0-1-10,7-99-5"), [PRIMARY], [PRIMARY]) == NOTHING_ERRANT
 
 
 def test_replica_that_lacks_the_write_is_behind() -> None:

@@ -12,8 +12,8 @@ import pytest
 from primacy.consensus.v1 import registry_pb2
 
 from lab.nodes.registry_items import downtime_item, pool_item, registry_of, rule_item, site_item, tag_item, written
-from services.discovery.core.clusters.classification import Classification, Classifiers, label_queries
-from services.discovery.core.model import EndpointIgnored, Limits, ProbeDepth, Remembered
+from services.discovery.core.clusters.classification import Classification, Classifiers, split_label_queries
+from services.discovery.core.model import EndpointIgnored, ProbeDepth, ProbeLimits, StoredTopology
 from services.discovery.core.scheduling.frontier import IgnoreFilters, parse_allowed
 from services.discovery.core.topology.topology import Topology
 from services.shared.registry.items import Registry, Scope
@@ -24,11 +24,11 @@ from tests.unit.discovery.fleets import REFUSED, at, instance, key, result
 from tests.unit.discovery.watched_fleet import Watched, run_virtually, settings_for
 
 P, R1 = instance("p"), instance("r1", "p")
-classified = partial(Classifiers().classified, key("r1"))
+classified = partial(Classifiers().apply_query_results, key("r1"))
 
 
 def topology_of(*instances: Instance, classifiers: Classifiers | None = None) -> Topology:
-    topology = Topology(Limits(), None, classifiers)
+    topology = Topology(ProbeLimits(), None, classifiers)
     for number, one in enumerate(instances):
         topology.apply(result(one, at_s=number))
     return topology
@@ -40,16 +40,16 @@ def test_places_and_aliases_are_told_from_names() -> None:
     (found,) = topology.instances.values()
     (cluster,) = topology.clusters.values()
     assert (found.data_center, found.region, cluster.alias) == ("east", "", "shop")
-    assert classifiers.by_patterns(key("other")) == Classification()
+    assert classifiers.match_host_pattern(key("other")) == Classification()
 
 
 def test_what_queries_say_is_shown_and_what_they_do_not_say_stays() -> None:
     topology = topology_of(P, R1)
     labels = {"data_center": "east", "PROMOTION_RULE": "Prefer_Not", "semi_sync_priority": 2, "other": 1}
     known = classified(Classification(), {"labels": [labels], "lag": [{"x": "31.5"}]})
-    topology.classify(key("r1"), known, (), at(5))
+    topology.set_classification(key("r1"), known, (), at(5))
     failed = (ReadingGap("labels", 1146, "no such table"),)
-    topology.classify(key("r1"), classified(known, {}), failed, at(6))
+    topology.set_classification(key("r1"), classified(known, {}), failed, at(6))
     topology.apply(result(R1, at_s=7))
     found = topology.instances[key("r1")]
     assert (found.data_center, found.promotion_rule, found.semi_sync.priority) == ("east", PromotionRule.PREFER_NOT, 2)
@@ -80,19 +80,21 @@ def test_answer_of_an_unexpected_kind_is_unknown(name: str, answer: list[dict[st
 def test_label_that_the_query_no_longer_returns_is_taken_from_the_name() -> None:
     classifiers = Classifiers({}, re.compile("(?P<region>[a-z]+)"))
     known = Classification(region="west", promotion_rule=PromotionRule.MUST_NOT)
-    assert classifiers.classified(key("east1"), known, {"labels": [{"region": None}]}) == Classification(region="east")
+    assert classifiers.apply_query_results(key("east1"), known, {"labels": [{"region": None}]}) == Classification(
+        region="east"
+    )
 
 
 def test_labels_fail_one_by_one() -> None:
-    classifiers = Classifiers(label_queries("SELECT 'a' AS region; SELECT 'b' AS data_center"))
-    known = classifiers.classified(key("p"), Classification(region="eu"), {"labels 2": [{"data_center": "b"}]})
+    classifiers = Classifiers(split_label_queries("SELECT 'a' AS region; SELECT 'b' AS data_center"))
+    known = classifiers.apply_query_results(key("p"), Classification(region="eu"), {"labels 2": [{"data_center": "b"}]})
     assert known == Classification(data_center="b", region="eu")
 
 
 def test_what_was_classified_survives_a_restart() -> None:
     before = replace(P, data_center="east", promotion_rule=PromotionRule.PREFER, cluster_id="c")
     classifiers = Classifiers({"labels": "SELECT 1"})
-    topology = Topology(Limits(), Remembered((before,)), classifiers)
+    topology = Topology(ProbeLimits(), StoredTopology((before,)), classifiers)
     topology.apply(result(P, at_s=1))
     found = topology.instances[key("p")]
     assert (found.data_center, found.promotion_rule) == ("east", PromotionRule.PREFER)
@@ -118,9 +120,9 @@ def test_what_the_group_agreed_on_is_shown_while_it_holds() -> None:
     cluster = topology.clusters[cluster_id]
     assert (cluster.alias, cluster.alias_from_registry, cluster.domain) == ("shop", True, "shop.example")
     assert replica.downtime is None
-    topology.note_time(at(11))
+    topology.advance_time(at(11))
     assert topology.instances[key("r1")].downtime == Downtime("ann", "disk", at(20))
-    topology.note_time(at(21))
+    topology.advance_time(at(21))
     assert topology.instances[key("r1")].downtime is None
     elsewhere = replace(registry, tags={**registry.tags, (key("r2"), "size"): registry_pb2.Tag(name="size")})
     assert not topology.apply_registry(elsewhere, at(21)), "nothing is derived again for a server that is not known"
@@ -147,11 +149,11 @@ def test_endpoint_that_a_server_names_is_followed_where_the_list_allows_it(host:
     filters = IgnoreFilters(allowed=(parse_allowed("10.1.0.0/16"), parse_allowed("*.db.example")))
     named = key(host)
     for other in (replace(instance("p"), reported_replicas=(named,)), instance("r", host)):
-        assert IgnoreFilters().refusal_from(named, other) == ""
-        reason = filters.refusal_from(named, other)
+        assert IgnoreFilters().why_report_ignored(named, other) == ""
+        reason = filters.why_report_ignored(named, other)
         assert bool(reason) is not follows
         assert follows or f"primacy discover {named}" in reason
-    assert not filters.refusal(named), "a person may always name it"
+    assert not filters.why_ignored(named), "a person may always name it"
 
 
 def test_site_from_the_registry_overrides_the_pattern_until_it_is_deleted() -> None:
@@ -164,8 +166,8 @@ def test_site_from_the_registry_overrides_the_pattern_until_it_is_deleted() -> N
 
 def test_stored_site_applies_after_a_restart_only_until_the_registry_is_known() -> None:
     stored = [replace(server, data_center="dc1", cluster_id="c") for server in (P, R1)]
-    topology = Topology(Limits(), Remembered(tuple(stored)))
-    topology.renew(R1.key, at(1))
+    topology = Topology(ProbeLimits(), StoredTopology(tuple(stored)))
+    topology.refresh_derived_fields(R1.key, at(1))
     assert topology.instances[R1.key].data_center == "dc1"
     topology.apply_registry(registry_of(site_item(P.key, "dc1")), at(2))
     assert [topology.instances[server.key].data_center for server in (P, R1)] == ["dc1", ""]

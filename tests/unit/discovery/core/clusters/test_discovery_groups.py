@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 
-from services.discovery.core.clusters.membership import new_cluster_id
-from services.discovery.core.model import DirectoryEntry, Limits, ProbeDepth
+from services.discovery.core.clusters.membership import make_cluster_id
+from services.discovery.core.model import DirectoryEntry, ProbeDepth, ProbeLimits
 from services.discovery.core.topology.topology import Topology
 from services.shared.topology.instance import Instance, ReportedReplica
 from services.shared.topology.key import InstanceKey
@@ -19,7 +19,7 @@ from tests.unit.discovery.watched_fleet import Watched, run_virtually
 
 
 def topology_of(*instances: Instance) -> Topology:
-    topology = Topology(Limits())
+    topology = Topology(ProbeLimits())
     for number, one in enumerate(instances):
         topology.apply(result(one, at_s=number))
     return topology
@@ -108,7 +108,7 @@ def test_what_came_from_any_of_several_sources_is_not_errant() -> None:
     replica = instance("m", "p", "q", executed=a("p1-9", "q1-5", "x1-3"))
     topology = topology_of(replica, instance("p", executed=a("p1-9", "x1")), instance("q", executed=a("q1-9", "x2")))
     assert topology.instances[key("m")].errant_gtid_set == a("x3")
-    assert topology.instances[key("m")].other_cluster_ids == (new_cluster_id(uuid("q")),)
+    assert topology.instances[key("m")].other_cluster_ids == (make_cluster_id(uuid("q")),)
 
 
 def test_what_is_on_its_way_from_above_a_further_source_is_not_errant() -> None:

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from services.discovery.core.model import DirectoryEntry, Limits, ProbeFailure
+from services.discovery.core.model import DirectoryEntry, ProbeFailure, ProbeLimits
 from services.discovery.core.topology.topology import Topology
 from services.shared.topology.convert import instance_from_proto, instance_to_proto
 from services.shared.topology.instance import Instance
@@ -25,7 +25,7 @@ def record(cluster_id: str, primary: str, **roles: Role) -> DirectoryEntry:
 
 
 def topology_of(*probed: Instance, records: tuple[DirectoryEntry, ...] = ()) -> Topology:
-    topology = Topology(Limits())
+    topology = Topology(ProbeLimits())
     topology.set_directory(records or (record("shop", "p", r=Role.REPLICA),), at(0))
     for number, server in enumerate(probed):
         topology.apply(result(server, at_s=number))

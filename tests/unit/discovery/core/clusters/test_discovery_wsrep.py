@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from services.discovery.core.clusters.clusters import primary_of
+from services.discovery.core.clusters.clusters import find_primary
 from services.discovery.core.clusters.replication_graph import Graph
-from services.discovery.core.probes.observe import wsrep_state
+from services.discovery.core.probes.observe import parse_wsrep_state
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.reading import Reading
@@ -27,7 +27,7 @@ SYNCED = {
 
 
 def state(**shown: str) -> GroupState:
-    found = wsrep_state({**SYNCED, **{f"wsrep_{name}": value for name, value in shown.items()}})
+    found = parse_wsrep_state({**SYNCED, **{f"wsrep_{name}": value for name, value in shown.items()}})
     assert found is not None
     return found
 
@@ -58,8 +58,8 @@ def test_member_is_as_far_as_it_executes_what_the_cluster_commits(
 
 @pytest.mark.parametrize("uuid", ["", "00000000-0000-0000-0000-000000000000"])
 def test_server_without_a_cluster_is_in_no_group(uuid: str) -> None:
-    assert wsrep_state({**SYNCED, "wsrep_cluster_state_uuid": uuid}) is None
-    assert wsrep_state({}) is None, "MySQL has no such status"
+    assert parse_wsrep_state({**SYNCED, "wsrep_cluster_state_uuid": uuid}) is None
+    assert parse_wsrep_state({}) is None, "MySQL has no such status"
 
 
 def test_addresses_of_the_others_are_taken_where_they_are_shown() -> None:
@@ -78,12 +78,12 @@ def test_members_that_show_no_addresses_are_one_tree_and_have_one_primary() -> N
     members = [member("a", "3"), member("b", "1"), member("c", "2")]
     graph = Graph()
     for each in members:
-        graph.put(each)
-    (tree,) = graph.trees([each.key for each in members])
+        graph.put_instance(each)
+    (tree,) = graph.build_trees([each.key for each in members])
     assert set(tree.depths) == {each.key for each in members}
-    assert primary_of(members, None) == members[0].key
+    assert find_primary(members, None) == members[0].key
     dead = replace(members[0], reading=Reading(last_check_valid=False))
-    assert primary_of([dead, *members[1:]], None) == members[1].key
+    assert find_primary([dead, *members[1:]], None) == members[1].key
 
 
 def test_member_that_returns_may_write_beside_the_others() -> None:

@@ -54,10 +54,10 @@ def test_cause_after_a_minute(facts: dict[str, int], expected: WaitCause | None)
                 "row_count": facts.get("rows"),
             }
         ]
-        server = progress.observe(server, newer, cause, activity, (), at(second))
+        server = progress.with_commit_wait(server, newer, cause, activity, (), at(second))
     assert (server.commit_wait.cause if server.commit_wait else None) is expected
     assert server.commit_wait is None or server.commit_wait.begin_time <= at(2)
-    assert progress.observe(server, server, None, (), (), at(60)).commit_wait is None
+    assert progress.with_commit_wait(server, server, None, (), (), at(60)).commit_wait is None
 
 
 @pytest.mark.parametrize(("acknowledged_per_s", "stands_still"), [(0, True), (1, False)])
@@ -68,7 +68,7 @@ def test_sessions_are_read_if_the_log_grows_without_acknowledgements(
     for second in range(2):
         status = [{"Variable_name": "Rpl_semi_sync_master_yes_tx", "Value": second * acknowledged_per_s}]
         newer = replace(server, executed_gtid_set=f"0-1-{1 + second}")
-        server = progress.observe(server, newer, None, (), status, at(second))
+        server = progress.with_commit_wait(server, newer, None, (), status, at(second))
     assert progress.stands_still is stands_still
 
 

@@ -9,7 +9,12 @@ from datetime import timedelta
 
 import pytest
 
-from services.discovery.core.detectors.grey_failures import LatencyTrend, after_write, grey_state, write_state
+from services.discovery.core.detectors.grey_failures import (
+    LatencyTrend,
+    build_grey_state,
+    classify_test_write,
+    record_test_write,
+)
 from services.discovery.core.model import DirectoryEntry, ProbeFailure
 from services.discovery.settings import DiscoverySettings
 from services.shared.topology.instance import Instance
@@ -40,25 +45,25 @@ MS = timedelta(milliseconds=1)
 def test_write_probe_is_told_by_number(
     number: int | None, took: timedelta, state: WriteProbeState, *, fails: bool
 ) -> None:
-    assert write_state(number, took, SLOW) is state
-    after = after_write(GreyState(), number, took, SLOW, at(0))
+    assert classify_test_write(number, took, SLOW) is state
+    after = record_test_write(GreyState(), number, took, SLOW, at(0))
     assert (after.write_state, after.error_number) == (state, number or 0)
     assert Instance(key("p"), grey=after).fails_writes is fails
 
 
 def test_writes_that_go_well_are_not_a_change_each() -> None:
-    first = after_write(GreyState(), None, MS, SLOW, at(0))
-    assert after_write(first, None, 2 * MS, SLOW, at(30)) is first
-    later = after_write(first, None, 2 * MS, SLOW, at(61))
+    first = record_test_write(GreyState(), None, MS, SLOW, at(0))
+    assert record_test_write(first, None, 2 * MS, SLOW, at(30)) is first
+    later = record_test_write(first, None, 2 * MS, SLOW, at(61))
     assert (later.last_write_time, later.write_latency) == (at(61), 2 * MS)
-    failed = after_write(first, 1021, MS, SLOW, at(1))
+    failed = record_test_write(first, 1021, MS, SLOW, at(1))
     assert failed.last_write_time == at(0)  # It tells since when nothing was written.
 
 
 def trend_of(*latencies_ms: float) -> LatencyTrend:
     trend = LatencyTrend()
     for latency in latencies_ms:
-        trend = trend.after(latency * MS)
+        trend = trend.with_latency(latency * MS)
     return trend
 
 
@@ -75,7 +80,7 @@ def trend_of(*latencies_ms: float) -> LatencyTrend:
 )
 def test_latency_is_compared_with_what_it_was(latencies: list[float], rising: bool) -> None:
     assert trend_of(*latencies).rising is rising
-    assert (grey_state(instance("p"), None, trend_of(*latencies)) is not None) is rising
+    assert (build_grey_state(instance("p"), None, trend_of(*latencies)) is not None) is rising
 
 
 FULL = replace(instance("p"), settings=ServerSettings(max_connections=100), connection_count=99)
@@ -95,7 +100,7 @@ FULL = replace(instance("p"), settings=ServerSettings(max_connections=100), conn
     ],
 )
 def test_server_that_is_full_is_told_from_one_that_is_dead(seen: Instance, full: bool) -> None:
-    assert (grey_state(seen, None, None) == GreyState(saturated=True)) is full
+    assert (build_grey_state(seen, None, None) == GreyState(saturated=True)) is full
 
 
 def with_writes(fleet: Sequence[Instance]) -> DiscoverySettings:

@@ -55,7 +55,7 @@ def test_server_takes_writes_while_clients_advance_its_own_position(
     writes, start, states = ReadOnlyWrites(), datetime(2026, 1, 1, tzinfo=UTC), ""
     for second, reading in enumerate(readings):
         rows = events if writes.select_events(reading) else ()
-        instance = writes.observe(reading, rows, start + timedelta(seconds=second))
+        instance = writes.with_write_time(reading, rows, start + timedelta(seconds=second))
         states += "w" if instance.takes_writes else "-"
         assert instance.leads is not reading.read_only
     assert states == expected

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from services.discovery.core.detectors.schema_differences import Objects, schema_differences
-from services.discovery.core.probes.schema import objects_of
+from services.discovery.core.detectors.schema_differences import Objects, find_schema_differences
+from services.discovery.core.probes.schema import parse_objects
 
 
 def view(query: str) -> Objects:
     row = {"bucket": 0, "kind": "view", "db": "s", "name": "v", "part": "", "position": 0, "structure": "NONE"}
-    return objects_of([{**row, "code": query}], [{"position": ""}]).within([0])
+    return parse_objects([{**row, "code": query}], [{"position": ""}]).collect_objects([0])
 
 
 @pytest.mark.parametrize(("query", "count"), [("select 2", 1), ("", 0)])
 def test_query_that_one_server_hides_is_no_difference(query: str, count: int) -> None:
-    assert len(list(schema_differences(view(query), view("select 1")))) == count
+    assert len(list(find_schema_differences(view(query), view("select 1")))) == count

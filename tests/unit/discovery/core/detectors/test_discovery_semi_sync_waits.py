@@ -29,7 +29,7 @@ def probe(
     ]
     semi_sync = SemiSync(True, is_on, wait_point=wait_point)
     server = Instance(key("p"), server_uuid=uuid, version=version, flavor=flavor_of(version, ""), semi_sync=semi_sync)
-    return waits.observe(server, status, at(second)).semi_sync.wait_start_time
+    return waits.with_wait_start_time(server, status, at(second)).semi_sync.wait_start_time
 
 
 @pytest.mark.parametrize(

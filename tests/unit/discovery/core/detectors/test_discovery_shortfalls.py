@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from services.discovery.core.detectors.shortfalls import ClusterComparison
-from services.discovery.core.detectors.standstill import Standstills
+from services.discovery.core.detectors.standstill import StallDetector
 from services.discovery.core.probes.profile import Account, Profile
 from services.shared.replication.readiness import EFFECTS, FailedCheck
 from services.shared.topology.channel import BinlogPosition, ReplicationChannel, ThreadState
@@ -79,17 +79,17 @@ def test_promoted_replica_keeps_its_shortfalls_until_they_are_corrected() -> Non
     ],
 )
 def test_standstill(of_channel: dict[str, Any], of_source: dict[str, Any], stands_still: bool) -> None:
-    standstills, source = Standstills(), replace(P, **of_source)
+    standstills, source = StallDetector(), replace(P, **of_source)
     replica = replace(R, channels=(replace(CHANNEL, **of_channel),))
-    assert not standstills.note(replica, replica, source, NOW)
-    assert standstills.note(replica, replica, source, NOW + MINUTE) is stands_still
-    standstills.note(replica, replica, replace(source, reading=Reading()), NOW + MINUTE)
-    assert bool(standstills.of(R.key)) is stands_still, "it outlasts the source"
-    standstills.note(replica, replace(replica, executed_gtid_set="0-1-6"), source, NOW + MINUTE)
-    assert not standstills.of(R.key)
+    assert not standstills.record_reading(replica, replica, source, NOW)
+    assert standstills.record_reading(replica, replica, source, NOW + MINUTE) is stands_still
+    standstills.record_reading(replica, replica, replace(source, reading=Reading()), NOW + MINUTE)
+    assert bool(standstills.get_shortfalls(R.key)) is stands_still, "it outlasts the source"
+    standstills.record_reading(replica, replace(replica, executed_gtid_set="0-1-6"), source, NOW + MINUTE)
+    assert not standstills.get_shortfalls(R.key)
 
 
 def test_standstill_counts_from_the_first_reading_of_its_position() -> None:
-    standstills, later = Standstills(), NOW + MINUTE
-    assert not standstills.note(replace(R, executed_gtid_set="0-1-4"), R, P, NOW)
-    assert standstills.note(R, R, replace(P, reading=replace(P.reading, last_seen_time=later)), later)
+    standstills, later = StallDetector(), NOW + MINUTE
+    assert not standstills.record_reading(replace(R, executed_gtid_set="0-1-4"), R, P, NOW)
+    assert standstills.record_reading(R, R, replace(P, reading=replace(P.reading, last_seen_time=later)), later)

@@ -6,7 +6,13 @@ from datetime import timedelta
 
 import pytest
 
-from services.discovery.core.detectors.suspicion import SETTLED_WAIT_MS, Burst, evidence_of, suspects, with_evidence
+from services.discovery.core.detectors.suspicion import (
+    SETTLED_WAIT_MS,
+    Burst,
+    extract_evidence,
+    find_suspects,
+    with_evidence,
+)
 from services.discovery.core.model import ProbeFailure, ProbeResult
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -23,7 +29,7 @@ OFF = {name: instance(name, "p", io=ThreadState.CONNECTING, io_errno=2003) for n
 def burst(*results: ProbeResult) -> Burst:
     made = Burst(P, 10 * S, 2 * S, 15 * S)
     for one in results:
-        made.record(one)
+        made.record_result(one)
     return made
 
 
@@ -73,17 +79,20 @@ def test_refusing_instance_without_replicas_is_a_clear_picture() -> None:
 
 def test_pauses_grow_and_are_long_for_those_who_said_all() -> None:
     made = burst(found(ON["r1"]), found(OFF["r2"]))
-    waits = [made.wait_ms(R1, probed) for probed in range(1, 30)]
+    waits = [made.compute_wait_ms(R1, probed) for probed in range(1, 30)]
     assert waits == sorted(waits)
     assert waits[0] <= 15
-    assert made.wait_ms(R2, 1) == SETTLED_WAIT_MS
-    made.record(found(ON["r2"], at_s=10.2))
-    assert made.wait_ms(R2, 1) < SETTLED_WAIT_MS
+    assert made.compute_wait_ms(R2, 1) == SETTLED_WAIT_MS
+    made.record_result(found(ON["r2"], at_s=10.2))
+    assert made.compute_wait_ms(R2, 1) < SETTLED_WAIT_MS
 
 
 def test_late_node_repeats_clear_results_less_often() -> None:
     refused = found(REFUSED)
-    waits = [burst(replace(refused, late_ns=late_ms * 1_000_000)).wait_ms(refused.key, 1) for late_ms in (0, 50, 5000)]
+    waits = [
+        burst(replace(refused, late_ns=late_ms * 1_000_000)).compute_wait_ms(refused.key, 1)
+        for late_ms in (0, 50, 5000)
+    ]
     assert waits == [SETTLED_WAIT_MS, 550, 1000]
 
 
@@ -110,7 +119,7 @@ def seen(one: Instance, *, valid: bool = True) -> Instance:
     ],
 )  # fmt: skip
 def test_who_becomes_suspect(old: Instance | None, new: Instance, suspected: set[object]) -> None:
-    assert suspects(old, new).keys() == suspected
+    assert find_suspects(old, new).keys() == suspected
 
 
 def hearing(age_s: float, period_s: float = 1) -> Instance:
@@ -121,9 +130,9 @@ def hearing(age_s: float, period_s: float = 1) -> Instance:
 
 
 def test_source_that_is_heard_no_more_becomes_suspect_once() -> None:
-    assert suspects(hearing(1.5), hearing(2.5)) == {P: SuspicionCause.HEARTBEAT_OVERDUE}
-    assert suspects(hearing(2.5), hearing(3.5)) == {}
-    assert suspects(hearing(0.5), hearing(1.5)) == {}
+    assert find_suspects(hearing(1.5), hearing(2.5)) == {P: SuspicionCause.HEARTBEAT_OVERDUE}
+    assert find_suspects(hearing(2.5), hearing(3.5)) == {}
+    assert find_suspects(hearing(0.5), hearing(1.5)) == {}
 
 
 STOPPED = instance("r1", "p", io=ThreadState.OFF)
@@ -149,7 +158,7 @@ STOPPED = instance("r1", "p", io=ThreadState.OFF)
 )
 def test_what_a_probe_says_about_a_suspect(probed: ProbeResult, kind: EvidenceKind | None, number: int) -> None:
     known = {R1: ON["r1"]}.get(probed.key)
-    evidence = evidence_of(probed, P, known)
+    evidence = extract_evidence(probed, P, known)
     assert (evidence.kind if evidence else None) is kind
     assert (evidence.error_number if evidence else 0) == number
     assert evidence is None or evidence.observer == (None if probed.key == P else probed.key)
@@ -158,7 +167,7 @@ def test_what_a_probe_says_about_a_suspect(probed: ProbeResult, kind: EvidenceKi
 def test_newest_of_each_observer_is_kept_in_the_order_of_time() -> None:
     suspicion = Suspicion(at(10))
     for number, probed in enumerate((found(REFUSED, "p"), found(ON["r1"]), found(OFF["r2"]), found(OFF["r1"]))):
-        evidence = evidence_of(replace(probed, finish_time=at(10 + number)), P, None)
+        evidence = extract_evidence(replace(probed, finish_time=at(10 + number)), P, None)
         assert evidence is not None
         suspicion = with_evidence(suspicion, evidence)
     assert [one.observer for one in suspicion.evidence] == [None, R2, R1]
@@ -195,8 +204,8 @@ def test_evidence_of_a_burst_is_shown_until_it_is_complete_and_a_while_after() -
 
 def test_replica_is_asked_again_when_it_has_heard_nothing_for_too_long() -> None:
     made = burst(found(hearing(1.95)))
-    assert made.wait_ms(R1, 20) == 51, "two periods of a second, and a moment"
-    made.record(found(hearing(2.01)))
-    assert made.wait_ms(R1, 20) == 250, "it says so already"
-    made.record(found(hearing(1.999)))
-    assert made.wait_ms(R1, 20) == 10
+    assert made.compute_wait_ms(R1, 20) == 51, "two periods of a second, and a moment"
+    made.record_result(found(hearing(2.01)))
+    assert made.compute_wait_ms(R1, 20) == 250, "it says so already"
+    made.record_result(found(hearing(1.999)))
+    assert made.compute_wait_ms(R1, 20) == 10

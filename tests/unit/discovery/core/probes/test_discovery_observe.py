@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from services.discovery.core.probes.observe import ProbeRows, group_state, observe
+from services.discovery.core.probes.observe import ProbeRows, parse_group_state, parse_probe
 from services.discovery.core.probes.replica_reports import (
     MAX_IDLE,
     MAX_REPLICAS,
-    reported_replicas,
+    parse_replica_reports,
     with_distinct_clients,
 )
 from services.discovery.core.probes.statements import select_dynamic, select_static
@@ -43,7 +43,7 @@ def rows(**more: Any) -> ProbeRows:
 
 
 def probed(*, flavor: Flavor = Flavor.MYSQL, previous: Instance | None = None, **more: Any) -> Instance:
-    return observe(previous or Instance(key("a")), flavor, rows(**more), at(0))
+    return parse_probe(previous or Instance(key("a")), flavor, rows(**more), at(0))
 
 
 def test_identity_and_settings_are_read() -> None:
@@ -88,7 +88,7 @@ def test_roles_of_group_members_are_derived_on_mysql_5_7(primary: str | None, ro
         for name in "ab"
     ]
     shown = [{**row, "VIEW_ID": "1:2", "PRIMARY_ID": primary} for row in rows]
-    group = group_state(None, "uuid-a", shown, {"group_replication_group_name": "g"})
+    group = parse_group_state(None, "uuid-a", shown, {"group_replication_group_name": "g"})
     assert group is not None
     assert [member.role for member in group.members] == roles
 
@@ -96,7 +96,7 @@ def test_roles_of_group_members_are_derived_on_mysql_5_7(primary: str | None, ro
 def test_mariadb_gets_an_identity_and_has_no_super_read_only() -> None:
     static = {name: value for name, value in STATIC.items() if name not in ("server_uuid", "purged")}
     dynamic = {"read_only": 0, "executed": "0-1-5", "binlog_pos": "0-1-4"}
-    found = observe(Instance(key("a")), Flavor.MARIADB, ProbeRows(dynamic, (), static=static), at(0))
+    found = parse_probe(Instance(key("a")), Flavor.MARIADB, ProbeRows(dynamic, (), static=static), at(0))
     assert found.server_uuid == mariadb_server_uuid(key("a"), 101)
     assert found.super_read_only is None
     assert (found.executed_gtid_set, found.binlog_gtid_position, found.gtid_mode) == ("0-1-5", "0-1-4", "")
@@ -117,7 +117,7 @@ def test_mariadb_gets_an_identity_and_has_no_super_read_only() -> None:
 )
 def test_replicas_are_found(rows: list[dict[str, Any]], threads: list[str], found: list[tuple[str, int]]) -> None:
     clients = [{"client": client} for client in threads]
-    reports = reported_replicas(key("a"), rows, clients)
+    reports = parse_replica_reports(key("a"), rows, clients)
     assert [report.key for report in reports] == [InstanceKey(*one) for one in found]
     assert all(report.guessed is not any(row["Host"] for row in rows) for report in reports)
 
@@ -126,7 +126,7 @@ def test_replicas_are_found(rows: list[dict[str, Any]], threads: list[str], foun
 def test_server_that_reports_any_number_of_replicas_is_believed_some(host: str) -> None:
     rows = [{"Server_Id": number, "Host": host, "Port": number} for number in range(1, 20_000)]
     clients = [{"client": f"10.1.{number // 250}.{number % 250}:1"} for number in range(20_000)]
-    assert len(reported_replicas(key("a"), rows, clients)) == MAX_REPLICAS
+    assert len(parse_replica_reports(key("a"), rows, clients)) == MAX_REPLICAS
 
 
 def test_registered_replicas_that_read_no_binary_log_are_told_apart() -> None:
@@ -139,13 +139,15 @@ def test_registered_replicas_that_read_no_binary_log_are_told_apart() -> None:
     rows += [row("evil", number, "") for number in range(1_000, 2_000)]
     rows += [row("evil", 2_000, "Twice"), row("b", 1, "Twice"), row("c", 1, "Once")]
     threads = [{"uuid": uuid} for uuid in ("twice", "once", None, "read")]
-    found = reported_replicas(key("a"), rows, (), threads)
+    found = parse_replica_reports(key("a"), rows, (), threads)
     assert [report.key.host for report in found if not report.idle] == ["c"]
     assert len(found) == 1 + MAX_IDLE
     mariadb = [row("d", 1, ""), row("e", 1, "u")]
-    assert not any(report.idle for report in reported_replicas(key("a"), mariadb, (), [{"uuid": None}, {"uuid": "u"}]))
-    assert all(report.idle for report in reported_replicas(key("a"), mariadb, (), [{"uuid": "read"}]))
-    assert not any(report.idle for report in reported_replicas(key("a"), mariadb, ())), "threads are not visible"
+    assert not any(
+        report.idle for report in parse_replica_reports(key("a"), mariadb, (), [{"uuid": None}, {"uuid": "u"}])
+    )
+    assert all(report.idle for report in parse_replica_reports(key("a"), mariadb, (), [{"uuid": "read"}]))
+    assert not any(report.idle for report in parse_replica_reports(key("a"), mariadb, ())), "threads are not visible"
 
 
 def test_reports_say_who_the_replicas_are() -> None:
@@ -153,7 +155,7 @@ def test_reports_say_who_the_replicas_are() -> None:
         {"Host": "b", "Port": 3306, "Server_Id": 2, "Source_Id": 1, "Replica_UUID": "2B"},
         {"Host": "", "Port": 3306, "Server_id": 3, "Slave_UUID": "3C"},
     ]
-    assert reported_replicas(key("a"), rows, [{"client": "c:5000"}]) == (
+    assert parse_replica_reports(key("a"), rows, [{"client": "c:5000"}]) == (
         ReportedReplica(key("b"), "2b", 2),
         ReportedReplica(key("c"), "3c", 3, guessed=True),
     )
@@ -240,7 +242,7 @@ READ_ONLY = [
 def test_read_only_has_more_values_than_two(row: dict[str, object], found: tuple[bool | None, bool | None]) -> None:
     assert read_only_of(row) == found
     if "super_read_only" not in row:
-        seen = observe(Instance(key("a")), Flavor.MARIADB, ProbeRows({"executed": "0-1-5", **row}, ()), at(0))
+        seen = parse_probe(Instance(key("a")), Flavor.MARIADB, ProbeRows({"executed": "0-1-5", **row}, ()), at(0))
         assert (seen.read_only, seen.super_read_only) == found
 
 
@@ -255,7 +257,7 @@ def test_statements_ask_for_what_the_flavor_has() -> None:
 def test_every_probe_reads_the_gtid_mode() -> None:
     assert "@@GLOBAL.gtid_mode" in select_dynamic(Dialect.for_server(Flavor.MYSQL, "8.4.2"))
     before, routine = Instance(key("a"), gtid_mode="OFF"), ProbeRows({**DYNAMIC, "gtid_mode": "ON"}, ())
-    assert observe(before, Flavor.MYSQL, routine, at(0)).gtid_mode == "ON"
+    assert parse_probe(before, Flavor.MYSQL, routine, at(0)).gtid_mode == "ON"
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from services.discovery.core.probes.observe import ProbeRows, observe
-from services.discovery.core.scheduling.baseline import Baseline, Response, split_newest
+from services.discovery.core.probes.observe import ProbeRows, parse_probe
+from services.discovery.core.scheduling.baseline import Baseline, Response, split_newest_gtid
 from services.shared.mysql.results import LazyRows
 from services.shared.topology.instance import Instance
 from services.shared.topology.server import Flavor, ServerSettings
@@ -61,7 +61,7 @@ def sent(results: Results, **cells: object) -> dict[str, LazyRows]:
 def baseline_of(rows: dict[str, LazyRows], *, stands_still: bool = False) -> Baseline:
     results: dict[str, Any] = {**rows, "dynamic": rows["dynamic"][0]}
     known = Instance(key("s"), settings=ServerSettings(max_connections=100))
-    server = observe(known, Flavor.MYSQL, ProbeRows(**results), at(0))
+    server = parse_probe(known, Flavor.MYSQL, ProbeRows(**results), at(0))
     return Baseline(server, rows, f"{P}:".encode(), stands_still=stands_still)
 
 
@@ -93,15 +93,15 @@ def response(rows: dict[str, LazyRows], at_s: int = 1) -> Response:
 )
 def test_anything_but_progress_is_a_change(server: Callable[[int], Results], cells: dict[str, object]) -> None:
     least = 10 if server is replica else 0
-    assert baseline_of(sent(server(8))).keep(response(sent(server(11))), least)
-    assert not baseline_of(sent(server(8))).keep(response(sent(server(11), **cells)), least)
+    assert baseline_of(sent(server(8))).keep_if_unchanged(response(sent(server(11))), least)
+    assert not baseline_of(sent(server(8))).keep_if_unchanged(response(sent(server(11), **cells)), least)
 
 
 def test_idle_primary_is_unchanged_until_a_write_waits() -> None:
     idle = sent(primary(8), Rpl_semi_sync_source_wait_sessions=0)
     baseline, waiting = baseline_of(idle, stands_still=True), {"Command": "Query", "Time": 5, "State": "update"}
-    assert baseline.keep(response({**idle, "commit_waits": wire_rows([])}), 0)
-    assert not baseline.keep(response({**idle, "commit_waits": wire_rows([waiting])}), 0)
+    assert baseline.keep_if_unchanged(response({**idle, "commit_waits": wire_rows([])}), 0)
+    assert not baseline.keep_if_unchanged(response({**idle, "commit_waits": wire_rows([waiting])}), 0)
 
 
 @pytest.mark.parametrize(
@@ -114,12 +114,14 @@ def test_idle_primary_is_unchanged_until_a_write_waits() -> None:
 )
 def test_kept_responses(server: Callable[[int], Results], numbers: tuple[int, ...], kept: list[int]) -> None:
     baseline = baseline_of(sent(server(8)))
-    assert all(baseline.keep(response(sent(server(number)), at_s), 0) for at_s, number in enumerate(numbers, 1))
-    assert [taken.finished_ns for taken in baseline.take()] == kept
-    assert not baseline.take()
+    assert all(
+        baseline.keep_if_unchanged(response(sent(server(number)), at_s), 0) for at_s, number in enumerate(numbers, 1)
+    )
+    assert [taken.finished_ns for taken in baseline.take_kept_responses()] == kept
+    assert not baseline.take_kept_responses()
 
 
 def test_only_the_primary_may_advance_a_mariadb_position() -> None:
-    rest, newest = split_newest(b"0-2-5,0-1-99", b"-1-")
-    assert split_newest(b"0-2-5,0-1-100", b"-1-") == (rest, newest + 1)
-    assert split_newest(b"0-2-100,0-1-99", b"-1-")[0] != rest
+    rest, newest = split_newest_gtid(b"0-2-5,0-1-99", b"-1-")
+    assert split_newest_gtid(b"0-2-5,0-1-100", b"-1-") == (rest, newest + 1)
+    assert split_newest_gtid(b"0-2-100,0-1-99", b"-1-")[0] != rest

@@ -10,8 +10,15 @@ from typing import Protocol
 
 import pytest
 
-from services.discovery.core.model import Limits, NameNotResolved
-from services.discovery.core.topology.naming import RETRY, LookupResult, NameMethod, Names, Naming, leads_elsewhere
+from services.discovery.core.model import NameNotResolved, ProbeLimits
+from services.discovery.core.topology.naming import (
+    RETRY_DELAY,
+    DnsCache,
+    LookupResult,
+    NameMethod,
+    Naming,
+    is_resolved_elsewhere,
+)
 from services.discovery.core.topology.topology import Topology
 from services.discovery.ports import Resolver
 from services.discovery.resolver import THREADS, SystemResolver
@@ -31,31 +38,31 @@ HOUR = timedelta(hours=1)
     [(NameMethod.NONE, "db1"), (NameMethod.CNAME, "db1.example"), (NameMethod.IP, "10.0.0.1")],
 )
 def test_method_says_which_name_is_canonical(method: NameMethod, canonical: str) -> None:
-    names = Names(Naming(method))
-    known = names.note("db1", HERE, at(0))
+    names = DnsCache(Naming(method))
+    known = names.record_lookup("db1", HERE, at(0))
     assert (known.canonical, known.addresses) == (canonical, HERE.addresses)
 
 
 def test_answer_holds_until_it_expires_and_what_nobody_names_is_dropped() -> None:
-    names = Names(Naming(expiry=HOUR))
-    assert names.due(["db1", "db2", "10.0.0.9", "fd00::9"], at(0)) == ["db1", "db2"]
-    names.note("db1", HERE, at(0))
-    names.note("db2", THERE, at(0))
-    assert names.due(["db1", "db2"], at(3599)) == []
-    assert names.due(["db1"], at(3600)) == ["db1"]
-    assert [name.host for name in names.all()] == ["db1"]
+    names = DnsCache(Naming(expiry=HOUR))
+    assert names.find_due_hosts(["db1", "db2", "10.0.0.9", "fd00::9"], at(0)) == ["db1", "db2"]
+    names.record_lookup("db1", HERE, at(0))
+    names.record_lookup("db2", THERE, at(0))
+    assert names.find_due_hosts(["db1", "db2"], at(3599)) == []
+    assert names.find_due_hosts(["db1"], at(3600)) == ["db1"]
+    assert [name.host for name in names.list_entries()] == ["db1"]
     assert names.clear("db9") == 0
-    assert (names.clear(), names.all()) == (1, [])
+    assert (names.clear(), names.list_entries()) == (1, [])
 
 
 def test_resolver_that_fails_takes_nothing_away_and_is_asked_again_soon() -> None:
-    names = Names(Naming())
-    names.note("db1", HERE, at(0))
-    failed = names.note("db1", LookupResult(problem="no answer in time"), at(10))
+    names = DnsCache(Naming())
+    names.record_lookup("db1", HERE, at(0))
+    failed = names.record_lookup("db1", LookupResult(problem="no answer in time"), at(10))
     assert (failed.addresses, failed.problem, failed.resolve_time) == (HERE.addresses, "no answer in time", at(0))
-    assert failed.expire_time == at(10) + RETRY
-    assert names.addresses("db1") == HERE.addresses
-    assert names.addresses("10.0.0.7") == ("10.0.0.7",)
+    assert failed.expire_time == at(10) + RETRY_DELAY
+    assert names.get_addresses("db1") == HERE.addresses
+    assert names.get_addresses("10.0.0.7") == ("10.0.0.7",)
 
 
 @pytest.mark.parametrize(
@@ -66,13 +73,13 @@ def test_resolver_that_fails_takes_nothing_away_and_is_asked_again_soon() -> Non
     ],
 )
 def test_answer_that_is_refused_is_remembered_and_changes_nothing(answer: LookupResult, reason: str) -> None:
-    names = Names(Naming())
-    names.note("db1", HERE, at(0))
-    refused = names.note("db1", answer, at(1))
+    names = DnsCache(Naming())
+    names.record_lookup("db1", HERE, at(0))
+    refused = names.record_lookup("db1", answer, at(1))
     assert reason in refused.refused
     assert refused.addresses == HERE.addresses
-    assert names.note("localhost", LookupResult(("127.0.0.1",)), at(1)).refused == ""
-    assert names.note("db1", HERE, at(2)).refused == ""
+    assert names.record_lookup("localhost", LookupResult(("127.0.0.1",)), at(1)).refused == ""
+    assert names.record_lookup("db1", HERE, at(2)).refused == ""
 
 
 @pytest.mark.parametrize(
@@ -90,7 +97,7 @@ def test_answer_that_is_refused_is_remembered_and_changes_nothing(answer: Lookup
 def test_where_a_name_leads_is_compared_with_where_its_connection_leads(
     addresses: tuple[str, ...], peer: str, elsewhere: bool
 ) -> None:
-    assert leads_elsewhere(addresses, peer) is elsewhere
+    assert is_resolved_elsewhere(addresses, peer) is elsewhere
 
 
 def read(topology: Topology, seen: Instance, at_s: float, peer: str = "") -> None:
@@ -98,14 +105,14 @@ def read(topology: Topology, seen: Instance, at_s: float, peer: str = "") -> Non
 
 
 def test_name_that_leads_elsewhere_is_a_problem_until_the_connection_follows() -> None:
-    topology = Topology(Limits())
+    topology = Topology(ProbeLimits())
     read(topology, instance("db1"), 0, "10.0.0.1")
-    topology.note_name("db1", HERE, at(1))
+    topology.record_dns_result("db1", HERE, at(1))
     assert topology.instances[key("db1")].addresses == HERE.addresses
     assert topology.instances[key("db1")].steady
-    delta = topology.note_name("db1", THERE, at(2))
+    delta = topology.record_dns_result("db1", THERE, at(2))
     assert delta.changed[key("db1")].resolves_elsewhere
-    topology.note_name("db1", LookupResult(problem="no answer in time"), at(3))
+    topology.record_dns_result("db1", LookupResult(problem="no answer in time"), at(3))
     assert topology.instances[key("db1")].resolves_elsewhere
     read(topology, instance("db1"), 4, "10.0.0.2")
     assert topology.instances[key("db1")].steady
@@ -121,7 +128,7 @@ def test_names_are_kept_resolved_and_a_resolver_that_hangs_delays_no_probe() -> 
             assert resolver.asked == ["p", "r"], "one that hangs is not asked twice"
             assert sum(one == key("r") for one, _, _ in watched.prober.asked) >= 2
             resolver.tell("r", LookupResult(problem="no such name"))
-            await asyncio.sleep(2 + RETRY.total_seconds())
+            await asyncio.sleep(2 + RETRY_DELAY.total_seconds())
             assert resolver.asked.count("r") == 2
             assert resolver.asked.count("p") == 1
             watched.topology.names.clear("p")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from services.discovery.core.model import DirectoryEntry, Limits, ProbeFailure
+from services.discovery.core.model import DirectoryEntry, ProbeFailure, ProbeLimits
 from services.discovery.core.topology.topology import Topology
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -20,7 +20,7 @@ P, DEMOTED, R = instance("p"), instance("p", "n"), instance("r", "n")
 
 def seen(*probed: Instance | str, published: str = "") -> Topology:
     """Return what is known after some probes; a name alone stands for a server that does not respond."""
-    topology = Topology(Limits())
+    topology = Topology(ProbeLimits())
     for number, one in enumerate(probed):
         outcome: Instance | ProbeFailure = one if isinstance(one, Instance) else REFUSED
         topology.apply(result(outcome, of=one if isinstance(one, str) else "", at_s=number))

@@ -11,8 +11,8 @@ from itertools import permutations
 
 import pytest
 
-from services.discovery.core.model import DirectoryEntry, Limits, RecordedMember, Remembered
-from services.discovery.core.topology.history import Chronicle, HistoryKind
+from services.discovery.core.model import DirectoryEntry, ProbeLimits, RecordedMember, StoredTopology
+from services.discovery.core.topology.history import HistoryKind, HistoryTracker
 from services.discovery.core.topology.result_merger import ResultMerger
 from services.discovery.core.topology.topology import Topology
 from services.shared.topology.channel import BinlogPosition, ThreadState
@@ -58,7 +58,7 @@ def read(
 
 def taken(*seen: Instance) -> tuple[Topology, ResultMerger]:
     """A topology that has taken readings in this order, half a second apart from each other."""
-    topology = Topology(Limits())
+    topology = Topology(ProbeLimits())
     merging = ResultMerger(topology)
     take(merging, seen)
     return topology, merging
@@ -69,7 +69,7 @@ def take(merging: ResultMerger, seen: Iterable[Instance], at_s: float = 0) -> No
         when = at_s + number / 2
         assert each.uptime is not None
         now = altered(each, gtid_read_time=at(when), uptime=each.uptime + timedelta(seconds=round(when)))
-        merging.apply(merging.normalized(result(now, at_s=when)))
+        merging.apply(merging.normalize_result(result(now, at_s=when)))
 
 
 FLEET = (read("p"), read("vip", of="p"), read("r", "p"), read("s", "vip"))
@@ -83,7 +83,7 @@ def test_replicas_of_all_endpoints_are_replicas_of_one_server(order: tuple[Insta
     take(merging, order, at_s=5)
     assert sorted(each.host for each in topology.instances) == ["p", "r", "s"]
     p, s = topology.instances[key("p")], topology.instances[key("s")]
-    assert [each.key.host for each in topology.replicas(p.key)] == ["r", "s"]
+    assert [each.key.host for each in topology.get_replicas(p.key)] == ["r", "s"]
     assert (p.other_endpoints, p.steady, s.steady, s.depth) == ((key("vip"),), True, True, 1)
     assert (s.sources, s.channels[0].endpoint) == ((p.key,), key("vip"))
     (cluster,) = topology.clusters.values()
@@ -92,7 +92,7 @@ def test_replicas_of_all_endpoints_are_replicas_of_one_server(order: tuple[Insta
 
 @pytest.mark.parametrize(("seeds", "expected"), [((), "10.1.0.11"), (("r",), "r")])
 def test_seed_keeps_its_name_although_the_server_reports_an_address(seeds: tuple[str, ...], expected: str) -> None:
-    topology = Topology(Limits())
+    topology = Topology(ProbeLimits())
     settings = ServerSettings(port=3306, report_host="10.1.0.11")
     readings = [altered(read(host, of="r"), settings=settings) for host in ("r", "10.1.0.11")]
     take(ResultMerger(topology, map(key, seeds)), readings)
@@ -175,10 +175,10 @@ def test_server_that_moved_is_known_under_its_new_endpoint_after_a_while() -> No
     take(merging, [new], at_s=7)
     moved = topology.instances[key("p")]
     assert (moved.reading.last_check_valid, moved.moved) == (True, True)
-    chronicle = Chronicle(topology.instances.values())
+    chronicle = HistoryTracker(topology.instances.values())
     for at_s in (12, 15):
         take(merging, [new], at_s=at_s)
-    events = chronicle.note(merging.apply(result(altered(new, gtid_read_time=at(18)), at_s=18)), at(18))
+    events = chronicle.derive_events(merging.apply(result(altered(new, gtid_read_time=at(18)), at_s=18)), at(18))
     assert (key("p"), HistoryKind.MOVED) in [(event.key, event.kind) for event in events]
     assert sorted(each.host for each in topology.instances) == ["new", "r"]
     moved = topology.instances[key("new")]
@@ -207,7 +207,7 @@ def test_member_keeps_its_name_while_a_switchover_points_replicas_at_its_address
 
 def test_endpoints_are_remembered() -> None:
     topology, _ = taken(*FLEET)
-    again = Topology(Limits(), Remembered(tuple(topology.instances.values())))
+    again = Topology(ProbeLimits(), StoredTopology(tuple(topology.instances.values())))
     assert again.endpoints.known_as(key("vip")) == key("p")
 
 
@@ -311,7 +311,7 @@ BEHIND_ALIAS = (mariadb_at("p", "p"), mariadb_at("vip", "p"), mariadb_at("r", "r
 
 
 def seeded() -> tuple[Topology, ResultMerger]:
-    topology = Topology(Limits())
+    topology = Topology(ProbeLimits())
     return topology, ResultMerger(topology, map(key, "prs"))
 
 
@@ -321,7 +321,7 @@ def test_seed_outranks_the_alias_in_all_channels(order: tuple[Instance, ...]) ->
     take(merging, (*order, *order))
     take(merging, [mariadb_at("vip", "r", "vip"), *BEHIND_ALIAS[2:]], at_s=10)
     assert topology.instances[key("p")].server_uuid == mariadb_server_uuid(key("p"), ord("p"))
-    assert [replica.key.host for replica in topology.replicas(key("p"))] == ["r", "s"]
+    assert [replica.key.host for replica in topology.get_replicas(key("p"))] == ["r", "s"]
 
 
 @pytest.mark.parametrize("is_down", [False, True])
@@ -337,7 +337,7 @@ def test_server_keeps_the_identity_of_an_alias_that_leaves_it(moved: Instance, i
     take(merging, [moved, *(() if is_down else BEHIND_ALIAS[:1])], at_s=10)
     primary = topology.instances[key("p")]
     assert (primary.server_uuid, primary.cluster_id, primary.reading.has_failed) == (identity, "c", is_down)
-    assert (primary.other_endpoints, len(topology.replicas(primary.key))) == ((), 2)
+    assert (primary.other_endpoints, len(topology.get_replicas(primary.key))) == ((), 2)
 
 
 @pytest.mark.parametrize(("server_id", "is_member"), [(ord("p"), True), (7, False)])
@@ -361,7 +361,7 @@ def test_response_that_another_endpoint_has_overtaken_is_no_setback(took_s: floa
         return read(name, of="p", at_s=5, executed_gtid_set=f"{uuid('p')}:1-{number}", binlog_position=position)
 
     topology, merging = taken(*FLEET)
-    merging.apply_elsewhere(key("p"), result(at_position("vip", 102), at_s=5))
+    merging.apply_from_other_endpoint(key("p"), result(at_position("vip", 102), at_s=5))
     merging.apply(result(at_position("p", 100), at_s=5.2, took_s=took_s))
     primary = topology.instances[key("p")]
     assert (primary.setback is not None) is is_set_back

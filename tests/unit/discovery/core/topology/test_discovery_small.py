@@ -7,13 +7,13 @@ from datetime import timedelta
 
 import pytest
 
-from services.discovery.core.clusters.membership import new_cluster_id
-from services.discovery.core.clusters.replication_graph import neighbours
+from services.discovery.core.clusters.membership import make_cluster_id
+from services.discovery.core.clusters.replication_graph import list_neighbours
 from services.discovery.core.model import Delta
-from services.discovery.core.scheduling.frontier import Forgotten
+from services.discovery.core.scheduling.frontier import ForgottenEndpoints
 from services.discovery.core.topology.change import is_reading_update, is_urgent
-from services.discovery.core.topology.feed import Feed, Gathered
-from services.discovery.core.topology.history import Chronicle
+from services.discovery.core.topology.feed import DeltaMerger, Feed
+from services.discovery.core.topology.history import HistoryTracker
 from services.shared.runtime.errors import RevisionCompacted
 from services.shared.topology.channel import BinlogPosition, ThreadState
 from services.shared.topology.convert import reading_update_from_proto, reading_update_to_proto
@@ -28,23 +28,23 @@ from tests.unit.discovery.fleets import at, instance, key, uuid
 
 def test_crawl_goes_up_and_down_and_never_in_place() -> None:
     one = instance("r2", "p", reports=("r3", "r2"))
-    assert neighbours(one) == (key("p"), key("r3"))
+    assert list_neighbours(one) == (key("p"), key("r3"))
 
 
 def test_crawl_does_not_follow_a_detached_source() -> None:
     one = instance("r2", "p")
     detached = replace(one, channels=(replace(one.channels[0], source=InstanceKey("//p", 3306)),))
-    assert neighbours(detached) == ()
+    assert list_neighbours(detached) == ()
 
 
 def test_forgotten_instance_comes_back_after_its_time_or_when_asked_for() -> None:
-    forgotten = Forgotten()
+    forgotten = ForgottenEndpoints()
     forgotten.add(key("a"), 100)
     forgotten.add(key("b"), 100)
-    assert forgotten.allowed([key("a"), key("b"), key("c")], 99) == [key("c")]
+    assert forgotten.filter_allowed([key("a"), key("b"), key("c")], 99) == [key("c")]
     forgotten.remove(key("a"))
-    assert forgotten.allowed([key("a"), key("b")], 99) == [key("a")]
-    assert forgotten.allowed([key("b")], 100) == [key("b")]
+    assert forgotten.filter_allowed([key("a"), key("b")], 99) == [key("a")]
+    assert forgotten.filter_allowed([key("b")], 100) == [key("b")]
 
 
 def change(*names: str) -> Delta:
@@ -57,13 +57,13 @@ def fleet(*names: str) -> dict[InstanceKey, Instance]:
 
 def test_feed_resumes_with_everything_that_changed_since_as_it_is_now() -> None:
     feed = Feed(first_revision=1000, capacity=2)
-    assert feed.after(1000, {}, {}) == []
+    assert feed.list_changes_after(1000, {}, {}) == []
     assert [feed.add(change(name)).revision for name in "abca"] == [1001, 1002, 1003, 1004]
     now = {**fleet("a", "b", "c"), key("a"): replace(instance("a"), uptime=timedelta(7))}
-    (missed,) = feed.after(1001, now, {})
+    (missed,) = feed.list_changes_after(1001, now, {})
     assert missed.revision == 1004
     assert missed.delta == Delta(changed=now)
-    assert feed.after(1004, now, {}) == []
+    assert feed.list_changes_after(1004, now, {}) == []
 
 
 def test_feed_resumes_over_what_came_and_went() -> None:
@@ -71,17 +71,17 @@ def test_feed_resumes_over_what_came_and_went() -> None:
     feed.add(replace(change("a", "b"), changed_clusters={"x": Cluster("x", "x")}))
     feed.add(Delta(removed=frozenset({key("a")}), removed_clusters=frozenset({"x"})))
     feed.add(Delta(renewed=fleet("b")))
-    missed = [one.delta for one in feed.after(1001, fleet("b"), {})]
+    missed = [one.delta for one in feed.list_changes_after(1001, fleet("b"), {})]
     assert missed == [Delta(fleet("b"), frozenset({key("a")}), {}, frozenset({"x"}))]
     feed.add(change("a"))
-    assert [one.delta for one in feed.after(1003, fleet("a", "b"), {})] == [Delta(fleet("a"))]
+    assert [one.delta for one in feed.list_changes_after(1003, fleet("a", "b"), {})] == [Delta(fleet("a"))]
 
 
 def test_feed_keeps_the_same_however_often_an_instance_changes() -> None:
     feed = Feed(first_revision=0, capacity=1)
     for _ in range(1000):
         feed.add(change("a"))
-    assert feed.after(0, fleet("a"), {})
+    assert feed.list_changes_after(0, fleet("a"), {})
 
 
 @pytest.mark.parametrize(
@@ -97,16 +97,16 @@ def test_feed_refuses_a_revision_it_does_not_keep(revision: int) -> None:
     for name in "abc":
         feed.add(Delta(removed=frozenset({key(name)})))
     with pytest.raises(RevisionCompacted) as caught:
-        feed.after(revision, {}, {})
+        feed.list_changes_after(revision, {}, {})
     assert caught.value.oldest == 1001
 
 
 def merged(*deltas: Delta) -> Delta:
     """All of it as one change."""
-    gathered = Gathered()
+    gathered = DeltaMerger()
     for delta in deltas:
         gathered.add(delta)
-    return gathered.delta()
+    return gathered.build_delta()
 
 
 def test_a_renewal_after_a_change_is_part_of_the_change() -> None:
@@ -128,7 +128,7 @@ def test_two_changes_merge_into_what_both_do() -> None:
 
 
 def test_ids_are_the_same_on_every_node_for_ever() -> None:
-    assert new_cluster_id(uuid("p")) == "e706a5d7-781d-5018-b4dd-5f828ca607ad"
+    assert make_cluster_id(uuid("p")) == "e706a5d7-781d-5018-b4dd-5f828ca607ad"
     assert mariadb_server_uuid(key("p"), 1) == "771ad24f-b223-5df3-b75e-12a4d765d0db"
     assert mariadb_server_uuid(key("p"), 2) != mariadb_server_uuid(key("p"), 1)
     assert mariadb_server_uuid(key("q"), 1) != mariadb_server_uuid(key("p"), 1)
@@ -213,12 +213,12 @@ def test_a_renewal_says_all_that_moved() -> None:
 
 
 def test_server_that_changes_with_each_probe_does_not_fill_the_history() -> None:
-    chronicle = Chronicle([instance("a", read_only=True), instance("b", read_only=True)])
+    chronicle = HistoryTracker([instance("a", read_only=True), instance("b", read_only=True)])
     found = 0
     for number in range(1_000):
         changed = instance("a", read_only=number % 2 == 1)
-        found += len(chronicle.note(Delta({changed.key: changed}), at(number / 10)))
+        found += len(chronicle.derive_events(Delta({changed.key: changed}), at(number / 10)))
     assert found == 100
     for name, at_s in (("b", 100), ("a", 700)):  # Others are not concerned, and it is not for long.
         changed = instance(name, read_only=False)
-        assert len(chronicle.note(Delta({changed.key: changed}), at(at_s))) == 1
+        assert len(chronicle.derive_events(Delta({changed.key: changed}), at(at_s))) == 1

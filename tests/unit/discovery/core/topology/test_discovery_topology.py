@@ -9,10 +9,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from primacy.consensus.v1 import registry_pb2
 
-from services.discovery.core.clusters.clusters import primary_of
-from services.discovery.core.clusters.membership import new_cluster_id
-from services.discovery.core.detectors.setbacks import gtids_at_start, setback_of
-from services.discovery.core.model import Delta, DirectoryEntry, Limits, ProbeDepth, ProbeFailure, Remembered
+from services.discovery.core.clusters.clusters import find_primary
+from services.discovery.core.clusters.membership import make_cluster_id
+from services.discovery.core.detectors.setbacks import find_gtids_at_start, find_lost_transactions
+from services.discovery.core.model import Delta, DirectoryEntry, ProbeDepth, ProbeFailure, ProbeLimits, StoredTopology
 from services.discovery.core.topology.topology import Topology
 from services.shared.registry.items import FLEET, Registry
 from services.shared.topology.channel import BinlogPosition, ThreadState
@@ -25,12 +25,12 @@ from services.shared.topology.snapshot import Cluster
 from services.shared.topology.value import altered
 from tests.unit.discovery.fleets import REFUSED, at, instance, key, recorded, result, uuid
 
-LIMITS = Limits(poll=timedelta(seconds=5), grace=timedelta(seconds=1))
+LIMITS = ProbeLimits(poll=timedelta(seconds=5), grace=timedelta(seconds=1))
 P, R1, R2, R3 = instance("p"), instance("r1", "p"), instance("r2", "p"), instance("r3", "r2")
-P_CLUSTER = new_cluster_id(uuid("p"))
+P_CLUSTER = make_cluster_id(uuid("p"))
 
 
-def topology_of(*instances: Instance, remembered: Remembered | None = None) -> Topology:
+def topology_of(*instances: Instance, remembered: StoredTopology | None = None) -> Topology:
     topology = Topology(LIMITS, remembered)
     for number, one in enumerate(instances):
         topology.apply(result(one, at_s=number))
@@ -88,7 +88,7 @@ def test_multi_source_replica_belongs_to_its_first_channel() -> None:
     topology = topology_of(P, instance("q"), instance("m", "p", "q"))
     assert topology.instances[key("m")].cluster_id == P_CLUSTER
     assert depths(topology)["m"] == 1
-    assert [one.key for one in topology.replicas(key("q"))] == [key("m")]
+    assert [one.key for one in topology.get_replicas(key("q"))] == [key("m")]
 
 
 def test_cluster_id_outlives_its_primary() -> None:
@@ -105,20 +105,20 @@ def test_cluster_id_outlives_its_primary() -> None:
 def test_moved_replica_takes_the_cluster_of_its_new_source() -> None:
     topology = topology_of(P, R1, instance("q"))
     delta = topology.apply(result(instance("r1", "q"), at_s=10))
-    assert topology.instances[key("r1")].cluster_id == new_cluster_id(uuid("q"))
+    assert topology.instances[key("r1")].cluster_id == make_cluster_id(uuid("q"))
     assert {cluster.instance_count for cluster in delta.changed_clusters.values()} == {1, 2}
 
 
 def test_cluster_without_members_is_removed() -> None:
     topology = topology_of(P, instance("q"))
     delta = topology.apply(result(instance("q", "p"), at_s=10))
-    assert delta.removed_clusters == {new_cluster_id(uuid("q"))}
+    assert delta.removed_clusters == {make_cluster_id(uuid("q"))}
     assert list(topology.clusters) == [P_CLUSTER]
 
 
 def test_what_was_remembered_is_there_before_the_first_probe() -> None:
     before = topology_of(P, R1)
-    remembered = Remembered(tuple(before.instances.values()), before.aliases)
+    remembered = StoredTopology(tuple(before.instances.values()), before.aliases)
     topology = Topology(LIMITS, remembered)
     assert topology.instances == before.instances
     assert topology.clusters == before.clusters
@@ -134,7 +134,7 @@ def test_directory_gives_the_id_that_all_nodes_share() -> None:
     assert set(delta.changed) == {key("r1"), key("r2")}
     (cluster,) = topology.clusters.values()
     assert (cluster.cluster_id, cluster.alias, cluster.epoch) == ("shared", "orders", 7)
-    assert delta.removed_clusters == {new_cluster_id(uuid("r1"))}
+    assert delta.removed_clusters == {make_cluster_id(uuid("r1"))}
     topology.apply(result(instance("p"), at_s=11))  # The former primary comes back, alone.
     assert topology.instances[key("p")].cluster_id == "shared"
 
@@ -210,9 +210,9 @@ def test_replaced_server_at_an_endpoint_has_a_new_identity() -> None:
 
 def test_hanging_probe_shows_before_it_ends() -> None:
     topology = topology_of(P)
-    delta = topology.note_hanging(key("p"), at(7))
+    delta = topology.record_hanging_probe(key("p"), at(7))
     assert not delta.changed[key("p")].reading.last_check_valid
-    assert not topology.note_hanging(key("unknown"), at(7))
+    assert not topology.record_hanging_probe(key("unknown"), at(7))
 
 
 def errant_of(topology: Topology, name: str) -> str:
@@ -235,7 +235,7 @@ def test_errant_transactions_need_a_source_read_later() -> None:
 
 
 def test_why_errant_transactions_cannot_be_told_stays_until_they_can() -> None:
-    topology = Topology(Limits())
+    topology = Topology(ProbeLimits())
     replica, source = instance("r1", "p", executed="x"), instance("p", executed="0-1-5", flavor=Flavor.MARIADB)
     for at_s, seen in enumerate((source, replica, source, replica, replica)):
         topology.apply(result(seen, at_s=at_s))
@@ -376,7 +376,7 @@ def test_change_leads_to_what_deriving_everything_anew_would(
 def test_reading_without_news_leads_to_what_deriving_everything_anew_would(seed: int) -> None:
     """A full reading is always derived anew; a routine one only if it shows something else than the one before."""
     chance = random.Random(seed)
-    short, thorough = Topology(Limits()), Topology(Limits())
+    short, thorough = Topology(ProbeLimits()), Topology(ProbeLimits())
     sets = [f"{uuid('p')}:1-{last}" for last in (8, 9)] + [f"{uuid('p')}:1-9,{uuid('r1')}:1"]
     at_s = 0.0
     for _ in range(60):
@@ -392,7 +392,7 @@ def test_reading_without_news_leads_to_what_deriving_everything_anew_would(seed:
         assert short.instances == thorough.instances
         assert short.clusters == thorough.clusters
         for topology in (short, thorough):
-            topology.note_time(at(at_s))
+            topology.advance_time(at(at_s))
             assert not topology.apply_registry(anew(), at(at_s))
 
 
@@ -490,7 +490,7 @@ def test_second_loss_is_kept_apart_from_gtids_that_were_used_again() -> None:
 def test_first_transaction_after_a_restart_shows_where_the_applier_has_continued(first: str, at_start: int) -> None:
     replica = replace(R1, server_id=2, mariadb_gtid_state=MariadbGtidState(replica_position="0-1-12"))
     head = [{"Event_type": "Gtid_list", "Info": "[0-1-7]"}, {"Event_type": "Gtid", "Info": f"BEGIN GTID {first}"}]
-    assert gtids_at_start(replica, head) == f"0-1-7,0-1-{at_start}"
+    assert find_gtids_at_start(replica, head) == f"0-1-7,0-1-{at_start}"
 
 
 def test_setback_without_gtids_shows_as_a_shorter_file() -> None:
@@ -505,14 +505,14 @@ def test_setback_of_a_read_only_replica_lasts_until_its_replication_is_started(n
     before = replace(running(R1, 0, 100, 2, 10), role=Role.REPLICA, read_only=True)
     channels = tuple(replace(channel, never_started=never_started) for channel in R1.channels)
     restored = replace(running(before, 60, 5, 1, 7, at_start=7), channels=channels)
-    assert (setback_of(before, restored, (), at(60), primary=False) is not None) is never_started
+    assert (find_lost_transactions(before, restored, (), at(60), was_primary=False) is not None) is never_started
 
 
 @pytest.mark.parametrize("role", [Role.REPLICA, Role.LEFT, Role.FENCED, Role.DEPOSED, Role.COPYING])
 def test_member_that_returns_empty_was_set_back_unless_it_gets_a_copy(role: Role) -> None:
     before = replace(running(R1, 0, 100, 2, 10), role=role, read_only=True)
     empty = replace(running(before, 60, 5, 1, 7), channels=(), executed_gtid_set="", restart_gtid_set="")
-    assert (setback_of(before, empty, (), at(60), primary=False) is None) is (role is Role.COPYING)
+    assert (find_lost_transactions(before, empty, (), at(60), was_primary=False) is None) is (role is Role.COPYING)
 
 
 def test_lone_server_that_gets_a_copy_was_not_set_back() -> None:
@@ -526,4 +526,4 @@ def test_detached_replica_beside_a_pair_of_co_primaries_is_not_the_primary() -> 
     members = [*(altered(server, co_primary=True) for server in pair), instance("r", read_only=True)]
     members = [altered(server, reading=altered(server.reading, last_check_valid=True)) for server in members]
 
-    assert primary_of(members, DirectoryEntry("id", "shop", uuid("p"), 1, recorded(p=Role.PRIMARY))) is None
+    assert find_primary(members, DirectoryEntry("id", "shop", uuid("p"), 1, recorded(p=Role.PRIMARY))) is None
