@@ -1,4 +1,4 @@
-"""Decides whether the lease `recovery` is still valid; checked before each statement. Pure arithmetic.
+"""Decides before each statement whether the lease `recovery` is still valid. Pure arithmetic.
 
 A recovery pins the lease: it remembers the lease as it was at its start. A statement may be sent only if:
 

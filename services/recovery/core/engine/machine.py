@@ -10,8 +10,8 @@ The runner and the dry run use the same machine. The classes in `core/steps/` ha
   next steps share a journal entry.
 - Before a command is executed, `check_guards` checks it against the invariants in `core/safety/`.
 - A new leader marks the running steps as unknown and appends new steps, so the history shows what each leader did.
-- A cluster has only one open recovery at a time, so the open recovery must fence former primaries that return. A new
-  leader fences a replaced primary at once, even before it has read the servers.
+- The open recovery fences former primaries that return (see `procedures/late_fences.py`). A new leader fences a
+  replaced primary at once, even before it has read the servers.
 """
 
 from __future__ import annotations
@@ -425,9 +425,8 @@ class RecoveryMachine:
         has_position = self._written.promotion_position == self.recovery.promotion_position
         journaled_steps = [step for step in announced if has_position and run.is_written(step)]
         if journaled_steps and not run.has_unwritten_intent and not self.recovery.is_published:
-            return Actions(
-                commands=self._take_started_commands()
-            )  # An entry would compete with the promotion for the CPU.
+            # Write no entry now, because it would compete with the promotion for the CPU.
+            return Actions(commands=self._take_started_commands())
         return self._take_actions(journaled_steps)
 
     def _take_actions(self, journaled_steps: Iterable[Step] = ()) -> Actions:

@@ -183,12 +183,12 @@ def _plan_steps(situation: Situation) -> Iterator[Step]:
 
     # Commits start to wait only if they can complete, unless strict durability was in force before.
     must_wait = situation.policy.is_strict and situation.cluster.remembered.strict
-    waits_with_timeout = durability is not None and not durability.is_strict and primary.semi_sync.source_enabled
+    has_non_strict_wait = durability is not None and not durability.is_strict and primary.semi_sync.source_enabled
     is_degraded = is_still_degraded(situation)
     stays_released = is_degraded and situation.policy.may_degrade
     if (
         primary.semi_sync.source_enabled is not None
-        and (has_enough or must_wait or waits_with_timeout)
+        and (has_enough or must_wait or has_non_strict_wait)
         and not stays_released
     ):
         yield _primary_wait_step(primary, primary_goal)

@@ -343,7 +343,7 @@ def _why_sibling_is_behind(sibling: Instance, failed: Instance) -> tuple[Refusal
 
 
 def _choose_sibling(siblings: Sequence[Instance], failed: Instance) -> Instance | None:
-    """Return the first sibling that is preferred and near; else preferred; else near; else any."""
+    """Return the best sibling. A preferred promotion rule counts first, and nearness to the dead server second."""
     preferred = [sibling for sibling in siblings if sibling.promotion_rule in PREFERRED]
     ordered_siblings = (
         *(sibling for sibling in preferred if near(sibling, failed)),

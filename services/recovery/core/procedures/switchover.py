@@ -355,9 +355,8 @@ def _why_target_is_unfit(situation: Situation, choice: Choice, target: Instance)
         return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} belongs to a standby: name it, with --to {standby}"
     if target.key in cluster.drained:
         return PlanRefusal.SUCCESSOR_BANNED, f"{target.key} is drained"
-    errant = (
-        None if is_by_position else _find_errant_gtids(situation, choice, target)
-    )  # Discovery's comparison may be older.
+    # Compare again, because discovery's comparison may be older.
+    errant = None if is_by_position else _find_errant_gtids(situation, choice, target)
     fresh_target = replace(target, reading=replace(target.reading, outdated=False), errant_gtid_set=str(errant or ""))
     readiness = cluster.readiness_of(fresh_target, situation.primary, by_gtid=not is_by_position)
     accepted_checks = _LIMITED_BY_POLICY | (

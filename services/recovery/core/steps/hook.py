@@ -1,4 +1,4 @@
-"""HOOK: the call of a hook. Pure; `integrations/hooks/` makes it."""
+"""HOOK: a hook is called. This module is pure, and `integrations/hooks/` makes the call."""
 
 from __future__ import annotations
 

@@ -9,7 +9,7 @@ from services.recovery.core.steps.command import Command
 
 
 class UpstreamCommand(Command):
-    """Create, start, stop or remove such channels; the step's `purpose` says which."""
+    """Create, start, stop or remove such channels. The step's `purpose` describes the change."""
 
     kind = StepKind.UPSTREAM
     hold = timedelta(seconds=30)

@@ -61,7 +61,7 @@ _PLANNERS: Final[Mapping[ChangeKind, Callable[[ChangeContext], ChangePlan]]] = {
 
 
 def plan_change(context: ChangeContext) -> ChangePlan:
-    """Return the plan for a request; a forbidden change is returned as a refused plan."""
+    """Return the plan for a request. A forbidden change gives a refused plan, not an exception."""
     try:
         return _PLANNERS[context.request.kind](context)
     except Refused as refused:

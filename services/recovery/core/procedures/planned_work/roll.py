@@ -35,7 +35,7 @@ from services.shared.topology.key import InstanceKey
 
 @dataclass(frozen=True, slots=True)
 class RollOptions:
-    """What the client of a roll sends; fields as in `RollRequest`."""
+    """The options that the client of a roll sends. `RollRequest` explains the fields."""
 
     drain: DrainOptions
     client_id: str
