@@ -11,7 +11,12 @@ from dataclasses import replace
 from typing import Final, NoReturn
 
 from services.recovery.controller.loop import RecoveryApp
-from services.recovery.core.cluster.errant import ErrantContent, is_harmless, is_worth_reading, takes_injection
+from services.recovery.core.cluster.errant import (
+    ErrantContent,
+    can_inject_on_primary,
+    has_only_harmless_errant,
+    should_read_errant_gtids,
+)
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.shared.runtime.clock import monotonic_s, utc_now
 from services.shared.runtime.errors import DomainError
@@ -54,7 +59,9 @@ class ErrantTransactions:
     async def _round(self) -> None:
         state = self._state
         errant = (server for server in state.snapshot.instances.values() if server.errant_gtid_set)
-        replicas = {(server.server_uuid, server.errant_gtid_set): server for server in filter(is_worth_reading, errant)}
+        replicas = {
+            (server.server_uuid, server.errant_gtid_set): server for server in filter(should_read_errant_gtids, errant)
+        }
         contents = {key: state.errant_contents.get(key, ErrantContent.BEING_READ) for key in replicas}
         # The last result also stands for the empty set. Otherwise, a late report would lead to the advice to rebuild.
         recent = {uuid: seen_s for uuid, seen_s in self._errant_s.items() if monotonic_s() < seen_s + _REPORT_DELAY_S}
@@ -77,7 +84,7 @@ class ErrantTransactions:
             if contents[key] in (ErrantContent.BEING_READ, ErrantContent.UNREADABLE):
                 details = await self._node.executor.details(request, replica)
                 contents[key] = contents[replica.server_uuid, ""] = _CONTENTS[details.changes_data]
-            if injects := is_harmless(replica, contents[key]) and self._may_inject(replica):
+            if injects := has_only_harmless_errant(replica, contents[key]) and self._may_inject(replica):
                 await self._inject(request)
             if injects or contents[key] is ErrantContent.UNREADABLE:
                 self._retries[key] = monotonic_s() + pause_s, min(2 * pause_s, _LAST_RETRY_S)
@@ -88,7 +95,7 @@ class ErrantTransactions:
             return False
         situation = node.situation(replica.key)
         primary = situation.cluster.primary.reading if situation.cluster.primary is not None else None
-        if primary is None or not takes_injection(situation.cluster):
+        if primary is None or not can_inject_on_primary(situation.cluster):
             return False
         subject = situation.subject
         if subject.downtime is not None and subject.downtime.is_drain:  # Its undrain waits for the injection.

@@ -32,7 +32,7 @@ from services.recovery.controller.new_recoveries import (
 )
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import HOUSEKEEPING_S, Recoveries
-from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below
+from services.recovery.core.cluster.situation import Situation, find_dead_intermediates, find_descendants
 from services.recovery.core.decision.directory import primary_to_replace, why_superseded, with_role
 from services.recovery.core.decision.standbys import successor_in
 from services.recovery.core.engine.dry_run import plan
@@ -668,7 +668,7 @@ def _affected(snapshot: TopologySnapshot, failed: Instance) -> tuple[Instance, .
     """Return the instances that a plan needs besides the failed one: its cluster, its sources and their replicas."""
     sources = [snapshot.instances[key] for key in failed.sources if key in snapshot.instances]
     siblings = [sibling for source in sources for sibling in snapshot.direct_replicas(source.key)]
-    descendants = descendants_below(snapshot, dead_between(snapshot, failed.key))
+    descendants = find_descendants(snapshot, find_dead_intermediates(snapshot, failed.key))
     members = members_around(snapshot, failed.key, failed.cluster_id)
     affected = {
         server.key: server

@@ -20,7 +20,7 @@ from functools import partial
 from itertools import chain
 from typing import Any, Final, TypeVar
 
-from services.recovery.core.cluster.situation import unreadable
+from services.recovery.core.cluster.situation import as_unreachable
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
@@ -218,7 +218,7 @@ class StepExecutor:
             idle.abort()  # A query sent before the host was back would be retransmitted too late.
             await answer
         elif await self._adapter.answered_attempt(instance.key, _HUNG_CONNECT_TIMEOUT) is None:
-            return unreadable(instance, "no connection in time")
+            return as_unreachable(instance, "no connection in time")
         session = self._adapter.session(instance.key, token, self._hung_connection)
         return await self._answer(session, instance, lock_out)
 
@@ -246,7 +246,7 @@ class StepExecutor:
                 state = replace(state, commit_wait=None)  # Its lock-out keeps discovery from seeing that.
         except MysqlError as error:
             session.close()
-            return unreadable(instance, describe(error))
+            return as_unreachable(instance, describe(error))
         if not writable:
             session.close()
             return state
@@ -396,7 +396,7 @@ class StepExecutor:
         if not instance.reading.last_check_valid:
             within = self._settings.connection.connect_timeout
             if await self._adapter.answered_attempt(instance.key, within) is None:
-                return unreadable(instance, "no connection in time")
+                return as_unreachable(instance, "no connection in time")
         limit = TimeLimit(self._settings.limits.replica)
         try:
             pool = self._pool_of(instance.key)
@@ -480,7 +480,7 @@ class StepExecutor:
                 except MysqlError as error:
                     slot.drop()
                     if isinstance(error, NoAnswer):
-                        return unreadable(instance, describe(error))
+                        return as_unreachable(instance, describe(error))
         session = self._adapter.session(instance.key, retry=retry)
         limit.begin(session.abort)
         try:
@@ -488,7 +488,7 @@ class StepExecutor:
                 state = session.read_server(instance)
                 return session.read_configuration(state) if settings else state
         except MysqlError as error:
-            return unreadable(instance, describe(error))
+            return as_unreachable(instance, describe(error))
 
     def _retry_of(self, instance: Instance) -> RetryPolicy | None:
         """Return how long a reading outside a step is waited for; a server known to be down gets one attempt."""

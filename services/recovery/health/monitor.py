@@ -29,7 +29,7 @@ from primacy.recovery.v1.node_report_pb2 import RouterReport
 
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.advice.problem import Problem
-from services.recovery.core.cluster.errant import is_harmless
+from services.recovery.core.cluster.errant import has_only_harmless_errant
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.decision.decision import Wait
 from services.recovery.core.decision.standbys import standbys_of
@@ -522,7 +522,9 @@ class HealthMonitor:
 
         earlier = self.clusters[cluster_id].conditions if cluster_id in self.clusters else ()
         analysed = complete_analysis_conditions(state.conditions.get(cluster_id, ()), shared.blindness, earlier, now)
-        harmless = [str(server.key) for server in members if is_harmless(server, state.errant_content(server))]
+        harmless = [
+            str(server.key) for server in members if has_only_harmless_errant(server, state.errant_content(server))
+        ]
         analysed = [accept_harmless_errant(condition, harmless) for condition in analysed]
         analysed = [add_degradation(condition, cluster, earlier, now) for condition in analysed]
         self._awaiting_advice.pop(cluster_id, None)

@@ -12,7 +12,7 @@ from typing import Final
 from services.recovery.core.advice import dry_runs, rejoin
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.advice.replica import why_not_start
-from services.recovery.core.cluster.errant import ErrantContent, is_unread
+from services.recovery.core.cluster.errant import ErrantContent, has_unread_errant
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model import advised
 from services.recovery.core.servers.positions import own_transactions
@@ -63,7 +63,7 @@ def _has_unreported_errant(replica: Instance, inputs: DecisionInput) -> bool:
 
 def advise_conflict(problem: Problem, replica: Instance, inputs: DecisionInput) -> Advice:
     """Advise a rebuild for any problem for which `is_symptom` is true."""
-    if is_unread(replica, problem.errant) or _has_unreported_errant(replica, inputs):
+    if has_unread_errant(replica, problem.errant) or _has_unreported_errant(replica, inputs):
         return Advice.of(WaitUntil("primacy has read its errant transactions"))
     rebuild = rejoin.advise_rebuild(inputs, replica.key).after(
         advised.export_errant(replica.key).that("shows and saves its errant transactions")

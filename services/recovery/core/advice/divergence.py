@@ -5,7 +5,12 @@ from __future__ import annotations
 from services.recovery.core.advice import dry_runs, rejoin
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.errant import ErrantContent, is_harmless, is_unread, takes_injection
+from services.recovery.core.cluster.errant import (
+    ErrantContent,
+    can_inject_on_primary,
+    has_only_harmless_errant,
+    has_unread_errant,
+)
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.decision import verification
 from services.recovery.core.decision.decision import DecisionInput
@@ -29,15 +34,15 @@ _HOW_TO_REPAIR = "see docs/how-to/verify.md#repair-rows"
 
 def advise_errant_transactions(problem: Problem, server: Instance, inputs: DecisionInput) -> Advice:
     """Advise empty transactions on the primary if the errant ones change no data, and otherwise a rebuild."""
-    if is_unread(server, problem.errant):
+    if has_unread_errant(server, problem.errant):
         return Advice.of(WaitUntil("primacy has read its errant transactions"))
-    if is_harmless(server, problem.errant) and not server.errant_gtid_set:
+    if has_only_harmless_errant(server, problem.errant) and not server.errant_gtid_set:
         return Advice.of(WaitUntil("the status shows the injected empty transactions"))
     injection = NO_ADVICE
-    if problem.errant is ErrantContent.NO_DATA and takes_injection(inputs.cluster):
+    if problem.errant is ErrantContent.NO_DATA and can_inject_on_primary(inputs.cluster):
         request = advised.inject_errant(server.key).that("injects empty transactions for them on the primary")
         injection = dry_runs.prepend_mode_change(inputs, inputs.primary.key, Advice.of(request))
-    if is_harmless(server, problem.errant):
+    if has_only_harmless_errant(server, problem.errant):
         return injection or Advice.of(WaitUntil("the primary completes commits, so that they can be injected"))
     export = advised.export_errant(server.key).that("shows its errant transactions")
     rebuild = rejoin.advise_rebuild(inputs, server.key).after(export)

@@ -10,7 +10,7 @@ from typing import Final
 from services.recovery.core.advice import dry_runs, rejoin
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.cluster.member import Member, is_receiving
-from services.recovery.core.cluster.situation import instance_of, sources_above
+from services.recovery.core.cluster.situation import instance_of, list_sources_above
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import Action, DecisionInput
 from services.recovery.core.model import advised
@@ -62,7 +62,9 @@ def explain_rivals(inputs: DecisionInput) -> tuple[str, Advice]:
 def advise_possible_new_cluster(server: Instance, inputs: DecisionInput) -> Advice:
     """Advise on a server whose branch may have been separated on purpose, to serve as a new cluster."""
     cluster = inputs.cluster
-    chain = (instance_of(cluster.snapshot, key) for key in (server.key, *sources_above(cluster.snapshot, server.key)))
+    chain = (
+        instance_of(cluster.snapshot, key) for key in (server.key, *list_sources_above(cluster.snapshot, server.key))
+    )
     top = next((source for source in chain if _may_be_new_cluster(source, inputs)), None)
     if top is None:
         return NO_ADVICE
@@ -107,8 +109,8 @@ def _describe_rival(rival: Member, primary: Member) -> str:
     how = "was promoted by hand" if rival.takes_writes else "may have been promoted"
     beside = f", and the primary {primary.key} takes writes too" if rival.takes_writes and primary.takes_writes else ""
     extra, missing = (
-        _describe_transaction_count(rival.compared_with(primary)),
-        _describe_transaction_count(primary.compared_with(rival)),
+        _describe_transaction_count(rival.compare_with(primary)),
+        _describe_transaction_count(primary.compare_with(rival)),
     )
     return (
         f"{rival.key} {how}{beside} ({rival.key} has {extra} that {primary.key} lacks, and is itself missing {missing})"
@@ -132,7 +134,7 @@ def _rank_for_adoption(members: Sequence[Member], inputs: DecisionInput) -> list
     def lacks_nothing(member: Member) -> bool:
         if any(other.record.drift or not other.is_comparable for other in members):  # Equal GTIDs then prove nothing.
             return False
-        return all(other.compared_with(member) == Same() for other in members if other is not member)
+        return all(other.compare_with(member) == Same() for other in members if other is not member)
 
     def followers(member: Member) -> int:
         replicas = inputs.cluster.snapshot.direct_replicas(member.key) if member.takes_writes else ()
@@ -148,7 +150,7 @@ def sort_by_completeness(members: Sequence[Member]) -> list[Member]:
     """Return the members by how many of the others' transactions they are missing, fewest first and unknown last."""
 
     def lacking(member: Member) -> tuple[int, int, bool]:
-        comparisons = [other.compared_with(member) for other in members if other is not member]
+        comparisons = [other.compare_with(member) for other in members if other is not member]
         unknown_count = sum(isinstance(comparison, Unknown) for comparison in comparisons)
         count = sum(comparison.transactions.count() for comparison in comparisons if isinstance(comparison, Has))
         return unknown_count, count, bool(member.sources)
@@ -188,7 +190,7 @@ def advise_refused_adoption(inputs: DecisionInput, server: InstanceKey) -> Advic
     if promoted is None:
         return _advise_demotion(server)
     adoption = dry_runs.advise_adoption(inputs, promoted)
-    if any(promoted.compared_with(member) == Same() for member in evidence.ahead_of(promoted, inputs)):
+    if any(promoted.compare_with(member) == Same() for member in evidence.ahead_of(promoted, inputs)):
         demote = advised.read_only(server, on=True).that("undoes its promotion, which loses nothing")
         return Advice.of(demote) | adoption | Advice.of(advised.split(server))
     return adoption | _advise_demotion(server)

@@ -23,7 +23,7 @@ from services.recovery.core.candidates.eligibility import (
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
 from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import silence
+from services.recovery.core.cluster.situation import describe_unreachable
 from services.recovery.core.cluster.stops import STOPPED
 from services.recovery.core.model.plan import LOST_BECAUSE, CandidateVerdict, PromotionCandidate, Refusal
 from services.recovery.core.servers.positions import (
@@ -118,7 +118,7 @@ def choose(
         candidates = [
             replica
             for replica in replica_set.replicas
-            if replica.key in overridden and replica.key not in excluded and not replica_set.cluster.banned(replica)
+            if replica.key in overridden and replica.key not in excluded and not replica_set.cluster.why_banned(replica)
         ]
     servers = {replica.key: replica for replica in (*replica_set.replicas, *candidates)}
     bounds = {key: _least_cost(replica_set, replica) for key, replica in servers.items()}
@@ -140,7 +140,11 @@ def choose_source(source: Instance, replicas: Sequence[Instance], cluster: Clust
     """Return the choice of a replica that stays one, and becomes the source of its siblings with what it has."""
     keys = frozenset(replica.key for replica in replicas)
     channels = ((replica, channel) for replica in replicas for channel in replica.channels)
-    stopped = {replica.key: kept for replica, channel in channels if (kept := cluster.kept_stopped(replica, channel))}
+    stopped = {
+        replica.key: kept
+        for replica, channel in channels
+        if (kept := cluster.get_threads_stopped_by_hand(replica, channel))
+    }
     return choose(ReplicaSet(source, replicas, cluster, without_donor=keys, promotes=False, stopped=stopped))
 
 
@@ -151,7 +155,7 @@ def _refusal(
     source = read_from(replica, replica_set.failed.key)
     match replica_set.cluster.role_and_state(replica):
         case _, State.SILENT | State.UNREAD:
-            return Refusal.UNREACHABLE, f"it {silence(replica)}"
+            return Refusal.UNREACHABLE, f"it {describe_unreachable(replica)}"
         case _ if replica.key in excluded:
             return Refusal.MUST_NOT, excluded[replica.key]
         case _ if replica.key in replica_set.stuck:

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import silence
+from services.recovery.core.cluster.situation import describe_unreachable
 from services.recovery.core.model.plan import Loss, LossState, Refusal
 from services.recovery.core.servers.positions import applied_all, channel_from, lag_at_failure
 from services.shared.registry.policy import LossRule, Policy
@@ -50,7 +50,7 @@ def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) ->
     Args:
         flavor: GTID flavor of the failed primary; None: replicas do not use GTID auto-positioning.
     """
-    if silent := silence(replica):
+    if silent := describe_unreachable(replica):
         return Refusal.UNREACHABLE, f"it {silent}"
     channel = channel_from(replica, source)
     reasons = readiness_of(replica, by_gtid=flavor is not None, flavor=flavor, channel=channel).reasons
@@ -59,7 +59,7 @@ def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) ->
 
 def why_banned(replica: Instance, cluster: Cluster) -> RefusedCandidate | None:
     """Return why a replica is never promoted; None if it may be."""
-    reason = cluster.banned(replica)
+    reason = cluster.why_banned(replica)
     if not reason:
         return None
     if cluster.standby_of(replica.key):

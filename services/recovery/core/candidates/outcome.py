@@ -23,7 +23,7 @@ from services.recovery.core.candidates.eligibility import (
     why_no_source,
 )
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.drift import passed_on
+from services.recovery.core.cluster.drift import select_spreading_drift
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.cluster.stops import STOPPED
 from services.recovery.core.model.operations import Threads
@@ -98,7 +98,11 @@ class ReplicaSet:
         direct = {situation.failed, *(replica.key for replica in replicas)}
         below = (server for replica in replicas for server in situation.snapshot.direct_replicas(replica.key))
         indirect = [server for server in below if server.key not in direct]
-        stopped = {server.key: kept for server in (*replicas, *indirect) if (kept := situation.kept_stopped(server))}
+        stopped = {
+            server.key: kept
+            for server in (*replicas, *indirect)
+            if (kept := situation.get_threads_to_keep_stopped(server))
+        }
         idle = (server for server in (*replicas, *indirect) if server.key in stopped)
         return cls(
             situation.primary,
@@ -353,7 +357,7 @@ def _drains(replica_set: ReplicaSet, donor: Instance) -> bool:
         return True
     # Its own promotion would take as long. A replica for reports or backups must not cause that wait.
     return (
-        not replica_set.cluster.banned(donor)
+        not replica_set.cluster.why_banned(donor)
         and policy_refusal(donor, replica_set.failed, replica_set.failed.key, replica_set.policy) is None
     )
 
@@ -369,7 +373,7 @@ def _why_not_applied(replica_set: ReplicaSet, replica: Instance) -> str:
 
 def fetched_drift(donor: Instance, candidate: Instance, cluster: Cluster) -> Drifts:
     """Return the drift that a candidate gets if it catches up from a donor."""
-    return passed_on(cluster.drift_of(donor), None if donor.key in candidate.sources else candidate)
+    return select_spreading_drift(cluster.drift_of(donor), None if donor.key in candidate.sources else candidate)
 
 
 def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluster: Cluster) -> str:
@@ -392,7 +396,7 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
         return "its replication filters exclude some changes"
     # A promotion of the donor would have spread its errant transactions too, unless policy forbids that promotion.
     # A mere doubt is no reason to give up what only the donor has.
-    if cluster.banned(donor) and (donor.errant_gtid_set or isinstance(own_transactions(donor, primary), Has)):
+    if cluster.why_banned(donor) and (donor.errant_gtid_set or isinstance(own_transactions(donor, primary), Has)):
         return "its errant transactions would spread"
     has = received(candidate, candidate.channels[0].source)
     if gone := without(purged(donor) or empty_set(Flavor.MYSQL), has):

@@ -2,6 +2,9 @@
 
 The state comes from comparing the server's last probe with its stored record. The recovery rules and the safety checks
 both use that state.
+
+A mysqld process is identified by its start time. A *setback* is a set of transactions that a server once had and later
+lacked, usually because of a crash.
 """
 
 from __future__ import annotations
@@ -41,13 +44,13 @@ NEW_PROCESS: Final = (State.RESTARTED, State.LOST_DATA)
 ABSENT: Final = (State.OTHER_SERVER, State.SILENT)
 
 
-def classify(
+def classify_member(
     record: MemberRecord, instance: Instance | None, reading: Instance | None, other_server: Instance | None
 ) -> State:
     """Return the state of a member, such as restarted or unreachable, by comparing its record with its last probe.
 
-    `instance` is the last probe result, however old. `reading` is the same if it is successful and current, else None.
-    `other_server` is a server with another UUID that responds at the member's address.
+    `instance` is the last probe result, however old. `reading` is that result if the probe succeeded and is current,
+    else None. `other_server` is a server with another UUID that responds at the member's address.
     """
     if other_server is not None:
         return State.OTHER_SERVER
@@ -59,36 +62,38 @@ def classify(
         case ProcessMatch.UNKNOWN:
             return State.UNCONFIRMED
         case ProcessMatch.OTHER:
-            has_lost_data = new_setback(record, reading) is not None or lost_of_record(record, reading)
+            has_lost_data = find_new_setback(record, reading) is not None or find_lost_from_record(record, reading)
             return State.LOST_DATA if has_lost_data else State.RESTARTED
 
 
-def new_setback(record: MemberRecord | None, server: Instance) -> Setback | None:
-    """Return the transactions that a server has lost in restarts after the mysqld process in `record`; None = none."""
-    setback, confirmed = server.setback, 0 if record is None else record.process or record.last_process
-    if setback is None or _is_settled(setback.process, confirmed, server):
+def find_new_setback(record: MemberRecord | None, server: Instance) -> Setback | None:
+    """Return the transactions that a server has lost since the mysqld process in `record`, or None."""
+    setback, confirmed_process = server.setback, 0 if record is None else record.process or record.last_process
+    if setback is None or _is_setback_handled(setback.process, confirmed_process, server):
         return None
-    return setback if _is_settled(setback.earlier_process, confirmed, server) else setback.whole
+    return setback if _is_setback_handled(setback.earlier_process, confirmed_process, server) else setback.whole
 
 
-def _is_settled(set_back: int, confirmed: int, server: Instance) -> bool:
+def _is_setback_handled(setback_process: int, confirmed_process: int, server: Instance) -> bool:
     """Return whether primacy has already handled a loss of transactions that `server` showed after a restart.
 
-    `set_back` is the start time of the mysqld process that showed the loss. `confirmed` is the start time of the last
-    process that primacy has checked and recorded; 0 = not known. The loss is handled if the checked process is the same
-    one or a later one.
+    `setback_process` is the start time of the mysqld process that showed the loss. `confirmed_process` is the start
+    time of the last process that primacy has checked and recorded; 0 = not known. The loss is handled if primacy has
+    checked the process that showed it, or a later process.
     """
-    if set_back == server.process:  # A clock that was set back makes a new process look older.
-        return match_process(server, confirmed) is ProcessMatch.SAME
-    return 0 < set_back <= confirmed
+    if setback_process == server.process:  # A clock that was set back makes a new process look older.
+        return match_process(server, confirmed_process) is ProcessMatch.SAME
+    return 0 < setback_process <= confirmed_process
 
 
-def lost_of_record(record: MemberRecord, reading: Instance) -> GtidSet | None:
-    """Return the transactions in the primary's recorded GTID position that it lacks now; None: none are recorded."""
-    had = parsed(reading.flavor, record.position) if record.role is Role.PRIMARY and record.position else None
-    if had is None:
+def find_lost_from_record(record: MemberRecord, reading: Instance) -> GtidSet | None:
+    """Return the part of the primary's recorded GTID position that it now lacks; None if no position is recorded."""
+    recorded_gtids = (
+        parsed(reading.flavor, record.position) if record.role is Role.PRIMARY and record.position else None
+    )
+    if recorded_gtids is None:
         return None
-    has = executed(reading)
-    if isinstance(had, MariadbGtidSet) and isinstance(has, MariadbGtidSet):
-        return (had - has) | MariadbGtidSet.parse(overtaken(reading, record.position))
-    return without(had, has)
+    executed_gtids = executed(reading)
+    if isinstance(recorded_gtids, MariadbGtidSet) and isinstance(executed_gtids, MariadbGtidSet):
+        return (recorded_gtids - executed_gtids) | MariadbGtidSet.parse(overtaken(reading, record.position))
+    return without(recorded_gtids, executed_gtids)

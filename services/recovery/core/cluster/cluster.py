@@ -1,7 +1,10 @@
 """One MySQL cluster as an immutable value: its stored members and roles, their probe results, and its policy. Pure.
 
-A member is identified by its server UUID. If a server with another UUID responds at its address, the member is absent.
-A probe result (a reading) is used only if the probe began after primacy last changed that member.
+A *member* is identified by its server UUID. If a server with another UUID responds at its address, the member is
+absent. A *reading* is the result of a probe. It is used only if the probe began after primacy last changed that member.
+
+A *standby* is a named group of disaster-recovery replicas. A cluster with a standby is divided into *subclusters*: the
+standbys, and the active subcluster, which contains the primary. Data drift is explained in `drift.py`.
 
 A new `Cluster` is built for each decision and each plan, so derived properties are computed on first use.
 """
@@ -17,12 +20,12 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.core.cluster.classify import (
     State,
-    classify,
+    classify_member,
 )
-from services.recovery.core.cluster.drift import drift_by_writes, drift_of
+from services.recovery.core.cluster.drift import detect_local_write_drift, drift_of
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.skips import may_have_skipped
-from services.recovery.core.cluster.stops import STOPPED, has_stop_order, stopped_by_operator
+from services.recovery.core.cluster.stops import STOPPED, find_threads_stopped_by_operator, has_stop_order
 from services.recovery.core.model.operations import NO_THREADS, Threads
 from services.recovery.core.servers.option_files import OptionFile
 from services.recovery.core.servers.record import ClusterRecord, EffectKind, MemberRecord, SavedFlushing
@@ -49,17 +52,17 @@ class Cluster:
         snapshot: The probe results of the whole fleet, because a server may have a source in another cluster.
         hands_off: Servers that primacy must not change, and so never promotes, with the reason.
         remembered: The semi-sync state of the cluster, as primacy last stored it; empty = none.
-        changed_times: By server, when primacy last changed it, its promotion began, or it got another primary, by this
-            node's clock. Earlier probes are outdated.
+        changed_times: When each server was last changed by primacy, began its promotion, or got another primary, by
+            this node's clock. Earlier probes are outdated.
         previous_readings: For each semi-sync MariaDB source, the last probe result before its present GTID position, or
             before the commits that still await an acknowledgement.
         group_version: The feature level that is active on all primacy nodes; newer features must not be used.
         stall_times: Since when each source that uses semi-sync without a timeout has lacked acknowledgements.
         restored: The record from a backup of primacy's state, without a primary; None once the cluster has a record.
-        chosen_standby: The standby (group of disaster-recovery replicas) from which a plan may promote; empty = none.
+        chosen_standby: The standby from which a plan may promote; empty = none.
         adopted: A member of a standby that an operator has promoted by hand, and that a plan may therefore choose.
         leaving: Servers that a plan treats as out of service, although the record does not.
-        option_files: By server, the option file that its connected agent keeps for primacy.
+        option_files: The option file that primacy may write on each server that has a connected agent.
     """
 
     cluster_id: str = ""
@@ -127,7 +130,7 @@ class Cluster:
         return None if record is None else self.member_of(record)
 
     def record_at(self, key: InstanceKey) -> MemberRecord | None:
-        """Return the record of the member that responds at an endpoint, else of the one recorded there, or None."""
+        """Return the record of the member that responds at an address, else of the member recorded there, or None."""
         return None if self.record is None else self.record.member_at(self.snapshot, key)
 
     def role_of(self, key: InstanceKey) -> Role | None:
@@ -152,26 +155,30 @@ class Cluster:
         key = at_address.key if at_address is not None else record.endpoint
         instance = at_address if at_address is not None and at_address.server_uuid in ("", record.server_uuid) else None
         if record.role is not Role.PRIMARY:
-            instance = self._found_by_uuid(record, instance)
+            instance = self._find_by_uuid(record, instance)
         if record.role is not Role.PRIMARY and instance is None and at_address is not None:
-            # Its alias has moved to another server while it is down, and discovery lists it under its own name.
+            # The member is down, and its DNS alias now points to another server. Discovery lists it under its own name.
             instance = next((server for server in self.servers if server.server_uuid == record.server_uuid), None)
         if record.role is not Role.PRIMARY and instance is not None and instance.sources:
-            instance = instance if instance.cluster_id == self.cluster_id else None  # It follows another cluster.
+            instance = instance if instance.cluster_id == self.cluster_id else None  # Moved to another cluster.
         reading = instance if instance is not None and self.is_current(instance) else None
         is_other = instance is None and at_address is not None and at_address.server_uuid != record.server_uuid
-        other = at_address if at_address is not None and is_other and self.is_current(at_address) else None
-        other = None if other is None or record.is_known_otherwise(other) else other
-        state = classify(record, instance, reading, other)
-        return Member(record, key if instance is None else instance.key, state, instance, reading, other)
+        other_server = at_address if at_address is not None and is_other and self.is_current(at_address) else None
+        other_server = None if other_server is None or record.is_known_otherwise(other_server) else other_server
+        state = classify_member(record, instance, reading, other_server)
+        return Member(record, key if instance is None else instance.key, state, instance, reading, other_server)
 
-    def _found_by_uuid(self, record: MemberRecord, at_address: Instance | None) -> Instance | None:
-        """Return the server that is a member, given the one with the member's UUID at its recorded address.
+    def _find_by_uuid(self, record: MemberRecord, at_address: Instance | None) -> Instance | None:
+        """Return the server that is the member `record`, which may have moved or been copied.
 
-        A copied data directory has the same UUID, and only a member is fenced. So a former primary that takes writes is
-        the member in any case, and so is the one of two replicas that takes writes while it replicates. A copy that
-        does not replicate may serve another purpose. Otherwise a member has moved only to a process that started after
-        it was last read.
+        `at_address` is the server with the member's UUID at the recorded address. A copied data directory has the same
+        UUID, and primacy fences only members. So if several servers have the UUID, the first match is the member:
+
+        1. A former primary that takes writes.
+        2. If the recorded address does not respond: a server that may have started after that address last responded.
+        3. If the member is a replica that takes no writes: a copy in this cluster that takes writes while it
+           replicates. A copy that does not replicate may serve another purpose.
+        4. The server at the recorded address.
         """
         server_uuid, responds = record.server_uuid, at_address is not None and at_address.reading.last_check_valid
         if at_address is not None and responds and not at_address.shares_uuid:
@@ -180,10 +187,12 @@ class Cluster:
         responding = [server for server in servers if server.reading.last_check_valid]
         writers = [server for server in responding if server.takes_writes]
         former = () if self.record is None else self.record.former
-        former_keys = {self.snapshot.known_as(one.endpoint) for one in former if one.server_uuid == server_uuid}
+        former_keys = {
+            self.snapshot.known_as(replaced.endpoint) for replaced in former if replaced.server_uuid == server_uuid
+        }
         preferred = [server for server in writers if server.key in former_keys]
         if not responds:
-            preferred += (server for server in responding if not _ran_together(server, at_address))
+            preferred += (server for server in responding if not _was_running_when_last_seen(server, at_address))
         elif record.role is Role.REPLICA and at_address not in writers:
             preferred += (server for server in writers if server.cluster_id == self.cluster_id and is_receiving(server))
         return next(iter(preferred), at_address)
@@ -224,7 +233,7 @@ class Cluster:
             key=lambda record: (record.role not in REPLACED, record.role not in (Role.CLAIMED, Role.RIVAL)),
             default=MemberRecord(server.server_uuid, server.key, Role.REPLICA),
         )
-        state = classify(record, server, server if server.reading.last_check_valid else None, None)
+        state = classify_member(record, server, server if server.reading.last_check_valid else None, None)
         return None if self.record is None else record.role, state
 
     @cached_property
@@ -244,14 +253,10 @@ class Cluster:
         return self.leaving.union(self.snapshot.known_as(drain.endpoint) for drain in drains)
 
     def drift_of(self, server: Instance) -> Drifts:
-        """Return a server's data drift: the reasons why its rows may differ from what its GTIDs imply.
-
-        Examples are a replication filter and a skipped transaction. The result combines the stored reasons with those
-        that the last probes show.
-        """
+        """Return a server's data drift: the stored causes, plus the causes that the last probes show."""
         record = self._record_of(server)
         if self.record is not None and record is not None and has_filters(server):
-            # Those of an import exclude nothing of the cluster.
+            # A filter on a channel from outside the cluster excludes none of the cluster's own transactions.
             channels = (channel for channel in server.channels if self.record_at(channel.source) is not None)
             server = replace(server, channels=tuple(channels))
         drifts = drift_of(record, server)
@@ -262,7 +267,7 @@ class Cluster:
         primary = None if self.primary is None else self.primary.instance
         if primary is None or not (self.is_current(server) and self.is_read_after_change(primary, primary.key)):
             return drifts
-        return merged(*drifts, *drift_by_writes(server, record.role, primary))
+        return merged(*drifts, *detect_local_write_drift(server, record.role, primary))
 
     @property
     def records_skip_traces(self) -> bool:
@@ -276,8 +281,15 @@ class Cluster:
         if not (self.records_skip_traces and may_have_skipped(record, server)):
             return False
         verifications = () if self.record is None else self.record.planned_work.verifications
-        completed = (last for last in verifications if not (last.is_running or last.tables or last.problem))
-        return not any((last.replica, last.conflict) == (record.endpoint, server.skip_trace) for last in completed)
+        completed = (
+            verification
+            for verification in verifications
+            if not (verification.is_running or verification.tables or verification.problem)
+        )
+        return not any(
+            (verification.replica, verification.conflict) == (record.endpoint, server.skip_trace)
+            for verification in completed
+        )
 
     def handling_of(self, server: Instance) -> Handling:
         return handling_of(self.drift_of(server))
@@ -290,10 +302,10 @@ class Cluster:
         """Return whether a server may lack rows of GTIDs that it has executed; None = its filters were not read."""
         return self.handling_of(server).hides_loss or has_filters(server)
 
-    def kept_stopped(self, replica: Instance, channel: ReplicationChannel) -> Threads:
+    def get_threads_stopped_by_hand(self, replica: Instance, channel: ReplicationChannel) -> Threads:
         """Return the threads (IO, SQL) of a channel that an operator has stopped; none if the replica is no member."""
         record = self._record_of(replica)
-        return NO_THREADS if record is None else stopped_by_operator(record, replica, channel)
+        return NO_THREADS if record is None else find_threads_stopped_by_operator(record, replica, channel)
 
     def recorded_position(self, key: InstanceKey) -> str:
         """Return the GTID set that the primary is known to have had; empty if unknown, or `key` is another server."""
@@ -306,7 +318,7 @@ class Cluster:
 
     @cached_property
     def inherited(self) -> Mapping[InstanceKey, str]:
-        """By former primary, which of its transactions its successor had when promoted, as a GTID set."""
+        """For each former primary, the GTID set of its transactions that its successor had at the promotion."""
         return {} if self.record is None else self.record.inherited
 
     @property
@@ -379,31 +391,28 @@ class Cluster:
 
     @cached_property
     def subclusters(self) -> Mapping[InstanceKey, str]:
-        """By server, the name of its subcluster: the primary's part of the cluster, or a disaster-recovery part.
-
-        Empty if the cluster has no disaster-recovery replicas.
-        """
-        parts = (record for record in self._records if record.subcluster)
-        names = {self.snapshot.known_as(record.endpoint): record.subcluster for record in parts}
+        """The subcluster name of each server; empty if the cluster has no standby."""
+        records = (record for record in self._records if record.subcluster)
+        names = {self.snapshot.known_as(record.endpoint): record.subcluster for record in records}
         return names if self.adopted is None else {**names, self.adopted: self.active_subcluster}
 
     @cached_property
     def active_subcluster(self) -> str:
-        """The name of the group of servers that may be promoted, as opposed to the disaster-recovery groups."""
+        """The name of the subcluster whose servers may be promoted."""
         return self.chosen_standby or ("" if self.record is None else self.record.active_subcluster)
 
     def standby_of(self, key: InstanceKey | None) -> str:
-        """Return the name of the standby (group of disaster-recovery replicas) that has a server; empty = none."""
+        """Return the name of the standby to which a server belongs, or "" if it belongs to none."""
         name = "" if key is None else self.subclusters.get(key, "")
         return "" if name == self.active_subcluster else name
 
-    def banned(self, instance: Instance) -> str:
-        """Return why a server is never promoted; empty if it may be."""
+    def why_banned(self, instance: Instance) -> str:
+        """Return why a server must never be promoted, or "" if it may be."""
         if instance.key in self.hands_off:
             return self.hands_off[instance.key]
         if instance.key in self.copying:
             return "a copy to it was not completed"
-        if (writer := self._writer_with_uuid_of(instance)) is not None:
+        if (writer := self._find_primary_with_same_uuid(instance)) is not None:
             return f"it has the server UUID of {writer}"
         if handling_of(drifts := self.drift_of(instance)).promoted is Use.NEVER:
             return drift_text(drifts)
@@ -411,10 +420,10 @@ class Cluster:
             return f"it belongs to {standby}, not to {self.active_subcluster}"
         if instance.promotion_rule is PromotionRule.MUST_NOT:
             return "its promotion rule is must-not"
-        item = self.policy.ignores(instance.key)
-        return f"promotion_ignore_hosts excludes it by {item!r}" if item else ""
+        pattern = self.policy.ignores(instance.key)
+        return f"promotion_ignore_hosts excludes it by {pattern!r}" if pattern else ""
 
-    def _writer_with_uuid_of(self, replica: Instance) -> InstanceKey | None:
+    def _find_primary_with_same_uuid(self, replica: Instance) -> InstanceKey | None:
         """Return the present or replaced primary whose UUID a replica has copied; None if there is none.
 
         The promotion of the copy would take over the record of that server, which could then write without a fence.
@@ -427,7 +436,7 @@ class Cluster:
 
     def readiness_of(self, replica: Instance, primary: Instance, *, by_gtid: bool) -> Readiness:
         """Return whether a replica could replace `primary`, judged by its last probe, data drift and promotion bans."""
-        drifts, ban = self.drift_of(replica), self.banned(replica)
+        drifts, ban = self.drift_of(replica), self.why_banned(replica)
         record = self._record_of(replica)
         if record is not None and has_stop_order(record, replica):
             ban = ban or STOPPED
@@ -439,7 +448,7 @@ class Cluster:
     def _peers(self) -> Peers:
         return Peers(self.servers)
 
-    # Durability: what the registry remembers, and what recoveries have done since.
+    # Durability: the stored semi-sync state, and the changes that recoveries have made since.
 
     @property
     def degrade_time(self) -> datetime | None:
@@ -457,13 +466,13 @@ class Cluster:
 
         The record lists a server before the step that enables its acknowledgements runs, so none is missing.
         """
-        listed = (*map(key_from_proto, self.remembered.acknowledgers), *self._effect_times(EffectKind.ACKNOWLEDGES))
+        listed = (*map(key_from_proto, self.remembered.acknowledgers), *self._get_effect_times(EffectKind.ACKNOWLEDGES))
         return frozenset(map(self.snapshot.known_as, listed))
 
     @cached_property
     def reassigned(self) -> frozenset[InstanceKey]:
         """The servers that were promoted or given a new source since primacy last stored the semi-sync state."""
-        return frozenset(self._effect_times(EffectKind.REASSIGNED))
+        return frozenset(self._get_effect_times(EffectKind.REASSIGNED))
 
     @cached_property
     def waits_in_doubt(self) -> Mapping[InstanceKey, datetime]:
@@ -471,13 +480,13 @@ class Cluster:
 
         Attempts from before primacy last stored the cluster's semi-sync state are left out.
         """
-        return self._effect_times(EffectKind.WAIT_IN_DOUBT)
+        return self._get_effect_times(EffectKind.WAIT_IN_DOUBT)
 
-    def _effect_times(self, kind: EffectKind) -> dict[InstanceKey, datetime]:
+    def _get_effect_times(self, kind: EffectKind) -> dict[InstanceKey, datetime]:
         if self.record is None or not (self.remembered.cluster_id or self.policy.durability):
             return {}
-        later = (effect for effect in self.record.effects if effect.version > self.remembered.record_version)
-        return {effect.endpoint: effect.write_time for effect in later if effect.kind is kind}
+        new_effects = (effect for effect in self.record.effects if effect.version > self.remembered.record_version)
+        return {effect.endpoint: effect.write_time for effect in new_effects if effect.kind is kind}
 
     # The same cluster with newer readings, or as a plan assumes it.
 
@@ -491,11 +500,11 @@ class Cluster:
         return replace(self, record=replace(self.record, members=tuple(records)))
 
     def with_drift(self, server: Instance, drifts: Drifts) -> Cluster:
-        """Return a copy of the cluster in which `server` also has `drifts`: reasons why its rows may differ."""
+        """Return a copy of the cluster in which `server` also has the data drift `drifts`."""
         if not drifts:
             return self
-        known = self._record_of(server) or MemberRecord(server.server_uuid, server.key, Role.REPLICA)
-        records = {record.server_uuid: record for record in (*self._records, known.with_drift(*drifts))}
+        member_record = self._record_of(server) or MemberRecord(server.server_uuid, server.key, Role.REPLICA)
+        records = {record.server_uuid: record for record in (*self._records, member_record.with_drift(*drifts))}
         return self.with_members(list(records.values()))
 
     def with_drained(self, leaving: Collection[InstanceKey]) -> Cluster:
@@ -505,25 +514,25 @@ class Cluster:
     def within_subcluster_of(self, key: InstanceKey) -> Cluster:
         """Return a copy of the cluster in which only the servers of the same subcluster as `key` may be promoted.
 
-        This changes something only if `key` is in a standby: a group of disaster-recovery replicas.
+        The copy differs only if `key` is in a standby.
         """
         return replace(self, chosen_standby=standby) if (standby := self.standby_of(key)) else self
 
     def for_successor(self, successor: InstanceKey | None, *, automatic: bool) -> Cluster:
         """Return the cluster with the restrictions lifted that would forbid promoting an operator's chosen successor.
 
-        This matters only for a successor in a standby (group of disaster-recovery replicas), and also lifts the limits
+        This matters only for a successor in a standby, and also lifts the limits
         on data center and region. With `automatic`, primacy merely completes a manual promotion, so the other members
         of the standby stay excluded.
         """
         if successor is None or not self.standby_of(successor):
             return self
         policy = replace(self.policy, prevent_cross_data_center=False, prevent_cross_region=False)
-        anywhere = replace(self, policy=policy)
-        return replace(anywhere, adopted=successor) if automatic else anywhere.within_subcluster_of(successor)
+        unrestricted = replace(self, policy=policy)
+        return replace(unrestricted, adopted=successor) if automatic else unrestricted.within_subcluster_of(successor)
 
 
-def _ran_together(server: Instance, other: Instance | None) -> bool:
+def _was_running_when_last_seen(server: Instance, other: Instance | None) -> bool:
     """Return whether the process of a server is known to have been running when `other` last responded."""
     seen_time = None if other is None else other.reading.last_seen_time
     return seen_time is not None and start_time(server) is not None and not may_have_started_after(server, seen_time)

@@ -1,14 +1,17 @@
-"""Detects data drift (rows that may differ although the GTIDs agree), and how it spreads between servers. Pure.
+"""Detects data drift, and computes how it spreads between servers. Pure.
 
-The evidence is transient: a filter is removed, a position advances. The record therefore keeps all drift until a
-rebuild, a comparison of rows or an operator clears it; `rules/drift.py` writes it there.
+*Data drift* means that a server's rows may differ from the primary's although the GTIDs agree. Typical causes are a
+replication filter and a skipped transaction.
+
+The evidence for drift is transient: an operator removes the filter, or the position advances. The record therefore
+keeps all drift until a rebuild, a row comparison or an operator clears it. `rules/drift.py` updates the record.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from services.recovery.core.cluster.classify import new_setback
+from services.recovery.core.cluster.classify import find_new_setback
 from services.recovery.core.cluster.stops import has_passed_conflict
 from services.recovery.core.servers.positions import parsed, received, without
 from services.recovery.core.servers.record import MemberRecord
@@ -23,26 +26,26 @@ from services.shared.topology.server import Flavor
 
 
 def drift_of(record: MemberRecord | None, server: Instance | None) -> Drifts:
-    """Return why a server's rows may differ despite equal GTIDs: the stored causes, plus those in its last probe."""
-    recorded = () if record is None else record.drift
-    shown = () if server is None else tuple(_shown_by(server, record))
-    return merged(*recorded, *shown) if shown else recorded
+    """Return a server's data drift: the stored causes, plus the causes in its last probe."""
+    recorded_drift = () if record is None else record.drift
+    detected_drift = () if server is None else tuple(_detect_drift(server, record))
+    return merged(*recorded_drift, *detected_drift) if detected_drift else recorded_drift
 
 
-def _shown_by(server: Instance, record: MemberRecord | None) -> Iterator[Drift]:
-    setback = None if server.setback is None or server.allows_anonymous else new_setback(record, server)
-    # Clients write between two readings.
+def _detect_drift(server: Instance, record: MemberRecord | None) -> Iterator[Drift]:
+    setback = None if server.setback is None or server.allows_anonymous else find_new_setback(record, server)
+    # A writable server may have reused the lost GTIDs since its last probe.
     if setback is not None and (setback.reused or (server.takes_writes and not setback.of_replica)):
         yield Drift(Cause.REUSED_GTIDS)
     if (record is None or record.role is not Role.PRIMARY) and has_filters(server):
         yield Drift(Cause.FILTERED)
     if record is not None:
-        yield from drift_by_restart(record, server)
+        yield from detect_restart_drift(record, server)
     if record is not None and has_passed_conflict(record, server):
         yield Drift(Cause.SKIPPED, server.executed_gtid_set)
 
 
-def drift_by_restart(record: MemberRecord, server: Instance) -> Iterator[Drift]:
+def detect_restart_drift(record: MemberRecord, server: Instance) -> Iterator[Drift]:
     """Yield a suspicion of data drift if a server has restarted while primacy had relaxed its flush settings.
 
     Its tables and its binary log may then have lost different commits.
@@ -51,8 +54,8 @@ def drift_by_restart(record: MemberRecord, server: Instance) -> Iterator[Drift]:
         yield Drift(Cause.UNFLUSHED_BACKLOG)
 
 
-def drift_by_writes(server: Instance, role: Role, primary: Instance) -> Iterator[Drift]:
-    """Yield the data drift (reasons why rows may differ) that writes made directly on a MariaDB replica cause.
+def detect_local_write_drift(server: Instance, role: Role, primary: Instance) -> Iterator[Drift]:
+    """Yield the data drift that results from writes made directly on a MariaDB replica.
 
     MariaDB resumes replication by sequence number, whichever server has used the number. For example, a replica that
     wrote 0-2-101 itself can skip 0-1-101 of the primary.
@@ -63,43 +66,43 @@ def drift_by_writes(server: Instance, role: Role, primary: Instance) -> Iterator
         yield Drift(Cause.SKIPPED)
     if role not in (Role.REPLICA, Role.LEFT, Role.CLAIMED) or not server.channels or primary.sources:
         return
-    is_fed = role is not Role.CLAIMED and any(channel.io_state is ThreadState.ON for channel in server.channels)
-    if (server.read_only or is_fed) and primary.setback is None and has_unreplicated_write(server, primary):
+    is_receiving = role is not Role.CLAIMED and any(channel.io_state is ThreadState.ON for channel in server.channels)
+    if (server.read_only or is_receiving) and primary.setback is None and has_unreplicated_write(server, primary):
         yield Drift(Cause.WRITE_ON_REPLICA)
 
 
-def passed_on(drifts: Iterable[Drift], candidate: Instance | None = None) -> Drifts:
-    """Return those causes of a server's data drift, such as a skipped transaction, that also affect its replicas.
+def select_spreading_drift(drifts: Iterable[Drift], candidate: Instance | None = None) -> Drifts:
+    """Return the causes of a server's data drift that also affect its replicas, such as a skipped transaction.
 
     Args:
         candidate: The recipient, if it is about to fetch only the transactions that it has not received. None: the
             recipient may have received any transaction from that server.
     """
     in_log = (drift for drift in drifts if drift.cause is not Cause.REWOUND)
-    return tuple(drift for drift in in_log if candidate is None or not _has_received_affected(candidate, drift))
+    return tuple(drift for drift in in_log if candidate is None or not _has_received_affected_gtids(candidate, drift))
 
 
-def _has_received_affected(candidate: Instance, drift: Drift) -> bool:
-    affected = parsed(candidate.flavor, drift.gtid_set) if drift.gtid_set and candidate.sources else None
-    return affected is not None and not without(affected, received(candidate, candidate.sources[0]))
+def _has_received_affected_gtids(candidate: Instance, drift: Drift) -> bool:
+    affected_gtids = parsed(candidate.flavor, drift.gtid_set) if drift.gtid_set and candidate.sources else None
+    return affected_gtids is not None and not without(affected_gtids, received(candidate, candidate.sources[0]))
 
 
-def after_promotion(primary: MemberRecord) -> Drifts:
+def spread_primary_drift(primary: MemberRecord) -> Drifts:
     """Return the data drift that all other members get when a server with data drift has become the primary.
 
-    Data drift means that rows may differ although the GTIDs agree. For example, a replica has skipped a transaction and
+    For example, a replica has skipped a transaction and
     is then promoted. Its rows are now the reference, so every other member may differ from it.
     """
-    return merged(*(_beside(drift, primary.position) for drift in primary.drift))
+    return merged(*(_convert_for_other_members(drift, primary.position) for drift in primary.drift))
 
 
-def _beside(drift: Drift, position: str) -> Drift:
+def _convert_for_other_members(drift: Drift, position: str) -> Drift:
     if not drift.handling.is_comparable:
         return drift
     return Drift(Cause.PROMOTION if drift.handling.is_alarm else drift.cause, position)
 
 
-def rewound(record: MemberRecord | None) -> str:
+def get_rewound_gtids(record: MemberRecord | None) -> str:
     """Return the GTID set that primacy has ordered to be cut from a former primary's binary log.
 
     The result is empty if there was no such order, or the row changes of those transactions are known to be gone.
@@ -115,5 +118,5 @@ def needs_row_check(record: MemberRecord | None, server: Instance) -> bool:
     one waiting for semi-sync does when its session is killed. MySQL also keeps GTIDs in InnoDB, so comparing GTIDs is
     enough.
     """
-    is_rewound = record is not None and bool(rewound(record)) and record.role is not Role.COPYING
+    is_rewound = record is not None and bool(get_rewound_gtids(record)) and record.role is not Role.COPYING
     return is_rewound and server.flavor is Flavor.MARIADB

@@ -25,7 +25,7 @@ class ErrantContent(enum.Enum):
     UNREADABLE = enum.auto()
 
 
-def is_worth_reading(replica: Instance) -> bool:
+def should_read_errant_gtids(replica: Instance) -> bool:
     """Return whether a responding MySQL replica has errant GTIDs, few enough to inject as empty ones on the primary."""
     if replica.flavor is not Flavor.MYSQL or replica.role is not Role.REPLICA or not replica.reading.last_check_valid:
         return False
@@ -35,7 +35,7 @@ def is_worth_reading(replica: Instance) -> bool:
         return False
 
 
-def is_harmless(replica: Instance, content: ErrantContent | None) -> bool:
+def has_only_harmless_errant(replica: Instance, content: ErrantContent | None) -> bool:
     """Return whether a replica differs from its source only by transactions of its own that change no data.
 
     An empty transaction with the GTID of another server is not harmless: the replica has skipped the real transaction.
@@ -46,17 +46,19 @@ def is_harmless(replica: Instance, content: ErrantContent | None) -> bool:
     return not MysqlGtidSet.parse(replica.errant_gtid_set).without_uuids([replica.server_uuid])
 
 
-def is_unread(replica: Instance, content: ErrantContent | None) -> bool:
+def has_unread_errant(replica: Instance, content: ErrantContent | None) -> bool:
     """Return whether the errant transactions of a replica are being read, or are about to be."""
-    return content is ErrantContent.BEING_READ or (content is None and is_worth_reading(replica))
+    return content is ErrantContent.BEING_READ or (content is None and should_read_errant_gtids(replica))
 
 
-def may_be_harmless(replica: Instance, content: ErrantContent | None) -> bool:
+def may_have_harmless_errant(replica: Instance, content: ErrantContent | None) -> bool:
     """Return whether a replica has errant transactions that are harmless, or have not been read yet."""
-    return bool(replica.errant_gtid_set) and (is_unread(replica, content) or is_harmless(replica, content))
+    return bool(replica.errant_gtid_set) and (
+        has_unread_errant(replica, content) or has_only_harmless_errant(replica, content)
+    )
 
 
-def takes_injection(cluster: Cluster) -> bool:
+def can_inject_on_primary(cluster: Cluster) -> bool:
     """Return whether empty transactions may be injected on the primary.
 
     The primary must be the undisputed writer, have lost no transactions, and be able to complete a commit.

@@ -20,7 +20,7 @@ class Member:
     """A server that is recorded as part of a cluster, with its last probe result.
 
     Attributes:
-        instance: The last reading of the server, however old; None: discovery does not find it in this cluster.
+        instance: The last probe result, however old; None if discovery does not find the server in this cluster.
         reading: `instance`, if the server responds and was read after its last change; otherwise None.
         other_server: Another server that responds at its address.
     """
@@ -71,7 +71,7 @@ class Member:
     def replicates(self) -> bool:
         return self.reading is not None and bool(self.reading.sources) and self.reading.replicating
 
-    def compared_with(self, other: Member) -> Comparison:
+    def compare_with(self, other: Member) -> Comparison:
         """Return the transactions that this member has and `other` lacks, by their last readings."""
         if self.instance is None or other.instance is None:
             return Unknown(f"{self.key if self.instance is None else other.key} is absent")
@@ -79,5 +79,5 @@ class Member:
 
 
 def is_receiving(instance: Instance, source: InstanceKey | None = None) -> bool:
-    """Return whether an IO thread of a server is connected: to this source, or to any."""
+    """Return whether a server has an IO thread that is connected to `source`, or to any source if that is None."""
     return any(channel.io_state is ThreadState.ON and source in (None, channel.source) for channel in instance.channels)

@@ -49,28 +49,30 @@ from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
 
 
-def dead_between(snapshot: TopologySnapshot, failed: InstanceKey) -> frozenset[InstanceKey]:
+def find_dead_intermediates(snapshot: TopologySnapshot, failed: InstanceKey) -> frozenset[InstanceKey]:
     """Return the dead intermediate replicas between a failed primary and the nearest servers below it that respond.
 
     For example, in the chain A -> B -> C with A and B dead, return B. The result is empty if a direct replica of the
     primary responds, or if no server below the primary does.
     """
-    between: set[InstanceKey] = set()
+    intermediates: set[InstanceKey] = set()
     level = {replica.key: replica for replica in snapshot.direct_replicas(failed)}
     while level and not any(replica.reading.last_check_valid for replica in level.values()):
-        between |= level.keys()
+        intermediates |= level.keys()
         below = (replica for key in sorted(level) for replica in snapshot.direct_replicas(key))
-        level = {replica.key: replica for replica in below if replica.key not in between and replica.key != failed}
-    return frozenset(between) if level else frozenset()
+        level = {
+            replica.key: replica for replica in below if replica.key not in intermediates and replica.key != failed
+        }
+    return frozenset(intermediates) if level else frozenset()
 
 
-def descendants_below(snapshot: TopologySnapshot, between: Collection[InstanceKey]) -> tuple[Instance, ...]:
-    """Return the replicas of the dead servers `between` that have one channel and use GTIDs, sorted by address."""
+def find_descendants(snapshot: TopologySnapshot, intermediates: Collection[InstanceKey]) -> tuple[Instance, ...]:
+    """Return the replicas of the dead `intermediates` that have one channel and use GTIDs, sorted by address."""
     descendants = {
         replica.key: replica
-        for key in between
+        for key in intermediates
         for replica in snapshot.direct_replicas(key)
-        if replica.key not in between
+        if replica.key not in intermediates
     }
     by_endpoint = (descendants[key] for key in sorted(descendants))
     return tuple(
@@ -78,16 +80,16 @@ def descendants_below(snapshot: TopologySnapshot, between: Collection[InstanceKe
     )
 
 
-def sources_above(snapshot: TopologySnapshot, key: InstanceKey) -> tuple[InstanceKey, ...]:
+def list_sources_above(snapshot: TopologySnapshot, key: InstanceKey) -> tuple[InstanceKey, ...]:
     """Return the direct and indirect sources of an instance, nearest first."""
     sources: dict[InstanceKey, None] = {}
-    waiting = [key]
-    while waiting:
-        here = snapshot.instances.get(waiting.pop(0))
-        for source in here.sources if here is not None else ():
+    queue = [key]
+    while queue:
+        server = snapshot.instances.get(queue.pop(0))
+        for source in server.sources if server is not None else ():
             if source not in sources and source != key:
                 sources[source] = None
-                waiting.append(source)
+                queue.append(source)
     return tuple(sources)
 
 
@@ -95,21 +97,24 @@ def as_read_bottom_up(cluster: Cluster, *replicas: InstanceKey) -> Cluster:
     """Return a cluster as if the sources of some replicas had been read after them; only for the dry run of a move.
 
     Discovery reads servers in any order, so under writes a replica may seem to be ahead of its source. Unless discovery
-    has found errant transactions on it, its source has what it has. The move itself reads the servers in order.
+    has found errant transactions on the replica, its source has all of the replica's transactions. The move itself
+    reads the servers in order.
     """
-    for key in [key for replica in replicas for key in (replica, *sources_above(cluster.snapshot, replica))]:
+    for key in [key for replica in replicas for key in (replica, *list_sources_above(cluster.snapshot, replica))]:
         replica = instance_of(cluster.snapshot, key)
         if len(replica.sources) != 1 or replica.errant_gtid_set:
             continue
         source = instance_of(cluster.snapshot, replica.sources[0])
-        written, applied = executed(source), executed(replica)
-        if written is not None and applied is not None and replica.flavor is source.flavor:
-            cluster = cluster.with_readings([replace(source, executed_gtid_set=str(union(written, applied)))])
+        source_gtids, replica_gtids = executed(source), executed(replica)
+        if source_gtids is not None and replica_gtids is not None and replica.flavor is source.flavor:
+            cluster = cluster.with_readings(
+                [replace(source, executed_gtid_set=str(union(source_gtids, replica_gtids)))]
+            )
     return cluster
 
 
 def as_read_before_primary(cluster: Cluster, key: InstanceKey) -> Cluster:
-    """Return a cluster without a replica's relay log, if its source has all of that; only for the dry runs of advice.
+    """Return a cluster without a replica's relay log if its sources have those events; only for dry runs of advice.
 
     For example, the applier of db2 has stopped, and its IO thread keeps receiving:
     1. Discovery reads the primary at GTID 100.
@@ -122,7 +127,7 @@ def as_read_before_primary(cluster: Cluster, key: InstanceKey) -> Cluster:
     if primary is None or primary.has_restarted or len(replica.channels) != 1:
         return cluster
     receiver = replica
-    for source in (instance_of(cluster.snapshot, above) for above in sources_above(cluster.snapshot, key)):
+    for source in (instance_of(cluster.snapshot, above) for above in list_sources_above(cluster.snapshot, key)):
         is_intact = source.reading.last_check_valid and source.setback is None and not source.errant_gtid_set
         if not (is_intact and is_receiving(receiver, source.key)):
             break
@@ -138,7 +143,7 @@ def as_direct_replica(descendant: Instance, failed: InstanceKey) -> Instance:
     return replace(descendant, channels=tuple(channel.from_source(failed) for channel in descendant.channels))
 
 
-def unreadable(instance: Instance, error: str) -> Instance:
+def as_unreachable(instance: Instance, error: str) -> Instance:
     reading = replace(instance.reading, last_check_valid=False, error=error)
     return replace(instance, reading=reading)
 
@@ -146,7 +151,7 @@ def unreadable(instance: Instance, error: str) -> Instance:
 _ABSENT: Final = "another server has its address, or it has lost its data"
 
 
-def absent(other_server: Instance, server_uuid: str) -> Instance:
+def as_absent_primary(other_server: Instance, server_uuid: str) -> Instance:
     """Return a placeholder for a primary whose address another server has taken: dead, with unknown GTIDs."""
     reading = Reading(error=_ABSENT, error_number=errno.ECONNREFUSED)
     return replace(
@@ -164,11 +169,11 @@ def is_absent(primary: Instance) -> bool:
 
 
 def instance_of(snapshot: TopologySnapshot, key: InstanceKey) -> Instance:
-    """Return an instance as last seen; an empty one if it was never seen."""
+    """Return the last probe result of a server, or an empty `Instance` if it was never probed."""
     return snapshot.instances.get(key, Instance(key, reading=Reading(error="never seen")))
 
 
-def silence(instance: Instance) -> str:
+def describe_unreachable(instance: Instance) -> str:
     """Return the text "does not respond (REASON)" for an unreachable instance; empty if it responds."""
     reading = instance.reading
     return "" if reading.last_check_valid else f"does not respond ({reading.error or 'its last probe failed'})"
@@ -200,11 +205,11 @@ class Situation:
         registered_uuid: Server UUID of `failed` in the journal; None: no recovery has begun, so the record has it.
         excluded: Replicas that died during this recovery, or could not be promoted, with the reason.
         stuck: Replicas that do not apply their relay log, with the reason.
-        extra: REJOIN: what is known about the errant transactions of the instance; None = nothing.
+        extra: For a rejoin, the classification of the server's errant transactions; None if there is none.
         primary_donor: A rebuild must copy from the primary.
         rebuild_hook: The hook that copies a server, as steps name it; empty: there is none.
         copy_hosts: What the agents on the database hosts report about their ability to copy a server.
-        passed_over: Replicas chosen instead of the most advanced one that did not catch up with it.
+        passed_over: Replicas that were chosen instead of the most advanced replica, and failed to catch up with it.
         catch_up_timeout: Longest wait for a replica that has changes to apply.
         between: Dead replicas of the failed primary whose own replicas are candidates; None: as in the snapshot.
     """
@@ -279,34 +284,38 @@ class Situation:
         """Whether an operator has declared the primary failed."""
         return self.kind in _FORCED
 
-    def kept_stopped(self, replica: Instance) -> Threads:
+    def get_threads_to_keep_stopped(self, replica: Instance) -> Threads:
         """Return the threads of a replica that this recovery leaves stopped, because they were stopped by hand.
 
-        A failover makes two exceptions. It may start the threads of the replica that an operator has named as the new
-        primary. It may also start the IO threads if they were stopped on all replicas, because every manual failover
-        begins with that.
+        A failover makes two exceptions. The failover may start the threads of the replica that an operator has named as
+        the new primary. It may also start the IO threads if they were stopped on all replicas, because every manual
+        failover begins with that.
         """
         channel, is_failover = channel_from(replica, read_from(replica, self.failed)), self.kind.begins_with_freeze
         if channel is None or (is_failover and replica.key == self.target):
             return NO_THREADS
         if ThreadState.OFF not in (channel.io_state, channel.sql_state) and not channel.runs_until:
             return NO_THREADS
-        kept = self.cluster.kept_stopped(replica, channel)
-        for step in (step for step in self.steps if step.instance == replica.key):  # Its own stops do not count.
-            kept = Threads.BOTH if step.kind is StepKind.REPOINT else kept
-            kept &= ~started_threads((*step.operations, *step.undo))
-        is_frozen = is_failover and kept == Threads.IO and not channel.sql_delay and not self._had_receiver
-        return NO_THREADS if is_frozen else kept
+        stopped_threads = self.cluster.get_threads_stopped_by_hand(replica, channel)
+        for step in (step for step in self.steps if step.instance == replica.key):  # Ignore this recovery's stops.
+            stopped_threads = Threads.BOTH if step.kind is StepKind.REPOINT else stopped_threads
+            stopped_threads &= ~started_threads((*step.operations, *step.undo))
+        is_frozen = (
+            is_failover and stopped_threads == Threads.IO and not channel.sql_delay and not self._had_running_io_thread
+        )
+        return NO_THREADS if is_frozen else stopped_threads
 
     def is_stopped_for_backup(self, replica: Instance) -> bool:
         """Return whether a backup tool may have stopped a replica's SQL thread; a failover may then start it again."""
         record, channel = self.cluster.record_at(replica.key), channel_from(replica, read_from(replica, self.failed))
         return (
-            record is not None and channel is not None and is_backup_stop(record, channel, self.kept_stopped(replica))
+            record is not None
+            and channel is not None
+            and is_backup_stop(record, channel, self.get_threads_to_keep_stopped(replica))
         )
 
     @property
-    def _had_receiver(self) -> bool:
+    def _had_running_io_thread(self) -> bool:
         """Whether the IO thread of a replica that responds was running when this recovery began."""
         if freezes := [step for step in self.steps if step.kind is StepKind.FREEZE]:
             return any(step.undo for step in freezes)
@@ -327,7 +336,7 @@ class Situation:
         return isinstance(self.fence, FenceResult) and self.fence.refused
 
     @property
-    def fenced(self) -> GtidSet | None:
+    def fenced_gtids(self) -> GtidSet | None:
         """The final GTID set of the fenced primary; None: it was not read after a fence that blocks every account."""
         fence = self.fence
         return (
@@ -367,8 +376,12 @@ class Situation:
 
     def as_writer(self, server: Instance) -> Instance:
         """Return `server` with an executed GTID set that omits transactions replicated from outside the cluster."""
-        has = executed(server) if self.cluster.upstreams or self.primary.upstreams else None
-        return server if has is None else replace(server, executed_gtid_set=str(self.without_imports(has)))
+        executed_gtids = executed(server) if self.cluster.upstreams or self.primary.upstreams else None
+        return (
+            server
+            if executed_gtids is None
+            else replace(server, executed_gtid_set=str(self.without_imports(executed_gtids)))
+        )
 
     def with_waiting_commits(self, primary: Instance, replica: Instance) -> Instance:
         """Return a copy of `primary` whose executed GTID set includes its commits that `replica` has executed.
@@ -377,7 +390,7 @@ class Situation:
         primary's `gtid_executed`, so the replica would seem to have errant transactions. `primary` is returned
         unchanged if it has enough semi-sync replicas, or may have lost transactions in a restart.
         """
-        member, has, sent = self.cluster.primary, executed(primary), executed(replica)
+        member, primary_gtids, replica_gtids = self.cluster.primary, executed(primary), executed(replica)
         if (
             member is None
             or member.has_restarted
@@ -387,9 +400,11 @@ class Situation:
             return primary
         if not (primary.semi_sync.lacks_replicas and self.cluster.role_of(replica.key) is Role.REPLICA):
             return primary
-        if not (isinstance(has, MysqlGtidSet) and isinstance(sent, MysqlGtidSet)):
+        if not (isinstance(primary_gtids, MysqlGtidSet) and isinstance(replica_gtids, MysqlGtidSet)):
             return primary
-        return replace(primary, executed_gtid_set=str(has.union(sent.only_uuids([primary.server_uuid]))))
+        return replace(
+            primary, executed_gtid_set=str(primary_gtids.union(replica_gtids.only_uuids([primary.server_uuid])))
+        )
 
     def steps_on(self, server: Instance, kind: StepKind) -> list[Step]:
         return [step for step in self.steps if step.kind is kind and step.instance == server.key]
@@ -397,19 +412,21 @@ class Situation:
     def acts_as_primary(self, server: Instance) -> bool:
         """Return whether a writable server was promoted, rather than being a replica that lacks `read_only`.
 
-        It has no channel, was made writable just now, or an operator has stopped its replication and it may have
-        transactions of its own.
+        True if the server has no channel or was made writable during this recovery. Also True if an operator has
+        stopped its replication, and it may have transactions of its own.
         """
         if not server.channels_in_use or server.key in self.made_writable:
             return True
-        thawed = apply_all((undo for step in self.steps_on(server, StepKind.FREEZE) for undo in step.undo), server)
+        before_freeze = apply_all(
+            (undo for step in self.steps_on(server, StepKind.FREEZE) for undo in step.undo), server
+        )
         is_stopped = all(
             ThreadState.OFF in (channel.io_state, channel.sql_state) and not channel.sql_errno
-            for channel in thawed.channels
+            for channel in before_freeze.channels
         )
         return is_stopped and own_transactions(server, self.primary) != Same()
 
-    def complete_alternatives(self, writer: Instance) -> list[InstanceKey]:
+    def find_complete_alternatives(self, writer: Instance) -> list[InstanceKey]:
         """Return the servers that would be a better primary than `writer`, a writable replica that may lack rows.
 
         For example, `writer` has a replication filter, and the servers returned have none. The result is empty if
@@ -417,7 +434,7 @@ class Situation:
         """
         if not (writer.channels_in_use and self.cluster.may_lack_rows(writer)):
             return []
-        candidates = (replica for replica in self.direct_replicas if not self.cluster.banned(replica))
+        candidates = (replica for replica in self.direct_replicas if not self.cluster.why_banned(replica))
         return [
             server.key
             for server in (*candidates, self.primary)
@@ -427,14 +444,14 @@ class Situation:
 
     @property
     def direct_replicas(self) -> tuple[Instance, ...]:
-        return tuple(map(self._unreadable_if_excluded, self.snapshot.direct_replicas(self.failed)))
+        return tuple(map(self._mark_unreachable_if_excluded, self.snapshot.direct_replicas(self.failed)))
 
     @property
     def candidates(self) -> tuple[Instance, ...]:
         """The servers that might be promoted: direct replicas and, where needed, the replicas of dead replicas."""
-        between = self._between
-        descendants = descendants_below(self.snapshot, between) if between else ()
-        return (*self.direct_replicas, *map(self._unreadable_if_excluded, descendants))
+        between = self._dead_intermediates
+        descendants = find_descendants(self.snapshot, between) if between else ()
+        return (*self.direct_replicas, *map(self._mark_unreachable_if_excluded, descendants))
 
     @property
     def replicas(self) -> tuple[Instance, ...]:
@@ -445,38 +462,38 @@ class Situation:
         )
 
     @property
-    def _between(self) -> frozenset[InstanceKey]:
+    def _dead_intermediates(self) -> frozenset[InstanceKey]:
         if self.between is not None:
             return self.between
         replicas = self.snapshot.direct_replicas(self.failed)
         alive = [replica for replica in replicas if replica.reading.last_check_valid]
         if not alive:
             # No descendant has seen the failure: the primary and its replicas may be healthy, but isolated together.
-            return dead_between(self.snapshot, self.failed) if self.is_forced else frozenset()
+            return find_dead_intermediates(self.snapshot, self.failed) if self.is_forced else frozenset()
         dead = [
             replica.key for replica in replicas if not replica.reading.last_check_valid and self.kind.begins_with_freeze
         ]
-        descendants = (server for server in descendants_below(self.snapshot, dead) if server.reading.last_check_valid)
+        descendants = (server for server in find_descendants(self.snapshot, dead) if server.reading.last_check_valid)
         return frozenset(server.sources[0] for server in descendants if self._is_ahead(server, alive))
 
     def _is_ahead(self, descendant: Instance, replicas: Iterable[Instance]) -> bool:
-        """Return whether a server has transactions of the primary that none of these replicas has."""
-        more = held(
+        """Return whether `descendant` has transactions of the primary that none of `replicas` has."""
+        extra_gtids = held(
             as_direct_replica(descendant, self.failed),
             self.primary,
             (member.server_uuid for member in self.servers if member.key != self.failed),
         ).replicated
         for replica in replicas:
-            more = more and without(more, received(replica, self.failed))
-        return bool(more) and descendant.key != self.failed
+            extra_gtids = extra_gtids and without(extra_gtids, received(replica, self.failed))
+        return bool(extra_gtids) and descendant.key != self.failed
 
-    def _unreadable_if_excluded(self, replica: Instance) -> Instance:
+    def _mark_unreachable_if_excluded(self, replica: Instance) -> Instance:
         # A replica that is certainly still read-only can feed and follow another candidate.
         is_intact = replica.reading.last_check_valid and replica.read_only and replica.key not in self.maybe_promoted
         if replica.key in self.excluded and (not is_intact or replica.key == self.target):
-            return unreadable(replica, self.excluded[replica.key])
-        returned = replica.reading.last_check_valid and replica.key in (self.between or ())
-        return unreadable(replica, _WAS_DEAD) if returned else replica
+            return as_unreachable(replica, self.excluded[replica.key])
+        has_returned = replica.reading.last_check_valid and replica.key in (self.between or ())
+        return as_unreachable(replica, _WAS_DEAD) if has_returned else replica
 
     def plan(self, successor: InstanceKey | None, steps: Iterable[Step], loss: Loss, **details: Any) -> Plan:
         """Return a plan for this situation, with numbered steps; `details` are further fields of the plan."""

@@ -1,7 +1,7 @@
 """Detects that a replica may have skipped a transaction between two probes. Pure.
 
 A probe reports the evidence as a string, `Instance.skip_trace`. The last trace of each member is stored, so that each
-new trace marks the member with data drift (rows that may differ) only once.
+new trace marks the member with data drift only once.
 
 MariaDB shows only that `sql_slave_skip_counter` was set at some time since mysqld started. From then on, any start of a
 replication thread may be a skip, so the trace has the form `PROCESS/STARTS`. While primacy expects a start, it stores
@@ -20,7 +20,7 @@ from services.shared.topology.server import Flavor
 
 
 def may_have_skipped(record: MemberRecord, server: Instance) -> bool:
-    """Return whether a replica shows a sign of a skipped transaction that primacy has not recorded yet."""
+    """Return whether a replica has a skip trace that primacy has not recorded yet."""
     if record.role is Role.PRIMARY or server.skip_trace in ("", record.skip_trace):
         return False
     if server.flavor is Flavor.MARIADB:
@@ -30,22 +30,19 @@ def may_have_skipped(record: MemberRecord, server: Instance) -> bool:
 
 
 def with_skip_trace(record: MemberRecord, reading: Instance | None) -> MemberRecord:
-    """Return a member's record with the probe's sign of a skipped transaction, so that it is reported only once.
+    """Return a member's record with the skip trace of `reading`, so that the trace is reported only once.
 
-    The caller must already have recorded the data drift that this sign implies.
+    The caller must already have recorded the data drift that the trace implies.
     """
     if reading is None or not reading.skip_trace:
         return record
     record = replace(record, skip_trace=reading.skip_trace)
     is_stopped = any(ThreadState.OFF in (channel.io_state, channel.sql_state) for channel in reading.channels)
-    return expecting_start(record) if is_stopped or not reading.channels else record
+    return with_start_expected(record) if is_stopped or not reading.channels else record
 
 
-def expecting_start(record: MemberRecord) -> MemberRecord:
-    """Return a member's record that tolerates starts of replication threads until the next probe.
-
-    Once `sql_slave_skip_counter` has been set on MariaDB, primacy otherwise treats each start as a possible skip.
-    """
+def with_start_expected(record: MemberRecord) -> MemberRecord:
+    """Return a member's record that tolerates starts of replication threads until the next probe."""
     return replace(record, skip_trace=_with_any_starts(record.skip_trace))
 
 

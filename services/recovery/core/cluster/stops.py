@@ -1,10 +1,14 @@
-"""Why the replication of a member has stopped. A cause counts as transient only if the server proves it. Pure."""
+"""Determines why the replication of a member has stopped, and whether an operator stopped it. Pure.
+
+primacy restarts replication only after a transient stop, so a cause counts as transient only if the server's status
+proves that.
+"""
 
 from __future__ import annotations
 
 from typing import Final
 
-from services.recovery.core.cluster.classify import new_setback
+from services.recovery.core.cluster.classify import find_new_setback
 from services.recovery.core.model.operations import NO_THREADS, Threads
 from services.recovery.core.servers.record import MemberRecord, StopCause
 from services.shared.topology.channel import (
@@ -39,7 +43,7 @@ def has_passed_conflict(record: MemberRecord, replica: Instance) -> bool:
     return all(channel.sql_state is ThreadState.ON for channel in replica.channels)
 
 
-def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
+def classify_stop(record: MemberRecord, replica: Instance) -> StopCause | None:
     """Return why the replication of a member has stopped; None: no thread is stopped.
 
     A restart erases the replication errors, so the cause stored in `record` is also used. A permanent cause stays until
@@ -56,15 +60,15 @@ def stop_cause(record: MemberRecord, replica: Instance) -> StopCause | None:
     channel, *others = replica.channels
     if others or record.stop_cause in (StopCause.LASTING, *_BY_HAND):
         return StopCause.LASTING
-    if channel.never_started:  # A change of its source looks the same.
+    if channel.never_started:  # After a restart, but also after `CHANGE REPLICATION SOURCE`.
         has_restarted = match_process(replica, record.process) is ProcessMatch.OTHER
         is_restart = has_restarted or record.stop_cause is StopCause.RESTART
         # A file position can be older than the data after a crash, and an operator may be at work on a restored server.
-        is_intact = channel.gtid_positioning and new_setback(record, replica) is None
+        is_intact = channel.gtid_positioning and find_new_setback(record, replica) is None
         return StopCause.RESTART if is_restart and is_intact else StopCause.LASTING
-    receiver_may_run = channel.io_state is not ThreadState.OFF or _has_used_up_attempts(channel)
-    applier_may_run = channel.sql_state is not ThreadState.OFF or channel.has_given_up_lock
-    return StopCause.PASSING_ERROR if receiver_may_run and applier_may_run else StopCause.LASTING
+    io_thread_may_run = channel.io_state is not ThreadState.OFF or _has_used_up_attempts(channel)
+    sql_thread_may_run = channel.sql_state is not ThreadState.OFF or channel.has_given_up_lock
+    return StopCause.PASSING_ERROR if io_thread_may_run and sql_thread_may_run else StopCause.LASTING
 
 
 def is_held_back(record: MemberRecord, replica: Instance, channel: ReplicationChannel) -> bool:
@@ -80,7 +84,7 @@ def is_held_back(record: MemberRecord, replica: Instance, channel: ReplicationCh
         return True
     is_recorded, is_replica = record.stop_cause in _BY_HAND, record.role is Role.REPLICA
     if channel.sql_state is not ThreadState.OFF:
-        return bool(channel.sql_delay) and _is_receiver_stopped(channel) and (is_replica or is_recorded)
+        return bool(channel.sql_delay) and _is_io_thread_stopped(channel) and (is_replica or is_recorded)
     if is_recorded or channel.applier_errors:
         return is_recorded
     if channel.sql_delay and channel.names_source:
@@ -89,41 +93,41 @@ def is_held_back(record: MemberRecord, replica: Instance, channel: ReplicationCh
     return is_replica and (is_same_process or not channel.never_started)
 
 
-def stopped_by_operator(record: MemberRecord, replica: Instance, channel: ReplicationChannel) -> Threads:
+def find_threads_stopped_by_operator(record: MemberRecord, replica: Instance, channel: ReplicationChannel) -> Threads:
     """Return the threads of a channel that count as stopped by an operator, so that procedures leave them stopped."""
     if not is_held_back(record, replica, channel):
-        is_alone = channel.sql_state is ThreadState.ON and _is_receiver_stopped(channel)
-        return Threads.IO if is_alone and record.role is Role.REPLICA else NO_THREADS
-    applier = Threads.SQL if channel.runs_until or channel.sql_state is ThreadState.OFF else NO_THREADS
-    # A long outage of the source ends the IO thread, which must not turn a backup into an order.
+        is_only_io_stopped = channel.sql_state is ThreadState.ON and _is_io_thread_stopped(channel)
+        return Threads.IO if is_only_io_stopped and record.role is Role.REPLICA else NO_THREADS
+    sql_thread = Threads.SQL if channel.runs_until or channel.sql_state is ThreadState.OFF else NO_THREADS
+    # A long outage of the source ends the IO thread. That must not make a backup look like an operator's stop.
     has_given_up = record.stop_cause is StopCause.BACKUP and _has_used_up_attempts(channel)
-    return applier | (Threads.IO if channel.io_state is ThreadState.OFF and not has_given_up else NO_THREADS)
+    return sql_thread | (Threads.IO if channel.io_state is ThreadState.OFF and not has_given_up else NO_THREADS)
 
 
-def is_backup_stop(record: MemberRecord, channel: ReplicationChannel, stopped: Threads) -> bool:
+def is_backup_stop(record: MemberRecord, channel: ReplicationChannel, stopped_threads: Threads) -> bool:
     """Return whether threads that were stopped by hand may belong to a backup, so that a failover may start them.
 
     `mysqldump --dump-replica` and `--safe-slave-backup` stop only the SQL thread. Any other stop counts as an
     operator's decision to keep the replica where it is.
     """
     is_ordered = record.stop_cause in (StopCause.OPERATOR, StopCause.CONFLICT) or channel.runs_until
-    return stopped == Threads.SQL and not (is_ordered or channel.sql_delay)
+    return stopped_threads == Threads.SQL and not (is_ordered or channel.sql_delay)
 
 
 def has_stop_order(record: MemberRecord, replica: Instance) -> bool:
     """Return whether an operator holds a replica back in a way that no backup tool does, such as with `UNTIL`."""
     return any(
-        not is_backup_stop(record, channel, stopped_by_operator(record, replica, channel))
+        not is_backup_stop(record, channel, find_threads_stopped_by_operator(record, replica, channel))
         for channel in replica.channels
         if is_held_back(record, replica, channel)
     )
 
 
-def _is_receiver_stopped(channel: ReplicationChannel) -> bool:
+def _is_io_thread_stopped(channel: ReplicationChannel) -> bool:
     return channel.io_state is ThreadState.OFF and not channel.io_errno
 
 
-def pauses_past_return(replica: Instance, source: Instance) -> bool:
+def is_slow_to_reconnect(replica: Instance, source: Instance) -> bool:
     """Return whether a replica's source has restarted, but the IO thread may wait long before it reconnects.
 
     `SOURCE_CONNECT_RETRY` is a minute by default, and semi-synchronous commits on the source wait for as long.
@@ -133,11 +137,13 @@ def pauses_past_return(replica: Instance, source: Instance) -> bool:
     (channel,) = replica.channels
     if channel.io_state is not ThreadState.CONNECTING or channel.sql_state is not ThreadState.ON:
         return False
-    # Each process writes a new file. A replica that has reached this one has lost the source after its start.
-    read, written = channel.read_position, source.binlog_position
-    has_missed_start = read is not None and written is not None and read.file != written.file
-    pause = channel.settings.connect_retry if channel.settings is not None else None
-    is_long = pause is not None and pause - source.uptime > SLOWEST_RETRY
+    # Each mysqld start opens a new binary log. A replica that has read from this file has reconnected since the start.
+    read_position, source_position = channel.read_position, source.binlog_position
+    has_missed_start = (
+        read_position is not None and source_position is not None and read_position.file != source_position.file
+    )
+    retry_interval = channel.settings.connect_retry if channel.settings is not None else None
+    is_long = retry_interval is not None and retry_interval - source.uptime > SLOWEST_RETRY
     return channel.io_errno in NETWORK_ERRORS and has_missed_start and is_long
 
 

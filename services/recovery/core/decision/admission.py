@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.situation import sources_above
+from services.recovery.core.cluster.situation import list_sources_above
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.decision.notes import unread_identity
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord
@@ -93,7 +93,7 @@ def _subcluster_of_new(member: Member, cluster: Cluster) -> str:
     The first of these sets that lies in exactly one subcluster decides. The default is the primary's subcluster.
     """
     placed = [other for other in cluster.members if other.record.subcluster]
-    above = sources_above(cluster.snapshot, member.key)
+    above = list_sources_above(cluster.snapshot, member.key)
     site = member.instance.data_center if member.instance is not None else ""
     for neighbours in (
         [other for other in placed if other.key == member.key],

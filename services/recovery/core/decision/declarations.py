@@ -11,7 +11,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from services.recovery.core.cluster.drift import drift_by_writes, drift_of, passed_on
+from services.recovery.core.cluster.drift import detect_local_write_drift, drift_of, select_spreading_drift
 from services.recovery.core.decision.notes import as_primary, renewed
 from services.recovery.core.model import advised
 from services.recovery.core.model.errors import DeclarationRefused
@@ -284,10 +284,10 @@ def same_data(record: ClusterRecord, servers: Sequence[Instance], server: Instan
 def why_drift_returns(record: ClusterRecord, servers: Sequence[Instance], server: Instance) -> str:
     """Return why a replica would again be suspected of data drift right after its rows were found equal; else empty."""
     for source in (member for member in record.members if member.endpoint in server.sources):
-        if handling_of(passed_on(source.drift)).is_alarm:
+        if handling_of(select_spreading_drift(source.drift)).is_alarm:
             return f"{server.key} would get the data drift of its source {source.endpoint} again"
     primaries = (other for other in servers if other.server_uuid == record.server_uuid)
-    shown = (drift for primary in primaries for drift in drift_by_writes(server, Role.REPLICA, primary))
+    shown = (drift for primary in primaries for drift in detect_local_write_drift(server, Role.REPLICA, primary))
     return (text := drift_text(shown, server.key)) and f"{text}, for as long as its binary log shows that"
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from services.recovery.core.cluster.classify import State, lost_of_record, new_setback
+from services.recovery.core.cluster.classify import State, find_lost_from_record, find_new_setback
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model.finding import Finding
@@ -112,12 +112,12 @@ def ahead_of(promoted: Member, known: DecisionInput) -> list[Member]:
     if promoted.reading is None:
         return []
     cluster, situation = known.cluster, known.situation(known.primary.key)
-    holders = {*abandoned(situation, promoted.reading), *situation.complete_alternatives(promoted.reading)}
+    holders = {*abandoned(situation, promoted.reading), *situation.find_complete_alternatives(promoted.reading)}
     return [
         member
         for member in cluster.with_role(Role.PRIMARY, Role.REPLICA, Role.LEFT)
         if member.key in holders and member.reading is not None and member.is_comparable
-        if member.role is Role.PRIMARY or not cluster.banned(member.reading)
+        if member.role is Role.PRIMARY or not cluster.why_banned(member.reading)
     ]
 
 
@@ -164,12 +164,12 @@ def still_lacking(holder: Member, known: DecisionInput) -> GtidSet | None:
     lost = _newly_lost(primary)
     not_reused = lost and without(lost, executed(reading))
     has = received(holder.reading, primary.key)
-    return shared(lost_of_record(primary.record, reading), has) or shared(not_reused, has)
+    return shared(find_lost_from_record(primary.record, reading), has) or shared(not_reused, has)
 
 
 def _newly_lost(primary: Member) -> GtidSet | None:
     assert primary.reading is not None
-    setback = new_setback(primary.record, primary.reading)
+    setback = find_new_setback(primary.record, primary.reading)
     return None if setback is None else parsed(primary.reading.flavor, setback.gtid_set)
 
 
@@ -186,7 +186,7 @@ def unreachable_replicas(known: DecisionInput) -> list[Member]:
         return []
     replicas = known.cluster.with_role(Role.REPLICA, Role.LEFT)
     silent = [replica for replica in replicas if replica.is_absent]
-    may_give_up = len(silent) < len(replicas) and not lost_of_record(primary.record, primary.reading)
+    may_give_up = len(silent) < len(replicas) and not find_lost_from_record(primary.record, primary.reading)
     return [] if may_give_up and _has_waited_for_replicas(primary.reading, known) else silent
 
 

@@ -13,8 +13,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.drift import drift_of, needs_row_check, passed_on
-from services.recovery.core.cluster.skips import expecting_start
+from services.recovery.core.cluster.drift import drift_of, needs_row_check, select_spreading_drift
+from services.recovery.core.cluster.skips import with_start_expected
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.operations import (
     ChangeSourceByCommitTimes,
@@ -276,7 +276,7 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
         member = notes.get(recorded.server_uuid, recorded)
         if member.server_uuid in matched:
             member = notes[member.server_uuid] = member.with_drift(Drift(Cause.MATCHED_POSITION))
-        if member.endpoint in started and (expectant := expecting_start(member)) != member:
+        if member.endpoint in started and (expectant := with_start_expected(member)) != member:
             member = notes[member.server_uuid] = expectant
         if errant := _found_waiting(member, recorded.errant, run):
             notes[member.server_uuid] = replace(member, errant=errant)
@@ -311,7 +311,7 @@ def _drift_of_copy(record: ClusterRecord, run: Run) -> Drifts:
     """Return the data drift (reasons why rows may differ) that a rebuilt server inherits from the replica it copied."""
     copy = run.recovery.begun_copy
     donor = None if copy is None or copy.source is None else record.member_at(run.snapshot, copy.source)
-    return () if donor is None or donor.role is Role.PRIMARY else passed_on(donor.drift)
+    return () if donor is None or donor.role is Role.PRIMARY else select_spreading_drift(donor.drift)
 
 
 def _with_clients(member: MemberRecord, run: Run) -> MemberRecord:
@@ -444,7 +444,7 @@ def _roles_after_promotion(record: ClusterRecord, run: Run) -> Iterator[MemberRe
 def _with_stop(member: MemberRecord, replica: Instance, run: Run) -> MemberRecord:
     """Return a replica's record with its stop cause, if this recovery has found its SQL thread stopped by hand."""
     situation = run.situation()
-    if member.stop_cause is StopCause.CONFLICT or Threads.SQL not in situation.kept_stopped(replica):
+    if member.stop_cause is StopCause.CONFLICT or Threads.SQL not in situation.get_threads_to_keep_stopped(replica):
         return member
     return replace(
         member, stop_cause=StopCause.BACKUP if situation.is_stopped_for_backup(replica) else StopCause.OPERATOR

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from services.recovery.core.candidates.eligibility import why_no_gtid, why_no_source
 from services.recovery.core.cluster.drift import drift_of
-from services.recovery.core.cluster.situation import silence
+from services.recovery.core.cluster.situation import describe_unreachable
 from services.recovery.core.decision.declarations import Declaration, branch_of
 from services.recovery.core.decision.notes import renewed
 from services.recovery.core.decision.standbys import tops_of
@@ -120,7 +120,7 @@ def _require_reversible(record: ClusterRecord, primary: Instance, top: Instance,
 
     `top` heads a proposed group of disaster-recovery replicas. All responding `servers` must be able to use GTIDs.
     """
-    if silent := silence(top):
+    if silent := describe_unreachable(top):
         raise DeclarationRefused(f"{top.key} {silent}")
     for server in servers:
         if server.group is not None:

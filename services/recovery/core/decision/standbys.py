@@ -14,7 +14,7 @@ from datetime import timedelta
 from services.recovery.core.candidates.eligibility import why_no_source
 from services.recovery.core.cluster.drift import drift_of
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.situation import Situation, instance_of, silence
+from services.recovery.core.cluster.situation import Situation, describe_unreachable, instance_of
 from services.recovery.core.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.model.errors import PlanRefused
 from services.recovery.core.model.plan import PlanRefusal
@@ -149,7 +149,7 @@ def standbys_of(record: ClusterRecord, snapshot: TopologySnapshot, *, counts: bo
 
 def _why_not_following(top: Instance, primary: Instance) -> str:
     channel = channel_from(top, primary.key)
-    if silent := silence(top):
+    if silent := describe_unreachable(top):
         return f"{top.key} {silent}"
     if channel is None:
         return f"{top.key} does not replicate from {primary.key}"

@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import reduce
 from uuid import UUID
 
-from services.recovery.core.cluster.situation import Situation, instance_of, unreadable
+from services.recovery.core.cluster.situation import Situation, as_unreachable, instance_of
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery, RecoveryOptions
@@ -162,6 +162,6 @@ def _align_readings(situation: Situation, *, crashes: bool) -> Iterator[Instance
         elif member.sources and member.key != primary.key:  # An indirect replica cannot be ahead of its source.
             channels = tuple(replace(channel, received_gtid_set="") for channel in member.channels)
             yield replace(member, executed_gtid_set="", channels=channels)
-    yield unreadable(
+    yield as_unreachable(
         replace(primary, executed_gtid_set=str(missing(primary_gtids, in_flight))), "it is assumed to have crashed"
     )

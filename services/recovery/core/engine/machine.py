@@ -23,7 +23,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import instance_of, is_absent, silence
+from services.recovery.core.cluster.situation import describe_unreachable, instance_of, is_absent
 from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.hooks import HookPoint
 from services.recovery.core.model.operations import StopReplica
@@ -361,7 +361,7 @@ class RecoveryMachine:
         if (promotes or not server.writable) and (
             problem := why_abandons(situation, server, recovery.loss if promotes else None)
         ):
-            silence_reason = silence(server)  # If it does not respond, its transactions are unknown.
+            silence_reason = describe_unreachable(server)  # If it does not respond, its transactions are unknown.
             return GuardResult.of(
                 step, PlanRefusal.VETO, f"{server.key} {silence_reason}" if silence_reason else problem
             )

@@ -5,7 +5,7 @@ A reconciliation ends this degradation. See `safety/degradation.py`.
 
 from __future__ import annotations
 
-from services.recovery.core.cluster.situation import Situation, silence
+from services.recovery.core.cluster.situation import Situation, describe_unreachable
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind
 from services.recovery.core.procedures.refusals import refuse_plan
@@ -29,7 +29,7 @@ def degrade_cluster(run: Run) -> Procedure[None]:
 def plan_degrade(situation: Situation) -> Plan:
     """Plan to end the primary's semi-sync wait, or refuse if no acknowledgement is overdue."""
     primary = situation.primary
-    if silence_reason := silence(primary):
+    if silence_reason := describe_unreachable(primary):
         return refuse_plan(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} {silence_reason}")
     if not why_degrade(situation):
         return refuse_plan(situation, (), PlanRefusal.NOTHING_TO_DO, f"no acknowledgement is overdue on {primary.key}")

@@ -25,7 +25,13 @@ from typing import Final
 from services.recovery.core.candidates.choice import Choice, choose, explain
 from services.recovery.core.candidates.eligibility import RefusedCandidate, loss_refusal, why_banned
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, fetched_drift, only_in_relay_log, outcome
-from services.recovery.core.cluster.situation import Situation, dead_between, descendants_below, instance_of, is_absent
+from services.recovery.core.cluster.situation import (
+    Situation,
+    find_dead_intermediates,
+    find_descendants,
+    instance_of,
+    is_absent,
+)
 from services.recovery.core.model.operations import EndRescue
 from services.recovery.core.model.plan import CandidateVerdict, Loss, Plan, PlanRefusal, PromotionCandidate, Refusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
@@ -140,7 +146,7 @@ def _promote_best_replica(run: Run) -> Procedure[StepResult]:
         require_single_writer(run, plan.successor if plan else None)
 
         # 3. Fetch the last transactions from the old primary if SQL has fenced it, or from its agent if it crashed.
-        if plan is None and run.situation().fenced is not None:
+        if plan is None and run.situation().fenced_gtids is not None:
             yield from _fetch_from_old_primary(run, failures)
         elif plan is None and run.has_agent and run.situation().primary_has_ended:
             yield from _rescue_from_agent(run, failures)
@@ -206,7 +212,7 @@ def _choose_fetching_replica(run: Run, plan: Plan) -> Instance | None:
 def _may_start_applier(run: Run, replica: Instance) -> bool:
     """Return whether a failover that needs the relay log of a replica may start its SQL thread."""
     situation = run.situation()
-    return not situation.kept_stopped(replica) or situation.is_stopped_for_backup(replica)
+    return not situation.get_threads_to_keep_stopped(replica) or situation.is_stopped_for_backup(replica)
 
 
 def _rescue_from_agent(run: Run, failures: Failures) -> Procedure[None]:
@@ -267,7 +273,7 @@ def _fetch_from_old_primary(run: Run, failures: Failures) -> Procedure[None]:
     situation, plan = _build_situation(run, failures), _plan_ignoring_loss(run, failures)
     if (replica := _choose_fetching_replica(run, plan)) is None:
         return
-    primary_gtids, received_gtids = situation.fenced, received(replica, situation.failed)
+    primary_gtids, received_gtids = situation.fenced_gtids, received(replica, situation.failed)
     if (
         primary_gtids is None
         or received_gtids is None
@@ -506,13 +512,13 @@ def _why_not_adopted(situation: Situation, writer: Instance) -> str:
         return f"{holder} has {missing_by_holder[holder]}, which {writer.key} lacks"
     if not applied_all(writer, situation.failed):
         return f"{writer.key} may not have applied its relay log"
-    ban_reason = situation.cluster.banned(writer)
+    ban_reason = situation.cluster.why_banned(writer)
     return f"{writer.key} is never promoted: {ban_reason}" if ban_reason else _why_needs_consent(situation, writer)
 
 
 def _why_needs_consent(situation: Situation, writer: Instance) -> str:
     """Return why only an operator's request may adopt a writable replica, or "" if no request is needed."""
-    if situation.automatic and (alternatives := situation.complete_alternatives(writer)):
+    if situation.automatic and (alternatives := situation.find_complete_alternatives(writer)):
         return f"{alternatives[0]} may have rows that {writer.key} lacks because of its data drift"
     return ""
 
@@ -635,7 +641,7 @@ def _hint_at_descendants(situation: Situation) -> str:
     """Return a hint about surviving indirect replicas that an operator could promote, or "" if there are none."""
     if situation.is_forced or situation.kind is not RecoveryKind.DEAD_PRIMARY:
         return ""
-    descendants = descendants_below(situation.snapshot, dead_between(situation.snapshot, situation.failed))
+    descendants = find_descendants(situation.snapshot, find_dead_intermediates(situation.snapshot, situation.failed))
     names = ", ".join(str(descendant.key) for descendant in descendants if descendant.reading.last_check_valid)
     if not names:
         return ""
@@ -694,7 +700,7 @@ def why_forced_failover_refused(situation: Situation) -> RefusedPlan | None:
     if situation.target is None:
         return PlanRefusal.SUCCESSOR_NOT_INDICATED, "name the replica to promote"
     cluster, target = situation.cluster, instance_of(situation.snapshot, situation.target)
-    needs_name = any(cluster.kept_stopped(target, channel) for channel in target.channels)
+    needs_name = any(cluster.get_threads_stopped_by_hand(target, channel) for channel in target.channels)
     if situation.primary.read_only and not (cluster.is_closed or needs_name):
         return PlanRefusal.PRIMARY_READ_ONLY, f"{situation.failed} is already read-only"
     return None

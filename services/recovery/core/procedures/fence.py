@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.cluster.situation import unreadable
+from services.recovery.core.cluster.situation import as_unreachable
 from services.recovery.core.model.operations import SetReadOnly, dialect_of
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
 from services.recovery.core.procedures.rewind import check_rewound_rows, kill_for_rewind
@@ -57,7 +57,7 @@ def fence_and_compare(run: Run) -> Procedure[None]:
     verify_result = yield from execute(verify_step(run.recovery.successor))
     # Discard the primary's older reading. It would count as a comparison, which is never repeated.
     if verify_result.reading is None:
-        run.observe(unreadable(run.successor, verify_result.error))
+        run.observe(as_unreachable(run.successor, verify_result.error))
     situation = run.situation()
     fence_result = replace(fence_result, reading=fence_result.reading and situation.as_writer(fence_result.reading))
     primary = verify_result.reading and situation.with_waiting_commits(verify_result.reading, run.subject)

@@ -497,7 +497,7 @@ def _repoint_followers(
         if key not in waiting_keys
     )
     yield from _complete_steps(run, [*commands, *parallel_steps])
-    for key in [key for key in waiting_keys if run.situation().kept_stopped(run.server(key))]:
+    for key in [key for key in waiting_keys if run.situation().get_threads_to_keep_stopped(run.server(key))]:
         _record_lost_replica(run, key, f"the new source has purged what is still in its relay log, and {STOPPED}")
         waiting_keys.remove(key)
     if not waiting_keys:
@@ -530,7 +530,7 @@ def _repoint_follower_step(run: Run, key: InstanceKey) -> Step:
             run, follow_new_primary_step(server, successor, by_position=recovery.promotion_position is not None)
         )
     source = recovery.source_after(key) or successor.key
-    kept_stopped = run.situation().kept_stopped(server)
+    kept_stopped = run.situation().get_threads_to_keep_stopped(server)
     needs_match = _needs_commit_time_match(run, server)
     return add_replica_settings(
         run,

@@ -18,7 +18,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.drift import rewound
+from services.recovery.core.cluster.drift import get_rewound_gtids
 from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import InstallPlugin, dialect_of
@@ -130,7 +130,7 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
     if run.subject.cluster_id == run.successor.cluster_id:  # Any other server was checked to be blank.
         step, record = Step(0, StepKind.EXPORT, run.recovery.failed), run.cluster.record_at(run.recovery.failed)
         yield from execute_or_abort(
-            ExportCommand(step, rewound=rewound(record), rewind_id=record.rewind_id) if record else step
+            ExportCommand(step, rewound=get_rewound_gtids(record), rewind_id=record.rewind_id) if record else step
         )
 
     for step in (step for step in preparations if step.kind is StepKind.CONFIGURE):

@@ -6,7 +6,7 @@ replicas wait for a network timeout. A restarted IO thread shows which is true, 
 
 from __future__ import annotations
 
-from services.recovery.core.cluster.situation import Situation, silence
+from services.recovery.core.cluster.situation import Situation, describe_unreachable
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal, PromotionCandidate, Refusal
 from services.recovery.core.model.step import RecoveryState, StepKind
 from services.recovery.core.procedures.refusals import refuse_plan
@@ -46,7 +46,7 @@ def plan_reconnect(situation: Situation) -> Plan:
 
 def _why_left_out(replica: Instance, situation: Situation) -> tuple[Refusal, str] | None:
     channel = channel_from(replica, situation.failed)
-    if silence_reason := silence(replica):
+    if silence_reason := describe_unreachable(replica):
         return Refusal.UNREACHABLE, f"it {silence_reason}"
     # A former leader may have been lost between the stop and the start.
     if channel is None or not (channel.io_state is ThreadState.ON or situation.steps_on(replica, StepKind.RECONNECT)):

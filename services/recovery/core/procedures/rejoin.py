@@ -18,7 +18,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from services.recovery.core.cluster.drift import needs_row_check
-from services.recovery.core.cluster.situation import Situation, instance_of, silence, sources_above
+from services.recovery.core.cluster.situation import Situation, describe_unreachable, instance_of, list_sources_above
 from services.recovery.core.model.operations import SetReadOnly
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
@@ -101,7 +101,7 @@ def plan_rejoin(situation: Situation) -> Plan:
     server, primary = situation.subject, instance_of(situation.snapshot, situation.target)
     if server.key == primary.key:
         return refuse_plan(situation, (), PlanRefusal.NOTHING_TO_DO, f"{server.key} is the current primary")
-    if primary.key in server.sources and server.replicating and server.read_only and not silence(server):
+    if primary.key in server.sources and server.replicating and server.read_only and not describe_unreachable(server):
         return refuse_plan(
             situation, (), PlanRefusal.NOTHING_TO_DO, f"{server.key} already replicates from {primary.key}"
         )
@@ -125,7 +125,7 @@ def _is_last_awaited_replica(server: Instance, primary_situation: Situation) -> 
     primary, semi_sync = primary_situation.primary, primary_situation.primary.semi_sync
     is_enough = primary.writable and (semi_sync.clients or 0) + 1 == (semi_sync.wait_for_replica_count or 1)
     is_indirect = (
-        primary.key in sources_above(primary_situation.snapshot, server.key) and primary.key not in server.sources
+        primary.key in list_sources_above(primary_situation.snapshot, server.key) and primary.key not in server.sources
     )
     return (
         is_enough and is_indirect and any(awaited.key == server.key for awaited in awaited_servers(primary_situation))
@@ -134,7 +134,7 @@ def _is_last_awaited_replica(server: Instance, primary_situation: Situation) -> 
 
 def why_not_attach(server: Instance, primary: Instance, situation: Situation) -> RefusedPlan | None:
     """Return why a server cannot become a replica of the primary now, regardless of its data."""
-    if silence_reason := silence(server):
+    if silence_reason := describe_unreachable(server):
         return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{server.key} {silence_reason}"
     if not situation.cluster.is_serving(primary):
         return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key}, the current primary, is not writable"
@@ -142,7 +142,7 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
         return PlanRefusal.VETO, upstream_reason
     if server.upstreams and situation.automatic:
         return PlanRefusal.VETO, f"{server.key} still has an upstream, which is removed first"
-    if situation.automatic and situation.kept_stopped(server):
+    if situation.automatic and situation.get_threads_to_keep_stopped(server):
         return PlanRefusal.VETO, f"an operator has stopped the replication of {server.key}, and this would start it"
     if len(server.channels) > 1:
         return (

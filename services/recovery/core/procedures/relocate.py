@@ -21,7 +21,7 @@ from typing import Final
 
 from services.recovery.core.candidates.choice import PREFERRED, choose_source, near, ranked
 from services.recovery.core.candidates.eligibility import why_banned, why_no_source
-from services.recovery.core.cluster.situation import Situation, instance_of, silence, unreadable
+from services.recovery.core.cluster.situation import Situation, as_unreachable, describe_unreachable, instance_of
 from services.recovery.core.model.plan import (
     CandidateVerdict,
     Loss,
@@ -110,10 +110,10 @@ def _build_situation(run: Run) -> Situation:
             other_step.instance == key and other_step.state is step.state for other_step in run.recovery.steps
         )
         if step.state in _MAX_ATTEMPTS and attempt_count >= _MAX_ATTEMPTS[step.state]:
-            changed_servers.append(unreadable(run.server(key), f"could not be re-pointed: {step.error}"))
+            changed_servers.append(as_unreachable(run.server(key), f"could not be re-pointed: {step.error}"))
         elif step.state is StepState.FAILED and step.source is not None:
             changed_servers.append(
-                unreadable(run.server(step.source), f"{key} did not replicate from it: {step.error}")
+                as_unreachable(run.server(step.source), f"{key} did not replicate from it: {step.error}")
             )
     return replace(run.situation(), cluster=replace(run.cluster, snapshot=run.snapshot.with_instances(changed_servers)))
 
@@ -169,7 +169,7 @@ def plan_moves(
         verdict = CandidateVerdict.CHOSEN if key == successor else candidate.verdict
         candidates_by_key[key] = replace(candidate, verdict=verdict)
     for replica in lost_replicas:
-        move_refusal = moves.why_not.get(replica.key, f"it {silence(replica)}")
+        move_refusal = moves.why_not.get(replica.key, f"it {describe_unreachable(replica)}")
         candidates_by_key[replica.key] = PromotionCandidate(
             replica.key, CandidateVerdict.REFUSED, reason=f"lost: {move_refusal}"
         )
@@ -187,7 +187,7 @@ def plan_moves(
 
 
 def _move_step(situation: Situation, replica: Instance, source: InstanceKey, successor: InstanceKey) -> Step:
-    target, kept_stopped = instance_of(situation.snapshot, source), situation.kept_stopped(replica)
+    target, kept_stopped = instance_of(situation.snapshot, source), situation.get_threads_to_keep_stopped(replica)
     needs_match = any(
         can_match_commit_times(situation.cluster, replica, channel, target) for channel in replica.channels
     )
@@ -312,7 +312,7 @@ def _assess_sibling(sibling: Instance, situation: Situation) -> PromotionCandida
 
 def _why_sibling_is_unfit(sibling: Instance, situation: Situation) -> tuple[Refusal, str] | None:
     failed = situation.subject
-    if silence_reason := silence(sibling):
+    if silence_reason := describe_unreachable(sibling):
         return Refusal.UNREACHABLE, f"it {silence_reason}"
     if not sibling.replicating:
         return Refusal.NOT_REPLICATING, "one of its replication threads is not running"
@@ -413,7 +413,7 @@ def _assess_group_member(member: Instance) -> PromotionCandidate:
 
 
 def _why_member_is_unfit(member: Instance) -> tuple[Refusal, str] | None:
-    if silence_reason := silence(member):
+    if silence_reason := describe_unreachable(member):
         return Refusal.UNREACHABLE, f"it {silence_reason}"
     assert member.group is not None
     if member.group.state is not GroupMemberState.ONLINE:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from services.recovery.core.cluster.classify import State
-from services.recovery.core.cluster.situation import Situation, instance_of, silence
+from services.recovery.core.cluster.situation import Situation, describe_unreachable, instance_of
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import SetReadOnly, SetSemiSync
 from services.recovery.core.model.plan import NO_PROMOTION, Loss, LossState, Plan, PlanRefusal
@@ -56,7 +56,7 @@ def plan_writable(situation: Situation) -> Plan:
     setting = "reopen_restarted_primary" if is_after_restart else "recover_read_only_primary"
     if not (is_rollback_pending or getattr(situation.policy, setting)):
         return refuse_plan(situation, (), PlanRefusal.NOT_ENABLED, f"{setting} is off")
-    if silence_reason := silence(primary):
+    if silence_reason := describe_unreachable(primary):
         return refuse_plan(situation, (), PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} {silence_reason}")
     needs_cleanup = primary.writable and (
         is_rollback_pending or (is_after_restart and (primary.channels or primary.is_partly_fenced))
@@ -73,7 +73,7 @@ def plan_writable(situation: Situation) -> Plan:
     for source in sources:
         # A source that does not respond may have been promoted by hand. That matters only while this server takes no
         # writes.
-        is_harmless = source.key in situation.cluster.replaced or not silence(source) or primary.writable
+        is_harmless = source.key in situation.cluster.replaced or not describe_unreachable(source) or primary.writable
         is_restored = (
             is_after_restart and is_harmless and situation.cluster.is_stray_source(source.key) and partner is None
         )
@@ -112,7 +112,7 @@ def _reconnect_acknowledgers_steps(situation: Situation) -> list[Step]:
         step
         for replica in situation.direct_replicas
         if cluster.role_of(replica.key) is Role.REPLICA and may_acknowledge(replica)
-        if not (silence(replica) or replica.downtime or replica.key in cluster.hands_off)
+        if not (describe_unreachable(replica) or replica.downtime or replica.key in cluster.hands_off)
         for step in reconnect_if_due_steps(situation, replica)
     ]
 

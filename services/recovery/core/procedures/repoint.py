@@ -23,7 +23,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import Situation, instance_of, silence, sources_above
+from services.recovery.core.cluster.situation import Situation, describe_unreachable, instance_of, list_sources_above
 from services.recovery.core.model import sequences
 from services.recovery.core.model.change import ChangeRefusal, Refused
 from services.recovery.core.model.operations import (
@@ -116,7 +116,7 @@ def plan_move_by_commit_times(
 
 def _check_server_in_between(replica: Instance, channel: ReplicationChannel, middle_server: Instance) -> None:
     """Check that the server in between knows both positions while its replication is stopped."""
-    if silence_reason := silence(middle_server):
+    if silence_reason := describe_unreachable(middle_server):
         raise Refused(ChangeRefusal.UNREACHABLE, f"{middle_server.key} {silence_reason}")
     if middle_server.read_only is not True:
         raise Refused(
@@ -219,7 +219,7 @@ def check_new_source(cluster: Cluster, replica: Instance, target: Instance) -> N
     """Check that the topology and the settings let a replica use a source. `check_gtid_sets` compares transactions."""
     if replica.key == target.key:
         raise Refused(ChangeRefusal.SAME_INSTANCE, f"{replica.key} cannot replicate from itself")
-    if replica.key in sources_above(cluster.snapshot, target.key):
+    if replica.key in list_sources_above(cluster.snapshot, target.key):
         raise Refused(
             ChangeRefusal.SOURCE_IS_DESCENDANT,
             f"{target.key} replicates from {replica.key}: this would create a replication loop",
@@ -365,7 +365,7 @@ def _predict_gtids(snapshot: TopologySnapshot, target: Instance, *, may_lag: boo
     for source in target.sources:
         received_gtids = received(target, source)
         gtids = union(gtids, received_gtids) if gtids is not None and received_gtids is not None else gtids
-    for key in sources_above(snapshot, target.key) if may_lag else ():
+    for key in list_sources_above(snapshot, target.key) if may_lag else ():
         ancestor = snapshot.instances.get(key)
         ancestor_gtids = executed(ancestor) if ancestor is not None else None
         if gtids is not None and type(ancestor_gtids) is type(gtids):

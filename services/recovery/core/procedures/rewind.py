@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from services.recovery.core.cluster.drift import needs_row_check, rewound
+from services.recovery.core.cluster.drift import get_rewound_gtids, needs_row_check
 from services.recovery.core.model.plan import ExtraTransactions, LossState
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind
 from services.recovery.core.procedures.discarded_gtids import record_log_readers
@@ -60,7 +60,7 @@ def check_rewound_rows(run: Run) -> Procedure[None]:
     if not isinstance(result, RowsResult) and run.recovery.kind is not RecoveryKind.REBUILD:  # A copy needs no agent.
         raise Abort(f"its rows were not checked after its rewind: {result.error}")
     reason = f"a rewind has cut them from its binary log, but it may have their rows: {result.error}"
-    rewound_gtids, is_committed = rewound(record), isinstance(result, RowsResult) and result.committed
+    rewound_gtids, is_committed = get_rewound_gtids(record), isinstance(result, RowsResult) and result.committed
     if is_committed or (record.errant is not None and record.errant.possibly_acknowledged == rewound_gtids):
         extra = ExtraTransactions(possibly_acknowledged=rewound_gtids, reason=reason)
     else:

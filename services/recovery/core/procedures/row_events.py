@@ -43,7 +43,7 @@ def restore_binlog_format(run: Run) -> Procedure[None]:
 
 def _set_binlog_format_step(run: Run, replica: Instance, binlog_format: str) -> Step:
     channel = channel_name_from(replica, run.recovery.source_before(replica.key))
-    stays_stopped = Threads.SQL in run.situation().kept_stopped(replica)
+    stays_stopped = Threads.SQL in run.situation().get_threads_to_keep_stopped(replica)
     start = () if stays_stopped else (StartReplica(Threads.SQL, channel),)
     operations = (StopReplica(Threads.SQL, channel), SetBinlogFormat(binlog_format), *start)
     return step_on(replica, StepKind.CONFIGURE, operations, purpose=f"set binlog_format to {binlog_format}", undo=start)

@@ -16,8 +16,8 @@ from datetime import UTC, datetime, timedelta
 from typing import Any, TypeVar
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.drift import drift_by_restart
-from services.recovery.core.cluster.situation import Situation, absent, instance_of, unreadable
+from services.recovery.core.cluster.drift import detect_restart_drift
+from services.recovery.core.cluster.situation import Situation, as_absent_primary, as_unreachable, instance_of
 from services.recovery.core.model.operations import RelaxFlushing, RestoreFlushing
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
@@ -214,14 +214,16 @@ class Run:
         """
         if self.cluster.record is None or (member := self.cluster.record_at(key)) is None:
             return
-        changed_member = replace(member.with_drift(*drift_by_restart(member, self.server(key))), saved_flushing=saved)
+        changed_member = replace(
+            member.with_drift(*detect_restart_drift(member, self.server(key))), saved_flushing=saved
+        )
         members = [changed_member if other is member else other for other in self.cluster.record.members]
         self.cluster, self._merged = self.cluster.with_members(members), None
 
     def observe(self, server: Instance) -> None:
         """Store a new reading of a server."""
         if self.is_other_server(server):
-            server = absent(server, self.recovery.failed_server_uuid)
+            server = as_absent_primary(server, self.recovery.failed_server_uuid)
         previous_reading, promote = self.server(server.key), self.recovery.last_step(StepKind.PROMOTE, server.key)
         if (
             previous_reading.read_only
@@ -259,7 +261,7 @@ class Run:
         if result.reading is not None and step.kind is not StepKind.PROMOTE:
             self.observe(result.reading)
         elif get_command_class(step).probes or result.dead or result.state is StepState.UNKNOWN:
-            self.observe(unreadable(server, result.error or result.outcome))
+            self.observe(as_unreachable(server, result.error or result.outcome))
         elif step.kind is StepKind.APPLY and result.done:
             self.readings[server.key], self._merged = as_applied(server), None  # No newer than the last reading.
         elif step.kind is StepKind.MAKE_READ_ONLY and result.done:

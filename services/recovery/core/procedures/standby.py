@@ -5,7 +5,7 @@ The move is a topology change like `primacy server relocate`, with its checks an
 
 from __future__ import annotations
 
-from services.recovery.core.cluster.situation import Situation, instance_of, sources_above
+from services.recovery.core.cluster.situation import Situation, instance_of, list_sources_above
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind
@@ -20,7 +20,7 @@ def move_for_standby(run: Run) -> Procedure[None]:
     """Re-point the recovery's server to its successor. Continue the plan of a former leader, if there is one."""
     if run.recovery.change is None:
         replica, source = run.recovery.failed, run.recovery.successor or run.options.successor
-        new_ancestors = () if source is None else (source, *sources_above(run.snapshot, source))
+        new_ancestors = () if source is None else (source, *list_sources_above(run.snapshot, source))
         # Read from the bottom up. Otherwise a replica would seem to have errant transactions.
         for key in dict.fromkeys((replica, *new_ancestors)):
             yield from execute(Step(0, StepKind.PREFLIGHT, key))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from services.recovery.core.cluster.situation import Situation, instance_of
-from services.recovery.core.cluster.stops import pauses_past_return, stop_cause
+from services.recovery.core.cluster.stops import classify_stop, is_slow_to_reconnect
 from services.recovery.core.model.operations import StartReplica
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.sequences import channel_name
@@ -35,7 +35,7 @@ def plan_stopped_replica(situation: Situation) -> Plan:
     record = situation.cluster.record_at(replica.key) or MemberRecord(replica.server_uuid, replica.key, Role.REPLICA)
     if steps := reconnect_if_due_steps(situation, replica):
         return situation.plan(replica.sources[0], steps, NO_PROMOTION)
-    cause = stop_cause(record, replica)
+    cause = classify_stop(record, replica)
     if cause is None or not replica.channels:
         return refuse_plan(
             situation, (), PlanRefusal.NOTHING_TO_DO, f"no replication thread of {replica.key} is stopped"
@@ -59,5 +59,5 @@ def reconnect_if_due_steps(situation: Situation, replica: Instance) -> list[Step
     source = instance_of(situation.snapshot, replica.sources[0])
     # A former leader may have been lost between the stop and the start.
     attempts = situation.steps_on(replica, StepKind.RECONNECT)
-    is_due = attempts[-1].state is not StepState.DONE if attempts else pauses_past_return(replica, source)
+    is_due = attempts[-1].state is not StepState.DONE if attempts else is_slow_to_reconnect(replica, source)
     return [reconnect_step(replica, source.key)] if is_due else []

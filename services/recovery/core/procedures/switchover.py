@@ -23,7 +23,7 @@ from services.recovery.core.candidates.eligibility import (
     why_no_source,
 )
 from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
-from services.recovery.core.cluster.situation import Situation, silence
+from services.recovery.core.cluster.situation import Situation, describe_unreachable
 from services.recovery.core.model.operations import WaitForClients
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import Recovery
@@ -365,8 +365,10 @@ def _why_target_is_unfit(situation: Situation, choice: Choice, target: Instance)
     if failed_checks := [
         reason for reason in readiness.objections if reason.kind in set(FailedCheck) - accepted_checks
     ]:
-        refusal = PlanRefusal.SUCCESSOR_BANNED if cluster.banned(target) else PlanRefusal.SUCCESSOR_NOT_PROMOTABLE
-        reason = f"it {silence(target)}" if readiness.has(FailedCheck.UNREACHABLE) else text_of(failed_checks)
+        refusal = PlanRefusal.SUCCESSOR_BANNED if cluster.why_banned(target) else PlanRefusal.SUCCESSOR_NOT_PROMOTABLE
+        reason = (
+            f"it {describe_unreachable(target)}" if readiness.has(FailedCheck.UNREACHABLE) else text_of(failed_checks)
+        )
         return refusal, f"{target.key} cannot be promoted: {reason}"
     if mismatch := _why_source_differs(situation, target):
         return PlanRefusal.SUCCESSOR_SOURCE_MISMATCH, mismatch

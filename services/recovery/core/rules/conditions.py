@@ -5,9 +5,9 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.cluster.classify import State, lost_of_record, new_setback
+from services.recovery.core.cluster.classify import State, find_lost_from_record, find_new_setback
 from services.recovery.core.cluster.member import Member, is_receiving
-from services.recovery.core.cluster.stops import pauses_past_return
+from services.recovery.core.cluster.stops import is_slow_to_reconnect
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.model.finding import BlockerKind
@@ -98,7 +98,7 @@ def must_not_replicate(member: Member, _: DecisionInput) -> bool:
 def primary_stays_after_loss(_: Member, known: DecisionInput) -> bool:
     """The primary has lost transactions in a restart, but keeps its role, and so may use their GTIDs again."""
     primary = known.primary
-    is_set_back = primary.reading is not None and new_setback(primary.record, primary.reading) is not None
+    is_set_back = primary.reading is not None and find_new_setback(primary.record, primary.reading) is not None
     return is_set_back and _stays_after_restart(primary, known)
 
 
@@ -177,7 +177,7 @@ def is_followed_by_primary(member: Member, known: DecisionInput) -> bool:
     """The primary is a read-only replica of the member, and provably not ahead of it; the cluster is not paused."""
     primary = known.primary
     follows = primary.is_read_only and primary.replicates and member.key in primary.sources and not member.sources
-    return follows and isinstance(primary.compared_with(member), Same) and not known.cluster.is_paused(known.now)
+    return follows and isinstance(primary.compare_with(member), Same) and not known.cluster.is_paused(known.now)
 
 
 def waits_as_required(member: Member, known: DecisionInput) -> bool:
@@ -429,8 +429,8 @@ def shares_unacknowledged(member: Member, known: DecisionInput) -> bool:
         return False
     if may_acknowledge(member.reading) and not source.record.acknowledged.process_ended:
         return False
-    surplus = member.compared_with(known.primary)
-    is_from_source = isinstance(surplus, Has) and member.compared_with(source) == Same() and not member.record.drift
+    surplus = member.compare_with(known.primary)
+    is_from_source = isinstance(surplus, Has) and member.compare_with(source) == Same() and not member.record.drift
     return is_from_source and is_unacknowledged_surplus(surplus, source.record)
 
 
@@ -476,7 +476,7 @@ def has_missed_return(member: Member, known: DecisionInput) -> bool:
     source = known.cluster.member_at(member.sources[0]) if member.sources else None
     if source is None or source.reading is None or member.reading is None:
         return False
-    return pauses_past_return(member.reading, source.reading)
+    return is_slow_to_reconnect(member.reading, source.reading)
 
 
 def may_be_started(member: Member, known: DecisionInput) -> bool:
@@ -554,7 +554,7 @@ def has_certain_successor(primary: Member, known: DecisionInput) -> bool:
         case [successor] if (
             successor.role is Role.CLAIMED and not successor.has_restarted and is_promoted(successor, known)
         ):
-            return primary.reading is None or not isinstance(primary.compared_with(successor), Unknown)
+            return primary.reading is None or not isinstance(primary.compare_with(successor), Unknown)
     return False
 
 
@@ -668,4 +668,4 @@ def has_outdated_record(primary: Member, _: DecisionInput) -> bool:
     """The recorded position of the primary has transactions that a reset of its binary log has removed."""
     reading = primary.reading
     assert reading is not None
-    return reading.setback is not None and bool(lost_of_record(primary.record, reading))
+    return reading.setback is not None and bool(find_lost_from_record(primary.record, reading))

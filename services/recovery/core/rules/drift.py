@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from services.recovery.core.cluster.classify import State
-from services.recovery.core.cluster.drift import after_promotion, passed_on
+from services.recovery.core.cluster.drift import select_spreading_drift, spread_primary_drift
 from services.recovery.core.cluster.member import Member, is_receiving
 from services.recovery.core.cluster.skips import with_skip_trace
 from services.recovery.core.cluster.stops import has_conflict, has_passed_conflict
@@ -38,14 +38,18 @@ def _with_new_drift(known: DecisionInput) -> DecisionInput:
     primary = known.primary
     # A primary that has used GTIDs again is replaced if a replica has the originals, so it must be confirmed first.
     stays = primary.is_comparable or primary.state is State.SAME_PROCESS
-    of_all = after_promotion(primary.record) if stays else ()
+    of_all = spread_primary_drift(primary.record) if stays else ()
     records = []
     for member in known.cluster.members:
         own = shown[member.record.server_uuid]
         if member is primary:
             records.append(replace(member.record, drift=() if of_all else own))
             continue
-        fed = [drift for source in _feeding(member, known) for drift in passed_on(shown[source.record.server_uuid])]
+        fed = [
+            drift
+            for source in _feeding(member, known)
+            for drift in select_spreading_drift(shown[source.record.server_uuid])
+        ]
         # A wrong match shows in the comparison of the source, which then passes on that cause. Without GTIDs, no
         # comparison could end the drift of an indirect replica.
         fed = [drift for drift in fed if drift.cause is not Cause.MATCHED_POSITION]

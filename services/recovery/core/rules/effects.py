@@ -9,7 +9,7 @@ from typing import Final
 from services.recovery.core.advice import divergence, outage, split_brain
 from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.cluster.stops import stop_cause
+from services.recovery.core.cluster.stops import classify_stop
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import Action, DecisionInput, Row, Wait
 from services.recovery.core.decision.evidence import lacks_purged
@@ -55,7 +55,7 @@ def confirm(member: Member, known: DecisionInput) -> MemberRecord:
     record, process = member.record, reading.process if reading.read_only else 0
     if record.is_given_up and member.replicates and not lacks_purged(member, known):
         record = replace(record, is_given_up=False)
-    cause = stop_cause(record, reading)
+    cause = classify_stop(record, reading)
     if (process, cause) == (record.process, record.stop_cause):
         return record
     return replace(record if process else record.unconfirmed(), process=process, stop_cause=cause)

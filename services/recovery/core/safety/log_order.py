@@ -42,7 +42,7 @@ def lowered_gtid(situation: Situation) -> str:
         for one in received
         if (applied := _applied(situation, one.replica)) and one.position.follows(applied.position)
     )
-    if situation.fenced is not None:  # A lower GTID with its own server ID counts as a loss in a crash.
+    if situation.fenced_gtids is not None:  # A lower GTID with its own server ID counts as a loss in a crash.
         pairs += ((one, foreign_writes(situation.primary)) for one in received)
     with suppress(ValueError):  # Comparisons report a malformed position.
         return next(filter(None, (_lowered(earlier, later) for earlier, later in pairs)), "")

@@ -15,7 +15,7 @@ from functools import reduce
 from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import Situation, instance_of, is_absent, silence
+from services.recovery.core.cluster.situation import Situation, describe_unreachable, instance_of, is_absent
 from services.recovery.core.model.plan import (
     AcknowledgedState,
     AcknowledgedTransactions,
@@ -167,7 +167,7 @@ def _at_previous_reading(situation: Situation) -> Situation | None:
     completed without a replica between the two probes.
     """
     last, previous = situation.primary, situation.cluster.previous_readings.get(situation.failed)
-    if previous is None or last.reading.last_check_valid or situation.fenced is not None:
+    if previous is None or last.reading.last_check_valid or situation.fenced_gtids is not None:
         return None
     if match_readings(previous, last) is not ProcessMatch.SAME:
         return None
@@ -208,7 +208,9 @@ def _with_contenders(loss: Loss, situation: Situation, successor: Instance, has:
         contender = instance_of(situation.snapshot, key)
         if key == successor.key or situation.steps_on(contender, StepKind.PROMOTE):  # See `maybe_promoted`.
             continue
-        match Unknown(silent) if (silent := silence(contender)) else own_transactions(contender, caught_up):
+        match (
+            Unknown(silent) if (silent := describe_unreachable(contender)) else own_transactions(contender, caught_up)
+        ):
             case Has(own):
                 lost = union(_parse_like(own, loss.gtid_set) or own, own)
                 doubt = f"{key} may have been promoted, and has {own}, which the new primary lacks"
@@ -276,8 +278,8 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
     primary, now = situation.primary, situation.now
     if primary.allows_anonymous:
         return AcknowledgedTransactions(AcknowledgedState.UNKNOWN, found_time=now), _ANONYMOUS
-    if situation.fenced is not None:
-        bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(situation.fenced), found_time=now)
+    if situation.fenced_gtids is not None:
+        bound = AcknowledgedTransactions(AcknowledgedState.BOUNDED, str(situation.fenced_gtids), found_time=now)
         return bound, "the old primary was made read-only before its final position was read"
 
     if evidence := why_not_in_sync(situation):
@@ -395,7 +397,7 @@ def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> boo
     holders = {*situation.cluster.acknowledgers, *situation.maybe_promoted, *contenders}
     holders |= {replica.key for replica in situation.direct_replicas if not _is_retired(situation, replica)}
     all_read = all(instance_of(situation.snapshot, key).reading.last_check_valid for key in holders)
-    is_compared = situation.fenced is not None and loss.acknowledged.state is AcknowledgedState.BOUNDED
+    is_compared = situation.fenced_gtids is not None and loss.acknowledged.state is AcknowledgedState.BOUNDED
     is_partial = situation.cluster.handling_of(successor).hides_loss
     # The disk of a degraded primary has the only copy of its writes, so only an operator can declare it lost.
     is_gone = is_absent(situation.primary) and not (situation.cluster.is_degraded and situation.automatic)
@@ -414,7 +416,7 @@ def is_unacknowledged(loss: Loss) -> bool:
 def _why_unproven(situation: Situation) -> str:
     """Return why the old primary may have acknowledged, or may yet acknowledge, unknown commits; else empty."""
     primary, timeout = situation.primary, situation.primary.semi_sync.timeout or timedelta()
-    if situation.fenced is not None:
+    if situation.fenced_gtids is not None:
         may_have_crashed = (
             situation.kind.counts_as_promotion and primary.settings is not None and not flushes_each_commit(primary)
         )

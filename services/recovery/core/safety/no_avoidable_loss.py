@@ -14,7 +14,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from services.recovery.core.candidates.outcome import why_no_donor
-from services.recovery.core.cluster.classify import new_setback
+from services.recovery.core.cluster.classify import find_new_setback
 from services.recovery.core.cluster.member import is_receiving
 from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model.operations import StartReplica, StopReplica, Threads
@@ -101,7 +101,7 @@ def lost_in_setback(record: MemberRecord | None, primary: Instance, holder: Inst
 
     The primary may have used these GTIDs again, so that no comparison of positions shows them.
     """
-    setback, has = new_setback(record, primary), received(holder, primary.key)
+    setback, has = find_new_setback(record, primary), received(holder, primary.key)
     if setback is None or is_fed(holder, primary):
         return None
     return shared(parsed(primary.flavor, setback.gtid_set), has)
@@ -218,7 +218,7 @@ def shows_waiting_commits(situation: Situation) -> bool:
     afterwards.
     """
     primary = situation.primary
-    if primary.flavor is not Flavor.MARIADB or situation.fenced is not None or not is_confirmed_strict(situation):
+    if primary.flavor is not Flavor.MARIADB or situation.fenced_gtids is not None or not is_confirmed_strict(situation):
         return False
     listed = (instance_of(situation.snapshot, key) for key in situation.cluster.acknowledgers)
     if any(is_disturbed(situation, server) for server in (primary, *situation.direct_replicas, *listed)):

@@ -7,7 +7,7 @@ from datetime import datetime
 from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.drift import rewound
+from services.recovery.core.cluster.drift import get_rewound_gtids
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.safety.loss import flushes_each_commit
@@ -110,8 +110,8 @@ def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
         return "its agent has not named transactions that only it has"
     if member.instance.flavor is Flavor.MYSQL and _may_have(member.instance, gtid_set):  # MariaDB shows waiting ones.
         return f"it was seen to have committed some of {gtid_set}"
-    if rewound(member.record) not in ("", gtid_set):
-        return f"another rewind has been ordered, of {rewound(member.record)}"
+    if get_rewound_gtids(member.record) not in ("", gtid_set):
+        return f"another rewind has been ordered, of {get_rewound_gtids(member.record)}"
     others = (other for other in cluster.others if other.record.server_uuid != member.record.server_uuid)
     return next(filter(None, (why_may_have(other, cluster.primary.key, gtid_set) for other in others)), "")
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.situation import silence, sources_above
+from services.recovery.core.cluster.situation import describe_unreachable, list_sources_above
 from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.model.change import (
     ChangeKind,
@@ -140,7 +140,7 @@ class ChangeContext:
         instance = self.snapshot.instances.get(key)
         if instance is None:
             raise Refused(ChangeRefusal.UNREACHABLE, f"{key} is not known; discover it first")
-        if silence_reason := silence(instance):
+        if silence_reason := describe_unreachable(instance):
             raise Refused(ChangeRefusal.UNREACHABLE, f"{key} {silence_reason}")
         return instance
 
@@ -170,7 +170,7 @@ class ChangeContext:
         )
 
     def list_sources_above(self, key: InstanceKey) -> tuple[InstanceKey, ...]:
-        return sources_above(self.snapshot, key)
+        return list_sources_above(self.snapshot, key)
 
     def plan(self, steps: Iterable[Step], left_out: Iterable[LeftOut] = (), notes: Iterable[str] = ()) -> ChangePlan:
         instance = self.snapshot.instances.get(self.request.instance)

@@ -245,7 +245,7 @@ def _switch_positioning_steps(context: ChangeContext, replica: Instance, channel
     await_gtids = WaitForTransactions(channel.source, channel=channel.name, timeout=timeout)
     yield change_step(replica, f"catch up with {channel.source}", _wait_for_end_of_log(channel, timeout), await_gtids)
     change = ChangeSource.of(channel, channel.source)
-    kept_stopped = context.cluster.kept_stopped(replica, channel)
+    kept_stopped = context.cluster.get_threads_stopped_by_hand(replica, channel)
     yield replace(
         change_source_step(replica, channel, change, "switch to GTID auto-positioning", kept_stopped), undo=()
     )

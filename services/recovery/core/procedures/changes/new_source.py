@@ -81,7 +81,9 @@ def plan_repoint(context: ChangeContext) -> ChangePlan:
     check_relay_log(context.snapshot, replica, channel)
     change = ChangeSource.of(channel, channel.source)
     purpose = f"fetch the unapplied transactions again from {channel.source}"
-    step = change_source_step(replica, channel, change, purpose, context.cluster.kept_stopped(replica, channel))
+    step = change_source_step(
+        replica, channel, change, purpose, context.cluster.get_threads_stopped_by_hand(replica, channel)
+    )
     return context.plan((replace(step, undo=()),))
 
 
@@ -227,7 +229,7 @@ def _move_steps(
         with suppress(Refused) if can_use_commit_times else nullcontext():
             return plan_move_by_position(context.snapshot, replica, channel, target, context.request.timeout)
     plan_move = plan_move_by_commit_times if can_use_commit_times else plan_move_by_gtid
-    return plan_move(replica, channel, target, context.cluster.kept_stopped(replica, channel))
+    return plan_move(replica, channel, target, context.cluster.get_threads_stopped_by_hand(replica, channel))
 
 
 def _plan_single_move(context: ChangeContext, target: InstanceKey) -> ChangePlan:
@@ -279,7 +281,7 @@ def _select_channel(context: ChangeContext, replica: Instance, source: InstanceK
 def _list_notes(context: ChangeContext, replicas: Sequence[Instance]) -> list[str]:
     notes = []
     for replica in replicas:
-        if any(context.cluster.kept_stopped(replica, channel) for channel in replica.channels):
+        if any(context.cluster.get_threads_stopped_by_hand(replica, channel) for channel in replica.channels):
             notes.append(f"replication of {replica.key} stays stopped, as an operator has left it")
         elif not any(map(was_running, replica.channels)):
             notes.append(f"replication of {replica.key} is stopped, and will be started")

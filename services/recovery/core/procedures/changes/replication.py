@@ -243,7 +243,9 @@ def plan_disable_gtid(context: ChangeContext) -> ChangePlan:
 
 
 def _get_threads_to_keep_stopped(context: ChangeContext, channel: ReplicationChannel) -> Threads:
-    return context.cluster.kept_stopped(context.instance, channel) if was_running(channel) else Threads.BOTH
+    return (
+        context.cluster.get_threads_stopped_by_hand(context.instance, channel) if was_running(channel) else Threads.BOTH
+    )
 
 
 def plan_semi_sync_switch(context: ChangeContext) -> ChangePlan:

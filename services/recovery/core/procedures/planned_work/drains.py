@@ -20,7 +20,7 @@ from typing import Final
 from primacy.analysis.v1.analysis_pb2 import Condition
 
 from services.recovery.core.candidates.outcome import why_no_acknowledger
-from services.recovery.core.cluster.situation import Situation, instance_of, silence
+from services.recovery.core.cluster.situation import Situation, describe_unreachable, instance_of
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import WorkRefused
@@ -367,7 +367,7 @@ def undrain_servers(
 def _return_to_service(context: JobContext, entry: DrainedServer, owner: str, *, await_restart: bool) -> Move | None:
     server = context.server(entry.endpoint)
     discovered = instance_of(context.discovered, server.key)
-    if silence_reason := silence(server):
+    if silence_reason := describe_unreachable(server):
         if discovered.reading.has_failed and discovered.reading.error_number == PLUGIN_NOT_LOADED:
             raise WorkRefused(
                 f"{server.key} stays drained, because primacy's accounts cannot log in there:"
@@ -427,7 +427,7 @@ def _restore_replication(context: JobContext, server: Instance, owner: str) -> M
     if not server.sources:
         raise WorkRefused(f"{key} stays drained, because it has no source", Advice.of(advised.rejoin(key)))
     for channel in server.channels:
-        if context.cluster.kept_stopped(server, channel):
+        if context.cluster.get_threads_stopped_by_hand(server, channel):
             raise WorkRefused(
                 f"{key} stays drained, because an operator has stopped its replication: start that, or add --force"
             )

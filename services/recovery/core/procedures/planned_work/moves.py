@@ -10,7 +10,7 @@ from primacy.analysis.v1.analysis_pb2 import Condition
 from primacy.recovery.v1.health_pb2 import ClusterHealth
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.cluster.errant import ErrantContent, may_be_harmless
+from services.recovery.core.cluster.errant import ErrantContent, may_have_harmless_errant
 from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.planned_work import DrainedServer, PlannedWork
@@ -103,7 +103,7 @@ class JobContext:
         is_unreported = not discovered_replica.errant_gtid_set and extra_gtids != extra_gtids.without_uuids(
             [replica.server_uuid]
         )
-        if is_unreported or may_be_harmless(discovered_replica, self.errant_content(discovered_replica)):
+        if is_unreported or may_have_harmless_errant(discovered_replica, self.errant_content(discovered_replica)):
             return Waiting(
                 f"{replica.key} has errant transactions, which are injected if they change no data", replica.key
             )

@@ -13,7 +13,7 @@ from lab.eventually import eventually
 from services.recovery.controller.errant import ErrantTransactions
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.advice.problem import Problem
-from services.recovery.core.cluster.errant import ErrantContent, is_harmless
+from services.recovery.core.cluster.errant import ErrantContent, has_only_harmless_errant
 from services.recovery.core.model import advised
 from services.shared.advice.advice import (
     NO_ADVICE,
@@ -359,7 +359,7 @@ def test_only_own_transactions_without_data_are_harmless(
     content: ErrantContent, facts: dict[str, Any], expected: bool
 ) -> None:
     flushed = replace(A, role=Role.REPLICA, errant_gtid_set=f"{A.server_uuid}:1")
-    assert is_harmless(replace(flushed, **facts), content) is expected
+    assert has_only_harmless_errant(replace(flushed, **facts), content) is expected
 
 
 def test_no_rebuild_is_advised_for_errant_transactions_before_they_are_read() -> None:

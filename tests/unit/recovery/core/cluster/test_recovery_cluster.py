@@ -81,7 +81,7 @@ def test_former_primary_that_takes_writes_gets_its_record_back_from_a_copy(*, re
 
 def test_copy_of_a_present_or_replaced_primary_is_never_promoted_but_that_of_a_replica_may_be() -> None:
     copies = (with_uuid_of(server) for server in (UP, B, A))
-    bans = [cluster_of(UP, A, B, copy, record=RECORD).banned(copy) for copy in copies]
+    bans = [cluster_of(UP, A, B, copy, record=RECORD).why_banned(copy) for copy in copies]
     assert bans == [f"it has the server UUID of {P}", f"it has the server UUID of {B.key}", ""]
 
 
@@ -108,5 +108,5 @@ def test_request_lifts_the_ban_on_a_standby_and_an_adoption_only_that_on_its_ser
     members = (replace(member, subcluster="shop" if member.endpoint == P else "dr") for member in record.members)
     cluster = cluster_of(UP, A, B, record=replace(record, members=tuple(members)))
     requested, adopted = (cluster.for_successor(A.key, automatic=automatic) for automatic in (False, True))
-    allowed = [[server for server in (A, B) if not case.banned(server)] for case in (cluster, requested, adopted)]
+    allowed = [[server for server in (A, B) if not case.why_banned(server)] for case in (cluster, requested, adopted)]
     assert allowed == [[], [A, B], [A]]

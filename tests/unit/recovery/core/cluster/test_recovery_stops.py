@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.cluster.stops import stop_cause
+from services.recovery.core.cluster.stops import classify_stop
 from services.recovery.core.servers.record import MemberRecord, StopCause
 from services.shared.topology.channel import ApplierWorker, ThreadState
 from services.shared.topology.instance import Setback
@@ -75,4 +75,4 @@ CASES: dict[str, tuple[dict[str, Any], StopCause | None, StopCause | None]] = {
 def test_cause(facts: dict[str, Any], recorded: StopCause | None, expected: StopCause | None) -> None:
     server = replica("a", **facts)
     record = MemberRecord(server.server_uuid, server.key, Role.REPLICA, PROCESS, stop_cause=recorded)
-    assert stop_cause(record, server) is expected
+    assert classify_stop(record, server) is expected

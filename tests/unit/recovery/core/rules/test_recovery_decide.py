@@ -11,7 +11,7 @@ import pytest
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from lab.nodes.registry_items import downtime_item, registry_after
-from services.recovery.core.cluster.classify import new_setback
+from services.recovery.core.cluster.classify import find_new_setback
 from services.recovery.core.decision.decision import Decision, Row
 from services.recovery.core.decision.declarations import resumption
 from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED, unread_identity, with_back_off
@@ -327,7 +327,7 @@ def test_setback_is_settled_by_a_confirmation(confirmed: int, set_back: int, run
     server = replace(A, process=running, setback=replace(LOST, process=set_back))
     member = MemberRecord(A.server_uuid, A.key, Role.REPLICA, confirmed)
     for record in (member, member.unconfirmed().unconfirmed()):
-        assert (new_setback(record, server) is not None) is is_new
+        assert (find_new_setback(record, server) is not None) is is_new
 
 
 def test_resumption_does_not_revive_a_settled_setback() -> None:

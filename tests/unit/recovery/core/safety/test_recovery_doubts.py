@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.cluster.classify import State, classify, lost_of_record
+from services.recovery.core.cluster.classify import State, classify_member, find_lost_from_record
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.decision.declarations import adoption
 from services.recovery.core.decision.healing import lost_nothing
@@ -239,7 +239,7 @@ def test_setback_after_its_return_casts_no_doubt_on_a_failover() -> None:
 def test_primary_that_is_restored_and_receives_foreign_transactions_has_lost_data() -> None:
     restored = at_position(mariadb_primary(process=PROCESS + 60), "0-9-120")
     record = MemberRecord(restored.server_uuid, P, Role.PRIMARY, PROCESS, position="0-1-100")
-    assert classify(record, restored, restored, None) is State.LOST_DATA
+    assert classify_member(record, restored, restored, None) is State.LOST_DATA
 
 
 @pytest.mark.parametrize(
@@ -256,7 +256,9 @@ def test_recorded_position_of_mariadb_is_compared_by_writer(
 ) -> None:
     server = at_position(mariadb_primary(settings=ServerSettings(gtid_domain_id=0)), position)
     server = replace(server, mariadb_gtid_state=MariadbGtidState(binlog_state=logged))
-    assert str(lost_of_record(MemberRecord(server.server_uuid, P, Role.PRIMARY, position=recorded), server)) == lost
+    assert (
+        str(find_lost_from_record(MemberRecord(server.server_uuid, P, Role.PRIMARY, position=recorded), server)) == lost
+    )
 
 
 @pytest.mark.parametrize(

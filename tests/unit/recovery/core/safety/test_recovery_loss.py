@@ -165,10 +165,10 @@ def test_successor_with_filters_has_the_gtids_of_what_it_leaves_out_and_so_prove
 def test_former_primary_that_some_accounts_can_still_write_to_proves_nothing() -> None:
     instance = primary(reading=READ)
     fence = FenceResult(1, StepState.DONE, reading=replace(instance, executed_gtid_set=gtids(100)))
-    assert Situation(cluster_of(instance), P, NOW, fence=fence).fenced == MysqlGtidSet.parse(gtids(100))
+    assert Situation(cluster_of(instance), P, NOW, fence=fence).fenced_gtids == MysqlGtidSet.parse(gtids(100))
     assert actual_loss(RECOVERY, fence, replica("a"), cluster_of())[0].state is LossState.PROVEN_NONE
     leaking = replace(fence, still_written=True)
-    assert Situation(cluster_of(instance), P, NOW, fence=leaking).fenced is None
+    assert Situation(cluster_of(instance), P, NOW, fence=leaking).fenced_gtids is None
     assert actual_loss(RECOVERY, leaking, replica("a"), cluster_of())[0].state is LossState.UNKNOWN
 
 
