@@ -58,7 +58,7 @@ def _is_mariadb(scenario: Scenario) -> bool:
 _OF_THE_JUDGE: Final = (
     Mutant(
         "lossless-accepts-unknown",
-        f"{_CORE}.candidates.eligibility:loss_refusal",
+        f"{_CORE}.candidates.eligibility:check_loss",
         "loss.state is not LossState.PROVEN_NONE",
         "loss.state is LossState.BOUNDED",
     ),
@@ -109,7 +109,7 @@ _OF_A_READER: Final = (
     ),
     Mutant(
         "bounded-rule-accepts-unknown-loss",
-        f"{_CORE}.candidates.eligibility:loss_refusal",
+        f"{_CORE}.candidates.eligibility:check_loss",
         "is LossState.UNKNOWN:",
         "is LossState.UNKNOWN and loss.gtid_set:",
     ),

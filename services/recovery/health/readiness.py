@@ -15,7 +15,7 @@ from primacy.recovery.v1.node_report_pb2 import NodeReport
 from services.recovery.core.advice.durability import advise_relocation_for_semi_sync
 from services.recovery.core.advice.refusal import advise_refused_dry_run, why_refused
 from services.recovery.core.candidates.outcome import ReplicaSet
-from services.recovery.core.candidates.worst_case import Weakness, WeaknessKind, levelled, weaknesses
+from services.recovery.core.candidates.worst_case import Weakness, WeaknessKind, find_weaknesses, level_positions
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.decision.registry_gates import Closed
@@ -121,7 +121,7 @@ def dry_run_failover(situation: Situation, side_effects: SideEffects, earlier: D
     renewed = [with_age(server, outdated=False) for server in situation.servers if server.reading.outdated]
     if renewed:
         situation = situation.with_readings(renewed)
-    situation = levelled(situation)
+    situation = level_positions(situation)
     reading, primary = situation.primary.reading, situation.failed
     now = reading.last_seen_time if reading.last_check_valid and reading.last_seen_time else situation.now
     situation = replace(situation, kind=choose_kind_if_dead(situation), now=now, automatic=True)
@@ -154,7 +154,7 @@ def _examine_worst_cases(
     )
     if earlier is not None and earlier.inputs == inputs:
         return earlier
-    weak_points = weaknesses(replica_set) if situation.kind is RecoveryKind.DEAD_PRIMARY else ()
+    weak_points = find_weaknesses(replica_set) if situation.kind is RecoveryKind.DEAD_PRIMARY else ()
     return WorstCases(inputs, weak_points, _check_hung_primary(situation, side_effects))
 
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from services.recovery.core.advice import dry_runs, outage, rejoin, split_brain
 from services.recovery.core.advice.divergence import advise_verification
 from services.recovery.core.advice.replica import why_not_start
-from services.recovery.core.candidates.outcome import ReplicaSet, outcome
+from services.recovery.core.candidates.outcome import ReplicaSet, predict_outcome
 from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
@@ -277,7 +277,7 @@ def _would_commits_wait(inputs: DecisionInput, failed: InstanceKey, successor: I
     cluster = situation.cluster.for_successor(successor, automatic=False)
     replica_set = ReplicaSet.of(replace(situation, cluster=cluster, kind=RecoveryKind.FORCED_FAILOVER, automatic=False))
     named = (replica for replica in replica_set.replicas if replica.key == successor)
-    return any(outcome(replica_set, replica).why_commits_wait for replica in named)
+    return any(predict_outcome(replica_set, replica).why_commits_wait for replica in named)
 
 
 def _advise_former_primaries_ahead(inputs: DecisionInput, action: Action) -> Advice:

@@ -1,1 +1,1 @@
-"""What the promotion of each replica would lead to, and the choice among them. Pure."""
+"""Predicts the outcome of promoting each replica, and chooses the best candidate. Pure."""

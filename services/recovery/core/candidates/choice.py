@@ -1,6 +1,6 @@
 """Chooses the replica whose promotion has the best outcome, and explains the choice. Pure.
 
-`_Cost` is the order. See `docs/concepts/choice.md`.
+`_Cost` defines the order of the candidates. `outcome.py` explains outcomes and donors. See `docs/concepts/choice.md`.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from typing import Final, NamedTuple
 
 from services.recovery.core.candidates.eligibility import (
     RefusedCandidate,
+    check_policy,
     is_same_site,
-    policy_refusal,
     why_banned,
     why_broken,
     why_no_source,
 )
-from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
+from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, predict_outcome
 from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import describe_unreachable
@@ -44,21 +44,25 @@ from services.shared.topology.key import InstanceKey
 
 PREFERRED: Final = (PromotionRule.MUST, PromotionRule.PREFER)
 
-_Lacking = Mapping[InstanceKey, GtidSet]
+_MissingGtids = Mapping[InstanceKey, GtidSet]
 """The transactions that other replicas have received, by the replica that lacks them."""
 
 
 class _Cost(NamedTuple):
-    """The order of outcomes: smaller is better, and each field only breaks the ties of the previous ones.
+    """The sort key of a candidate: smaller is better, and each field only breaks the ties of the previous fields.
 
     Attributes:
-        is_partial: Its drift forbids a catch-up from it, and another replica has no drift.
-        is_delayed: It is a delayed replica whose relay log policy would rather give up than wait for.
-        may_lack_rows: Its own drift, and that of its donor, would make the loss unknown.
+        is_partial: The candidate's data drift forbids its use as a donor, and another replica has all rows.
+        is_delayed: The candidate is a delayed replica, and the policy would rather lose its relay log than wait.
+        behind: How much of the reachable replicas' data the promotion would lose; see `Outcome.behind`.
+        may_lack_rows: Whether the candidate's drift, and whether its donor's drift, would make the loss unknown.
+        commits_wait: Commits would hang after the promotion, or would complete only without semi-sync.
         is_alone: No replica would remain. A promotion rule is not meant to dissolve the cluster.
-        has_drift: Its promotion would give drift to all other members.
-        severity: How badly its mismatches with the primary would affect applications.
-        is_in_backup: Its promotion would start an SQL thread that was stopped by SQL.
+        has_drift: The promotion would give data drift to all other members.
+        severity: How badly the candidate's mismatches with the primary would affect applications.
+        is_in_backup: The promotion would start an SQL thread that a backup may have stopped.
+        rule: The promotion rule, and whether a preferred candidate is in another location than the primary.
+        lost_count: The number of replicas that cannot follow this candidate, but might follow another.
     """
 
     is_partial: bool
@@ -82,10 +86,10 @@ class Choice:
     """The assessed replicas of a primary.
 
     Attributes:
-        best: The outcome of the replica to promote; None: none may be promoted.
+        best: The outcome of the replica to promote; None if no replica may be promoted.
         ordered: All direct replicas, the most promising first, whether they may be promoted or not.
-        refusals: Those that may not be promoted.
-        bounds: The least cost of each.
+        refusals: The replicas that may not be promoted, with the reason.
+        bounds: The lowest possible cost of each replica.
     """
 
     replica_set: ReplicaSet
@@ -95,22 +99,24 @@ class Choice:
     bounds: Mapping[InstanceKey, _Cost]
 
 
-def choose(
+def choose_candidate(
     replica_set: ReplicaSet, excluded: Mapping[InstanceKey, str] = MappingProxyType({}), *, is_requested: bool = False
 ) -> Choice:
     """Return the choice among the replicas of a primary.
 
     Args:
         excluded: Replicas whose promotion has failed, with the reason.
-        is_requested: An operator has requested the promotion. If nothing else is left, a replica with several sources
-            is then promoted, which ends its replication from the others.
+        is_requested: An operator has requested the promotion. If there is no other candidate, a multi-source replica is
+            then promoted, which ends its replication from the other sources.
     """
     refusals = {
-        replica.key: why for replica in replica_set.replicas if (why := _refusal(replica_set, replica, excluded))
+        replica.key: replica_refusal
+        for replica in replica_set.replicas
+        if (replica_refusal := _find_refusal(replica_set, replica, excluded))
     }
     candidates = [replica for replica in replica_set.replicas if replica.key not in refusals]
     candidates += (
-        replica for replica in replica_set.indirect if _is_candidate(replica_set, replica, refusals, excluded)
+        replica for replica in replica_set.indirect if _is_indirect_candidate(replica_set, replica, refusals, excluded)
     )
     if is_requested and not candidates:
         overridden = {key for key, (refusal, _) in refusals.items() if refusal is Refusal.MULTI_SOURCE}
@@ -121,37 +127,37 @@ def choose(
             if replica.key in overridden and replica.key not in excluded and not replica_set.cluster.why_banned(replica)
         ]
     servers = {replica.key: replica for replica in (*replica_set.replicas, *candidates)}
-    bounds = {key: _least_cost(replica_set, replica) for key, replica in servers.items()}
+    min_costs = {key: _compute_min_cost(replica_set, replica) for key, replica in servers.items()}
 
-    # An outcome takes a comparison with every other replica. Most often, the first one is as good as it can be.
+    # Computing an outcome compares the candidate with every other replica, so stop once no better outcome is possible.
     best: tuple[_Cost, Outcome] | None = None
-    for candidate in sorted(candidates, key=lambda replica: bounds[replica.key]):
-        if best is not None and best[0] <= bounds[candidate.key]:
+    for candidate in sorted(candidates, key=lambda replica: min_costs[replica.key]):
+        if best is not None and best[0] <= min_costs[candidate.key]:
             break
-        result = outcome(replica_set, candidate)
-        cost = _cost(replica_set, result, bounds[candidate.key])
+        candidate_outcome = predict_outcome(replica_set, candidate)
+        cost = _compute_cost(replica_set, candidate_outcome, min_costs[candidate.key])
         if best is None or cost < best[0]:
-            best = cost, result
-    ordered = sorted(replica_set.replicas, key=lambda replica: bounds[replica.key])
-    return Choice(replica_set, best and best[1], ordered, refusals, bounds)
+            best = cost, candidate_outcome
+    ordered = sorted(replica_set.replicas, key=lambda replica: min_costs[replica.key])
+    return Choice(replica_set, best and best[1], ordered, refusals, min_costs)
 
 
 def choose_source(source: Instance, replicas: Sequence[Instance], cluster: Cluster) -> Choice:
-    """Return the choice of a replica that stays one, and becomes the source of its siblings with what it has."""
+    """Choose which of `replicas` becomes the source of the others. It stays a replica, and uses no donor."""
     keys = frozenset(replica.key for replica in replicas)
     channels = ((replica, channel) for replica in replicas for channel in replica.channels)
     stopped = {
-        replica.key: kept
+        replica.key: threads
         for replica, channel in channels
-        if (kept := cluster.get_threads_stopped_by_hand(replica, channel))
+        if (threads := cluster.get_threads_stopped_by_hand(replica, channel))
     }
-    return choose(ReplicaSet(source, replicas, cluster, without_donor=keys, promotes=False, stopped=stopped))
+    return choose_candidate(ReplicaSet(source, replicas, cluster, without_donor=keys, promotes=False, stopped=stopped))
 
 
-def _refusal(
+def _find_refusal(
     replica_set: ReplicaSet, replica: Instance, excluded: Mapping[InstanceKey, str]
 ) -> RefusedCandidate | None:
-    """Return why a replica may not be promoted; None if it may."""
+    """Return why a replica may not be promoted, or None if it may be."""
     source = read_from(replica, replica_set.failed.key)
     match replica_set.cluster.role_and_state(replica):
         case _, State.SILENT | State.UNREAD:
@@ -162,53 +168,53 @@ def _refusal(
             return Refusal.APPLIER_FAILED, replica_set.stuck[replica.key]
     if broken := why_broken(replica, source, replica_set.flavor if replica_set.by_gtid else None):
         return broken
-    if replica.key in replica_set.holdings and replica_set.behind(replica) is None:
+    if replica.key in replica_set.holdings and replica_set.measure_gap(replica) is None:
         return Refusal.POSITION_UNKNOWN, "its position could not be read"
     if banned := why_banned(replica, replica_set.cluster):
         return banned
     if replica.key in replica_set.stopped and replica.key not in replica_set.in_backup:
         return Refusal.NOT_REPLICATING, STOPPED
     return (
-        policy_refusal(replica, replica_set.failed, source, replica_set.policy)
+        check_policy(replica, replica_set.failed, source, replica_set.policy)
         if replica_set.promotes
         else why_no_source(replica)
     )
 
 
-def _is_candidate(
+def _is_indirect_candidate(
     replica_set: ReplicaSet,
-    indirect: Instance,
+    indirect_replica: Instance,
     refusals: Mapping[InstanceKey, RefusedCandidate],
     excluded: Mapping[InstanceKey, str],
 ) -> bool:
-    """Return whether the replica of a direct replica may be promoted, after it has got everything from that one."""
+    """Return whether a second-level replica may be promoted, once it has caught up with its own source."""
     if (
         not replica_set.by_gtid
-        or indirect.key in replica_set.without_donor
-        or _refusal(replica_set, indirect, excluded)
+        or indirect_replica.key in replica_set.without_donor
+        or _find_refusal(replica_set, indirect_replica, excluded)
     ):
         return False
-    source = next(replica for replica in replica_set.replicas if replica.key in indirect.sources)
+    source = next(replica for replica in replica_set.replicas if replica.key in indirect_replica.sources)
     is_usable = source.key not in refusals or refusals[source.key][0].is_by_policy
     return is_usable and not (why_no_source(source) or replica_set.cluster.drift_of(source) or configured_delay(source))
 
 
-def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
+def _compute_min_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
     """Return the cost of a replica if it lost nothing, and every replica that can change its source followed it."""
     failed, rule, delay = replica_set.failed, replica.promotion_rule, configured_delay(replica)
     holding, is_slow = replica_set.holdings.get(replica.key), replica_set.is_slow(replica)
     is_delayed = delay > (replica_set.policy.reasonable_maintenance_lag if rule in PREFERRED else timedelta())
     severity = readiness_of(replica).severity
     if is_delayed or replica.key in replica_set.cluster.drained:
-        # A mere setting of another replica does not outweigh that.
+        # A delayed or drained replica must not win just because another replica has a mismatched setting.
         severity = max(severity, MismatchSeverity.OTHER_BEHAVIOUR)
         rule = PromotionRule.MUST_NOT  # Worse than every rule that a candidate can have.
     elif is_slow and rule in PREFERRED:
         rule = PromotionRule.NEUTRAL  # A preference is not worth a long outage.
-    behind = replica_set.behind(replica) if holding is not None else 0
+    behind = replica_set.measure_gap(replica) if holding is not None else 0
     handling = replica_set.cluster.handling_of(replica)
     return _Cost(
-        is_partial=handling.donor is Use.NEVER and replica_set.has_complete,
+        is_partial=handling.donor is Use.NEVER and replica_set.has_complete_replica,
         is_delayed=is_delayed and not replica_set.is_worth_waiting_for(replica),
         behind=0,
         may_lack_rows=(handling.hides_loss, False),
@@ -217,7 +223,7 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
         has_drift=handling.promoted is not Use.FREELY,
         severity=severity,
         is_in_backup=replica.key in replica_set.in_backup,
-        rule=(rule.value, rule in PREFERRED and not near(replica, failed)),
+        rule=(rule.value, rule in PREFERRED and not is_near(replica, failed)),
         is_indirect=holding is None,
         lost_count=0,
         is_slow=is_slow,
@@ -236,40 +242,46 @@ def _least_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
     )
 
 
-def _cost(replica_set: ReplicaSet, result: Outcome, least: _Cost) -> _Cost:
-    lost_count = len(result.lost) - len(replica_set.immovable)
-    has_own_replicas = any(result.candidate.key in replica.sources for replica in replica_set.indirect)
-    return least._replace(
-        behind=result.behind,
-        may_lack_rows=(least.may_lack_rows[0], handling_of(result.drift).hides_loss),
-        commits_wait=bool(result.why_commits_wait) or result.degrades,
-        is_alone=bool(lost_count) and not result.sources and not has_own_replicas,
+def _compute_cost(replica_set: ReplicaSet, candidate_outcome: Outcome, min_cost: _Cost) -> _Cost:
+    lost_count = len(candidate_outcome.lost) - len(replica_set.immovable)
+    has_own_replicas = any(candidate_outcome.candidate.key in replica.sources for replica in replica_set.indirect)
+    return min_cost._replace(
+        behind=candidate_outcome.behind,
+        may_lack_rows=(min_cost.may_lack_rows[0], handling_of(candidate_outcome.drift).hides_loss),
+        commits_wait=bool(candidate_outcome.why_commits_wait) or candidate_outcome.degrades,
+        is_alone=bool(lost_count) and not candidate_outcome.sources and not has_own_replicas,
         lost_count=lost_count,
-        is_slow=result.is_slow,
+        is_slow=candidate_outcome.is_slow,
     )
 
 
-def near(one: Instance, other: Instance) -> bool:
-    """Return whether two instances have the same labels for data centre and environment; only for preferences."""
-    return one.data_center == other.data_center and one.environment == other.environment
+def is_near(first: Instance, second: Instance) -> bool:
+    """Return whether two servers have the same data centre and environment labels; used only for preferences."""
+    return first.data_center == second.data_center and first.environment == second.environment
 
 
 # The explanation.
 
 
-def explain(choice: Choice, chosen: Outcome | None, why_chosen: str = "") -> tuple[PromotionCandidate, ...]:
+def explain_choice(choice: Choice, chosen: Outcome | None, why_chosen: str = "") -> tuple[PromotionCandidate, ...]:
     """Return the entry of each replica for a plan: the chosen one first, refused ones last.
 
     Args:
-        why_chosen: The reason, if it is not that this outcome is the best.
+        why_chosen: The reason for the choice; empty if `chosen` simply has the best outcome.
     """
     replica_set = choice.replica_set
     # Here the last readings of unreachable replicas count too.
-    absent = (holding.replicated for key, holding in replica_set.holdings.items() if key not in replica_set.histories)
-    beyond = missing(union_all(replica_set.flavor, filter(None, absent)), replica_set.available)
+    unreachable_gtids = (
+        holding.replicated for key, holding in replica_set.holdings.items() if key not in replica_set.histories
+    )
+    only_on_unreachable = missing(
+        union_all(replica_set.flavor, filter(None, unreachable_gtids)), replica_set.available_gtids
+    )
     lacking = {
-        key: union(lacks, without(beyond, replica_set.holdings[key].everything)) if beyond else lacks
-        for key, lacks in replica_set.lacking.items()
+        key: union(missing_gtids, without(only_on_unreachable, replica_set.holdings[key].everything))
+        if only_on_unreachable
+        else missing_gtids
+        for key, missing_gtids in replica_set.missing_gtids.items()
     }
     entries = []
     if chosen is not None:
@@ -278,18 +290,18 @@ def explain(choice: Choice, chosen: Outcome | None, why_chosen: str = "") -> tup
             donor = chosen.donor.key
             how = f"from {donor}" if donor in chosen.sources else f"with what {donor} has executed"
             reason += f"; catches up {how}"
-        for needed in filter(None, (chosen.candidate, chosen.donor)):
-            if needed.key in replica_set.in_backup and needed.key not in chosen.lost:
-                reason += f"; the failover needs {needed.key}, and starts its SQL thread"
-        entries.append(_entry(replica_set, chosen.candidate, lacking, CandidateVerdict.CHOSEN, reason))
-    for replica in _in_succession(choice):
+        for server in filter(None, (chosen.candidate, chosen.donor)):
+            if server.key in replica_set.in_backup and server.key not in chosen.lost:
+                reason += f"; the failover needs {server.key}, and starts its SQL thread"
+        entries.append(_build_entry(replica_set, chosen.candidate, lacking, CandidateVerdict.CHOSEN, reason))
+    for replica in _sort_by_own_cost(choice):
         if chosen is None or replica.key != chosen.candidate.key:
-            entries.append(_other_entry(choice, chosen, replica, lacking))
-    return ranked(entries)
+            entries.append(_build_other_entry(choice, chosen, replica, lacking))
+    return rank_candidates(entries)
 
 
-def _in_succession(choice: Choice) -> list[Instance]:
-    """Return the replicas by the cost that their own settings imply. An outcome for each would delay a failover."""
+def _sort_by_own_cost(choice: Choice) -> list[Instance]:
+    """Sort the replicas by the cost of their own settings. Computing every outcome would delay the failover."""
     replica_set = choice.replica_set
     movable = (replica for replica in choice.ordered if replica.key not in replica_set.immovable)
     versions = sorted(replica.version_numbers for replica in movable)
@@ -305,18 +317,20 @@ def _in_succession(choice: Choice) -> list[Instance]:
     return sorted(choice.ordered, key=cost)
 
 
-def _why_best(choice: Choice, chosen: Outcome, lacking: _Lacking) -> str:
+def _why_best(choice: Choice, chosen: Outcome, lacking: _MissingGtids) -> str:
     replica_set, candidate = choice.replica_set, chosen.candidate
     why = "it is preferred" if candidate.promotion_rule in PREFERRED else "first in order"
     waits = f"; commits wait afterwards: {chosen.why_commits_wait}" if chosen.why_commits_wait else ""
     waits += "; no replica would acknowledge afterwards, so the cluster is degraded" if chosen.degrades else ""
-    return f"{_describe(replica_set, candidate, lacking)}; {why}{waits}"
+    return f"{_describe_replica(replica_set, candidate, lacking)}; {why}{waits}"
 
 
-def _other_entry(choice: Choice, chosen: Outcome | None, replica: Instance, lacking: _Lacking) -> PromotionCandidate:
+def _build_other_entry(
+    choice: Choice, chosen: Outcome | None, replica: Instance, lacking: _MissingGtids
+) -> PromotionCandidate:
     refusal, reason = choice.refusals.get(replica.key, (None, ""))
     verdict = CandidateVerdict.ELIGIBLE if refusal is None else CandidateVerdict.REFUSED
-    reason = reason or _describe(choice.replica_set, replica, lacking)
+    reason = reason or _describe_replica(choice.replica_set, replica, lacking)
     source = None
     if chosen is not None:
         if chosen.donor is not None and chosen.donor.key == replica.key:
@@ -327,19 +341,27 @@ def _other_entry(choice: Choice, chosen: Outcome | None, replica: Instance, lack
             reason += LOST_BECAUSE + chosen.lost[replica.key]
         if chosen.sources.get(replica.key) != chosen.candidate.key:
             source = chosen.sources.get(replica.key)
-    return _entry(choice.replica_set, replica, lacking, verdict, reason, refusal, source)
+    return _build_entry(choice.replica_set, replica, lacking, verdict, reason, refusal, source)
 
 
-def _describe(replica_set: ReplicaSet, replica: Instance, lacking: _Lacking) -> str:
+def _describe_replica(replica_set: ReplicaSet, replica: Instance, lacking: _MissingGtids) -> str:
     holding = replica_set.holdings.get(replica.key)
     if holding is None:
         return f"replicates from {replica.sources[0]}"
     if not replica_set.by_gtid:
-        where = received_position(replica, replica_set.failed.key)
-        facts = [f"received up to {where.file}:{where.position}" if where is not None else "its position is not known"]
+        position = received_position(replica, replica_set.failed.key)
+        facts = [
+            f"received up to {position.file}:{position.position}"
+            if position is not None
+            else "its position is not known"
+        ]
     else:
-        lacks = lacking.get(replica.key)
-        facts = [f"lacks {lacks}, which other replicas received" if lacks else "received the most transactions"]
+        missing_gtids = lacking.get(replica.key)
+        facts = [
+            f"lacks {missing_gtids}, which other replicas received"
+            if missing_gtids
+            else "received the most transactions"
+        ]
     if replica.key in replica_set.in_backup:
         facts.append("its SQL thread is stopped, as for a backup")
     if holding.errant:
@@ -353,24 +375,24 @@ def _describe(replica_set: ReplicaSet, replica: Instance, lacking: _Lacking) -> 
     return "; ".join(facts)
 
 
-def _entry(
+def _build_entry(
     replica_set: ReplicaSet,
     replica: Instance,
-    lacking: _Lacking,
+    lacking: _MissingGtids,
     verdict: CandidateVerdict,
     reason: str,
     refusal: Refusal | None = None,
     source: InstanceKey | None = None,
 ) -> PromotionCandidate:
     holding = replica_set.holdings.get(replica.key)
-    has = holding.everything if holding is not None else None
-    sets = ("", "") if has is None else (str(has), str(lacking[replica.key]))
-    return PromotionCandidate(replica.key, verdict, 0, refusal, reason, *sets, source)
+    gtids = holding.everything if holding is not None else None
+    gtid_texts = ("", "") if gtids is None else (str(gtids), str(lacking[replica.key]))
+    return PromotionCandidate(replica.key, verdict, 0, refusal, reason, *gtid_texts, source)
 
 
-def ranked(entries: Iterable[PromotionCandidate]) -> tuple[PromotionCandidate, ...]:
+def rank_candidates(entries: Iterable[PromotionCandidate]) -> tuple[PromotionCandidate, ...]:
     """Return candidates with the chosen one first, the refused ones last, and their ranks."""
-    kept = sorted(
+    ordered = sorted(
         entries,
         key=lambda candidate: (
             candidate.verdict is not CandidateVerdict.CHOSEN,
@@ -378,6 +400,6 @@ def ranked(entries: Iterable[PromotionCandidate]) -> tuple[PromotionCandidate, .
         ),
     )
     return tuple(
-        replace(candidate, rank=0 if candidate.verdict is CandidateVerdict.REFUSED else place)
-        for place, candidate in enumerate(kept, start=1)
+        replace(candidate, rank=0 if candidate.verdict is CandidateVerdict.REFUSED else rank)
+        for rank, candidate in enumerate(ordered, start=1)
     )

@@ -1,6 +1,6 @@
-"""What rules a replica out as the new primary: its own state, or policy. Pure.
+"""Checks whether a replica's own state, or the policy, forbids its promotion. Pure.
 
-Nothing here compares replicas. Whatever only makes one promotion worse than another is part of its outcome.
+These checks never compare replicas. Anything that only makes one promotion worse than another belongs in `outcome.py`.
 """
 
 from __future__ import annotations
@@ -50,8 +50,8 @@ def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) ->
     Args:
         flavor: GTID flavor of the failed primary; None: replicas do not use GTID auto-positioning.
     """
-    if silent := describe_unreachable(replica):
-        return Refusal.UNREACHABLE, f"it {silent}"
+    if unreachable := describe_unreachable(replica):
+        return Refusal.UNREACHABLE, f"it {unreachable}"
     channel = channel_from(replica, source)
     reasons = readiness_of(replica, by_gtid=flavor is not None, flavor=flavor, channel=channel).reasons
     return next(((_BROKEN[reason.kind], reason.text) for reason in reasons if reason.kind in _BROKEN), None)
@@ -69,23 +69,23 @@ def why_banned(replica: Instance, cluster: Cluster) -> RefusedCandidate | None:
 
 
 def why_no_source(replica: Instance) -> RefusedCandidate | None:
-    """Return why the binary log of a replica lacks the transactions that it has applied; None if it has them."""
+    """Return a refusal if a replica does not write replicated transactions to its binary log; otherwise None."""
     if not (reason := why_without_log(replica)):
         return None
     return Refusal.NO_LOG_REPLICA_UPDATES if replica.log_bin else Refusal.NO_BINLOG, reason
 
 
-def policy_refusal(replica: Instance, failed: Instance, source: InstanceKey, policy: Policy) -> RefusedCandidate | None:
-    """Return the setting that forbids a promotion because of location, lag or backlog; None if there is none."""
+def check_policy(replica: Instance, failed: Instance, source: InstanceKey, policy: Policy) -> RefusedCandidate | None:
+    """Return a refusal if the policy forbids the promotion because of location, lag or backlog; otherwise None."""
     return (
-        location_refusal(replica, failed, policy)
-        or _lag_refusal(replica, failed, source, policy)
-        or _applier_refusal(replica, source, policy)
+        check_location(replica, failed, policy)
+        or _check_lag(replica, failed, source, policy)
+        or _check_applier(replica, source, policy)
     )
 
 
-def location_refusal(replica: Instance, failed: Instance, policy: Policy) -> RefusedCandidate | None:
-    """Return the refusal for a replica that is not known to be where policy requires: two unknown sites may differ."""
+def check_location(replica: Instance, failed: Instance, policy: Policy) -> RefusedCandidate | None:
+    """Return a refusal unless the replica is known to be where the policy requires. Two unknown sites may differ."""
     if policy.prevent_cross_data_center and not is_same_site(replica.data_center, failed.data_center):
         where = f"it is in data centre {replica.data_center or '(unknown)'}"
         reason = f"{where}, {failed.key} in {failed.data_center or '(unknown)'}, and prevent_cross_data_center is set"
@@ -97,12 +97,12 @@ def location_refusal(replica: Instance, failed: Instance, policy: Policy) -> Ref
     return None
 
 
-def is_same_site(one: str, other: str) -> bool:
-    return bool(one) and one == other
+def is_same_site(site: str, other_site: str) -> bool:
+    return bool(site) and site == other_site
 
 
-def _lag_refusal(replica: Instance, failed: Instance, source: InstanceKey, policy: Policy) -> RefusedCandidate | None:
-    """Return the refusal for a lag at or above the limit; an unknown lag is accepted only without unapplied changes."""
+def _check_lag(replica: Instance, failed: Instance, source: InstanceKey, policy: Policy) -> RefusedCandidate | None:
+    """Return a refusal if the lag has reached the limit, or if it is unknown and the relay log is not applied."""
     limit = policy.fail_promotion_on_lag
     if limit is None:
         return None
@@ -115,16 +115,16 @@ def _lag_refusal(replica: Instance, failed: Instance, source: InstanceKey, polic
     return None
 
 
-def _applier_refusal(replica: Instance, source: InstanceKey, policy: Policy) -> RefusedCandidate | None:
+def _check_applier(replica: Instance, source: InstanceKey, policy: Policy) -> RefusedCandidate | None:
     if not policy.fail_promotion_if_applier_behind or applied_all(replica, source):
         return None
     reason = "it has not applied its relay log, and fail_promotion_if_applier_behind is set"
     return Refusal.APPLIER_BEHIND, reason
 
 
-def loss_refusal(loss: Loss, policy: Policy) -> RefusedCandidate | None:
-    """Return the refusal for a loss that is larger, or less certain, than the durability setting allows."""
-    lost, limit = loss.transaction_count, policy.max_lost_transactions
+def check_loss(loss: Loss, policy: Policy) -> RefusedCandidate | None:
+    """Return a refusal if a loss is larger, or less certain, than the policy's loss rule allows."""
+    lost_count, limit = loss.transaction_count, policy.max_lost_transactions
     match policy.loss_rule:
         case LossRule.LOSSLESS if loss.state is not LossState.PROVEN_NONE:
             rule = "strict durability" if policy.is_strict else "loss_rule = lossless"
@@ -132,9 +132,12 @@ def loss_refusal(loss: Loss, policy: Policy) -> RefusedCandidate | None:
         case LossRule.BOUNDED if loss.state is LossState.UNKNOWN:
             return Refusal.LOSS, f"loss_rule = bounded forbids a data loss of unknown size ({loss.proof})"
         case LossRule.BOUNDED if (
-            loss.state is LossState.BOUNDED and limit is not None and (lost is None or lost > limit)
+            loss.state is LossState.BOUNDED and limit is not None and (lost_count is None or lost_count > limit)
         ):
-            many = "an unknown number of" if lost is None else lost
-            return Refusal.LOSS, f"{many} transactions would be lost, and loss_rule = bounded allows at most {limit}"
+            count_text = "an unknown number of" if lost_count is None else lost_count
+            return (
+                Refusal.LOSS,
+                f"{count_text} transactions would be lost, and loss_rule = bounded allows at most {limit}",
+            )
         case _:
             return None

@@ -1,10 +1,11 @@
-"""What the promotion of a replica would lead to. Pure.
+"""Predicts the outcome of promoting a replica: its data, the replicas that follow it, and whether it can commit. Pure.
 
-`outcome` answers that for the choice of a new primary, for a switchover and for the dry run. Durability uses the same
-rules to decide which replicas acknowledge. See `docs/concepts/choice.md`.
+A failover, a switchover and a dry run all use `predict_outcome`. The same rules decide which replicas send semi-sync
+acknowledgements. See `docs/concepts/choice.md`.
 
 Replicas are compared by the transactions that they have *received*: as GTID sets, or by file and offset if they do not
-use GTID auto-positioning.
+use GTID auto-positioning. A *donor* is a replica from which the candidate fetches missing transactions before its
+promotion. A replica is *lost* if it cannot replicate after the promotion.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ from datetime import timedelta
 from functools import cached_property
 
 from services.recovery.core.candidates.eligibility import (
-    location_refusal,
-    policy_refusal,
+    check_location,
+    check_policy,
     why_applier_failed,
     why_no_gtid,
     why_no_source,
@@ -72,13 +73,13 @@ class ReplicaSet:
 
     Attributes:
         replicas: All direct replicas, reachable or not.
-        indirect: The replicas of those.
+        indirect: The replicas of the direct replicas.
         stuck: Replicas that do not apply their relay log, with the reason.
-        without_donor: Replicas that do not fetch from another one, for example because that has failed before.
+        without_donor: Replicas that must not use a donor, for example because an earlier attempt has failed.
         is_switchover: The candidate first gets everything from the primary itself.
-        promotes: False: the candidate stays a replica, and only becomes the source of the others.
-        stopped: The replicas with threads that stay stopped; see `Situation.kept_stopped`.
-        in_backup: Those of them whose SQL thread a failover starts if it needs them, as its candidate or its donor.
+        promotes: False if the candidate stays a replica, and only becomes the source of the others.
+        stopped: The replicas with threads that stay stopped; see `Situation.get_threads_to_keep_stopped`.
+        in_backup: The stopped replicas whose SQL thread a failover may start, to use them as candidate or donor.
     """
 
     failed: Instance
@@ -99,11 +100,11 @@ class ReplicaSet:
         below = (server for replica in replicas for server in situation.snapshot.direct_replicas(replica.key))
         indirect = [server for server in below if server.key not in direct]
         stopped = {
-            server.key: kept
+            server.key: threads
             for server in (*replicas, *indirect)
-            if (kept := situation.get_threads_to_keep_stopped(server))
+            if (threads := situation.get_threads_to_keep_stopped(server))
         }
-        idle = (server for server in (*replicas, *indirect) if server.key in stopped)
+        stopped_servers = (server for server in (*replicas, *indirect) if server.key in stopped)
         return cls(
             situation.primary,
             replicas,
@@ -112,7 +113,7 @@ class ReplicaSet:
             situation.stuck,
             situation.passed_over,
             stopped=stopped,
-            in_backup=frozenset(server.key for server in idle if situation.is_stopped_for_backup(server)),
+            in_backup=frozenset(server.key for server in stopped_servers if situation.is_stopped_for_backup(server)),
         )
 
     @property
@@ -139,10 +140,18 @@ class ReplicaSet:
         """The transactions of each direct replica."""
         replicas, failed = self.replicas, self.failed
         uuids = [replica.server_uuid for replica in replicas]
-        several = any(len(replica.channels) > 1 for replica in replicas)  # Only these are compared with the others.
-        known = [received(replica, failed.key) for replica in replicas if len(replica.channels) == 1] if several else ()
+        has_multi_source = any(
+            len(replica.channels) > 1 for replica in replicas
+        )  # Only multi-source replicas need this.
+        single_source_gtids = (
+            [received(replica, failed.key) for replica in replicas if len(replica.channels) == 1]
+            if has_multi_source
+            else ()
+        )
         return {
-            replica.key: held(replica, failed, uuids, known) if replica.flavor is self.flavor else Held(None, None)
+            replica.key: held(replica, failed, uuids, single_source_gtids)
+            if replica.flavor is self.flavor
+            else Held(None, None)
             for replica in replicas
         }
 
@@ -162,12 +171,12 @@ class ReplicaSet:
         return histories
 
     @cached_property
-    def available(self) -> GtidSet:
+    def available_gtids(self) -> GtidSet:
         """All transactions of the primary that reachable replicas have."""
         return union_all(self.flavor, self.histories.values())
 
     @cached_property
-    def has_complete(self) -> bool:
+    def has_complete_replica(self) -> bool:
         """Whether a direct replica is known to have the rows of all its transactions."""
         return any(self.cluster.may_lack_rows(replica) is False for replica in self.replicas)
 
@@ -186,25 +195,25 @@ class ReplicaSet:
         return why_no_gtid(replica, self.failed.key, self.flavor) if self.by_gtid else ""
 
     @cached_property
-    def lacking(self) -> Mapping[InstanceKey, GtidSet]:
+    def missing_gtids(self) -> Mapping[InstanceKey, GtidSet]:
         """The available transactions that each direct replica lacks, if its position is known."""
-        sets = ((key, holding.everything) for key, holding in self.holdings.items())
-        return {key: missing(self.available, has) for key, has in sets if has is not None}
+        gtids_by_replica = ((key, holding.everything) for key, holding in self.holdings.items())
+        return {key: missing(self.available_gtids, gtids) for key, gtids in gtids_by_replica if gtids is not None}
 
-    def behind(self, replica: Instance) -> int | None:
+    def measure_gap(self, replica: Instance) -> int | None:
         """Return how far a direct replica is behind the most advanced one; None = unknown.
 
-        The unit is transactions, or without GTIDs the number of replicas that are further.
+        The unit is transactions, or without GTIDs the number of replicas that are ahead.
         """
         if self.by_gtid:
-            lacks = self.lacking.get(replica.key)
-            if lacks is None or self.available:
-                return None if lacks is None else lacks.count()
-        mine = received_position(replica, self.failed.key)
-        if mine is None:
+            missing_gtids = self.missing_gtids.get(replica.key)
+            if missing_gtids is None or self.available_gtids:
+                return None if missing_gtids is None else missing_gtids.count()
+        position = received_position(replica, self.failed.key)
+        if position is None:
             return 0 if self.by_gtid else None  # No replica received anything, so none is behind.
-        others = (received_position(other, self.failed.key) for other in self.reachable)
-        return sum(1 for other in others if other is not None and other.follows(mine))
+        other_positions = (received_position(other, self.failed.key) for other in self.reachable)
+        return sum(1 for other in other_positions if other is not None and other.follows(position))
 
     def has_errant(self, replica: Instance) -> bool:
         """Return whether a replica has errant transactions, also if its MariaDB position has passed them."""
@@ -221,9 +230,10 @@ class ReplicaSet:
         return (lag is None or lag > self.policy.reasonable_maintenance_lag) and applied_all(replica, source) is False
 
     def is_worth_waiting_for(self, replica: Instance) -> bool:
-        """Return whether the loss of the relay log of a replica is worse than any time that it needs to apply it.
+        """Return whether a failover should wait for a replica to apply its relay log, however long that takes.
 
-        Under strict durability, no client has seen what only a replica that does not acknowledge has received.
+        Under strict durability, only semi-sync replicas are worth the wait. If only an asynchronous replica has
+        received a transaction, no client has seen that transaction committed.
         """
         policy = self.policy
         if policy.is_strict:
@@ -233,24 +243,25 @@ class ReplicaSet:
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The result of promoting one candidate.
+    """The predicted result of promoting one candidate.
 
     Attributes:
-        donor: The replica from which it first fetches transactions; None = it needs none, or none can serve it.
-        drift: What it gets from the donor together with those transactions.
-        has: Its transactions at the promotion; None = unknown.
-        behind: How far it then still is behind reachable replicas, as in `ReplicaSet.behind`. That much is lost.
-        sources: The new source of each replica that can follow: the candidate, or else the donor.
-        lost: The other replicas, with the reason.
-        why_commits_wait: Why no commit would complete afterwards; empty if they would.
+        donor: None if the candidate needs no donor, or no replica can serve as its donor.
+        drift: The data drift that the candidate gets together with the donor's transactions.
+        gtids: The candidate's transactions at the promotion; None if unknown.
+        behind: How far the candidate then still is behind the reachable replicas, in the unit of
+            `ReplicaSet.measure_gap`. The promotion loses that much.
+        sources: The new source of each replica that is not lost: the candidate, or else the donor.
+        lost: The lost replicas, with the reason.
+        why_commits_wait: Why commits would hang after the promotion; empty if they would complete.
         degrades: Commits would complete only because the policy lets them continue without a replica.
-        is_slow: It or its donor needs more than `reasonable_maintenance_lag` to apply its relay log.
+        is_slow: The candidate or its donor needs more than `reasonable_maintenance_lag` to apply its relay log.
     """
 
     candidate: Instance
     donor: Instance | None
     drift: Drifts
-    has: GtidSet | None
+    gtids: GtidSet | None
     behind: int
     sources: Mapping[InstanceKey, InstanceKey]
     lost: Mapping[InstanceKey, str]
@@ -259,106 +270,110 @@ class Outcome:
     is_slow: bool
 
 
-def outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
+def predict_outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
     """Return what the promotion of a direct or indirect replica would lead to, whether policy allows it or not."""
-    donor, has = _fetch(replica_set, candidate)
+    donor, gtids = _choose_donor(replica_set, candidate)
     sources, lost = {}, {}
     for replica in replica_set.replicas:
         if replica.key == candidate.key:
             continue
-        if why := _why_lost(replica_set, replica, candidate, has):
+        if why := _why_lost(replica_set, replica, candidate, gtids):
             lost[replica.key] = why
         else:
             sources[replica.key] = candidate.key
     if donor is not None and donor.key in sources and donor.key not in replica_set.stopped:
         for replica in replica_set.replicas:
-            if replica.key in lost and not _why_lost(replica_set, replica, donor, has, stays_replica=True):
+            if replica.key in lost and not _why_lost(replica_set, replica, donor, gtids, stays_replica=True):
                 sources[replica.key] = donor.key
                 del lost[replica.key]
 
-    if has is not None and replica_set.by_gtid and replica_set.available:
-        behind = missing(replica_set.available, has).count()
+    if gtids is not None and replica_set.by_gtid and replica_set.available_gtids:
+        behind = missing(replica_set.available_gtids, gtids).count()
     else:
-        behind = (replica_set.behind(donor or candidate) or 0) if not replica_set.is_switchover else 0
+        behind = (replica_set.measure_gap(donor or candidate) or 0) if not replica_set.is_switchover else 0
     is_slow = replica_set.is_slow(candidate) or (
         donor is not None and donor.key in sources and replica_set.is_slow(donor)
     )
     why_commits_wait = _why_commits_wait(replica_set, candidate, sources)
     degrades = bool(why_commits_wait) and replica_set.policy.may_degrade and not candidate.fails_writes
-    drift = () if donor is None else fetched_drift(donor, candidate, replica_set.cluster)
+    drift = () if donor is None else get_drift_from_donor(donor, candidate, replica_set.cluster)
     return Outcome(
-        candidate, donor, drift, has, behind, sources, lost, "" if degrades else why_commits_wait, degrades, is_slow
+        candidate, donor, drift, gtids, behind, sources, lost, "" if degrades else why_commits_wait, degrades, is_slow
     )
 
 
 # Transactions that the candidate gets.
 
 
-def _fetch(replica_set: ReplicaSet, candidate: Instance) -> tuple[Instance | None, GtidSet | None]:
+def _choose_donor(replica_set: ReplicaSet, candidate: Instance) -> tuple[Instance | None, GtidSet | None]:
     """Return the donor that gives a candidate the most, and the transactions that the candidate then has."""
     if candidate.key not in replica_set.holdings:  # An indirect replica continues to read from its source.
         source = next(replica for replica in replica_set.replicas if replica.key in candidate.sources)
-        own = executed(candidate)
-        return source, _with_donation(replica_set, candidate, own, source) if own is not None else None
-    own = replica_set.holdings[candidate.key].everything
-    if own is None or not replica_set.by_gtid or not replica_set.lacking[candidate.key]:
-        return None, own
+        own_gtids = executed(candidate)
+        return source, _add_donor_gtids(replica_set, candidate, own_gtids, source) if own_gtids is not None else None
+    own_gtids = replica_set.holdings[candidate.key].everything
+    if own_gtids is None or not replica_set.by_gtid or not replica_set.missing_gtids[candidate.key]:
+        return None, own_gtids
     if replica_set.is_switchover:
-        return None, union(own, replica_set.available)
+        return None, union(own_gtids, replica_set.available_gtids)
     if candidate.key in replica_set.without_donor:
-        return None, own
+        return None, own_gtids
 
-    def promise(donor: Instance) -> tuple[object, ...]:
-        gain = missing(replica_set.histories[donor.key], own).count()
-        has_drift = bool(fetched_drift(donor, candidate, replica_set.cluster))
+    def rank_donor(donor: Instance) -> tuple[object, ...]:
+        gain = missing(replica_set.histories[donor.key], own_gtids).count()
+        has_drift = bool(get_drift_from_donor(donor, candidate, replica_set.cluster))
         has_errant, is_stopped = bool(replica_set.holdings[donor.key].errant), donor.key in replica_set.stopped
         return -gain, has_drift, has_errant, is_stopped, replica_set.is_slow(donor), donor.key
 
-    best: tuple[Instance | None, GtidSet] = None, own
-    ahead = (replica for replica in replica_set.reachable if missing(replica_set.histories.get(replica.key, own), own))
-    for donor in sorted(ahead, key=promise):
-        lacking = missing(replica_set.available, best[1]).count()
-        if not lacking:
+    best: tuple[Instance | None, GtidSet] = None, own_gtids
+    ahead = (
+        replica
+        for replica in replica_set.reachable
+        if missing(replica_set.histories.get(replica.key, own_gtids), own_gtids)
+    )
+    for donor in sorted(ahead, key=rank_donor):
+        missing_count = missing(replica_set.available_gtids, best[1]).count()
+        if not missing_count:
             break
         if not why_no_donor(donor, candidate, replica_set.failed, replica_set.cluster):
-            has = _with_donation(replica_set, candidate, own, donor)
-            if missing(replica_set.available, has).count() < lacking:
-                best = donor, has
+            combined_gtids = _add_donor_gtids(replica_set, candidate, own_gtids, donor)
+            if missing(replica_set.available_gtids, combined_gtids).count() < missing_count:
+                best = donor, combined_gtids
     return best
 
 
-def _with_donation(replica_set: ReplicaSet, candidate: Instance, own: GtidSet, donor: Instance) -> GtidSet:
+def _add_donor_gtids(replica_set: ReplicaSet, candidate: Instance, own_gtids: GtidSet, donor: Instance) -> GtidSet:
     """Return the transactions of a candidate after it has fetched from a donor.
 
-    The relay log of the donor counts only if that applies it, and then stays in the cluster as a replica.
+    The donor's relay log counts only if the donor will apply it, and can then replicate from the candidate.
     """
-    everything = replica_set.holdings[donor.key].everything or own
-    has = union(own, everything)
-    if _drains(replica_set, donor) and not _why_lost(replica_set, donor, candidate, has):
-        return has
-    return union(own, without(everything, unapplied(donor, replica_set.failed.key)))
+    donor_gtids = replica_set.holdings[donor.key].everything or own_gtids
+    combined_gtids = union(own_gtids, donor_gtids)
+    if _waits_for_relay_log(replica_set, donor) and not _why_lost(replica_set, donor, candidate, combined_gtids):
+        return combined_gtids
+    return union(own_gtids, without(donor_gtids, unapplied(donor, replica_set.failed.key)))
 
 
-def hands_over(replica_set: ReplicaSet, replica: Instance, result: Outcome) -> bool:
-    """Return whether a candidate would also get a further transaction that only one replica has received."""
-    candidate = result.candidate
+def can_pass_on_last_write(replica_set: ReplicaSet, replica: Instance, outcome: Outcome) -> bool:
+    """Return whether the candidate would also get a new transaction that only `replica` has received."""
+    candidate = outcome.candidate
     if replica.key == candidate.key:
         return True
-    follows = result.sources.get(replica.key) == candidate.key and candidate.key in replica_set.holdings
+    follows = outcome.sources.get(replica.key) == candidate.key and candidate.key in replica_set.holdings
     is_donor = follows and not why_no_donor(replica, candidate, replica_set.failed, replica_set.cluster)
-    return is_donor and _drains(replica_set, replica)
+    return is_donor and _waits_for_relay_log(replica_set, replica)
 
 
-def _drains(replica_set: ReplicaSet, donor: Instance) -> bool:
+def _waits_for_relay_log(replica_set: ReplicaSet, donor: Instance) -> bool:
     """Return whether a failover waits until a donor has applied its relay log."""
     if donor.key not in replica_set.in_backup and _why_not_applied(replica_set, donor):
         return False
     if not replica_set.is_slow(donor) or replica_set.is_worth_waiting_for(donor):
         return True
-    # Its own promotion would take as long. A replica for reports or backups must not cause that wait.
+    # Wait for a donor that could be promoted, which would take as long, but not for a reporting or backup replica.
     return (
         not replica_set.cluster.why_banned(donor)
-        and policy_refusal(donor, replica_set.failed, replica_set.failed.key, replica_set.policy) is None
+        and check_policy(donor, replica_set.failed, replica_set.failed.key, replica_set.policy) is None
     )
 
 
@@ -371,7 +386,7 @@ def _why_not_applied(replica_set: ReplicaSet, replica: Instance) -> str:
     return replica_set.stuck.get(replica.key) or why_applier_failed(replica, replica_set.failed.key)
 
 
-def fetched_drift(donor: Instance, candidate: Instance, cluster: Cluster) -> Drifts:
+def get_drift_from_donor(donor: Instance, candidate: Instance, cluster: Cluster) -> Drifts:
     """Return the drift that a candidate gets if it catches up from a donor."""
     return select_spreading_drift(cluster.drift_of(donor), None if donor.key in candidate.sources else candidate)
 
@@ -388,25 +403,25 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
         return "both need exactly one channel, with GTID auto-positioning"
     if donor.key in cluster.hands_off:
         return cluster.hands_off[donor.key]
-    own = {drift.cause for drift in cluster.drift_of(candidate) if drift.handling.replicates}
-    new = (drift for drift in fetched_drift(donor, candidate, cluster) if drift.cause not in own)
-    if forbidden := drift_text(drift for drift in new if drift.handling.donor is Use.NEVER):
+    own_causes = {drift.cause for drift in cluster.drift_of(candidate) if drift.handling.replicates}
+    new_drift = (drift for drift in get_drift_from_donor(donor, candidate, cluster) if drift.cause not in own_causes)
+    if forbidden := drift_text(drift for drift in new_drift if drift.handling.donor is Use.NEVER):
         return forbidden
     if has_filters(donor) and filters_of(donor) != filters_of(candidate):
         return "its replication filters exclude some changes"
     # A promotion of the donor would have spread its errant transactions too, unless policy forbids that promotion.
-    # A mere doubt is no reason to give up what only the donor has.
+    # If errant transactions are only suspected, the donor is used: it may have the only copy of other transactions.
     if cluster.why_banned(donor) and (donor.errant_gtid_set or isinstance(own_transactions(donor, primary), Has)):
         return "its errant transactions would spread"
-    has = received(candidate, candidate.channels[0].source)
-    if gone := without(purged(donor) or empty_set(Flavor.MYSQL), has):
-        return f"it has purged {gone}"
+    candidate_gtids = received(candidate, candidate.channels[0].source)
+    if purged_gtids := without(purged(donor) or empty_set(Flavor.MYSQL), candidate_gtids):
+        return f"it has purged {purged_gtids}"
     if cluster.group_version >= GroupVersion.V0_3 or not rejects_row_events(candidate):
         donor = altered(donor, binlog_format=candidate.binlog_format)
-    return why_not_replicate_from(candidate, _undelayed(altered(donor, version=candidate.version)), cluster.policy)
+    return why_not_replicate_from(candidate, _without_delay(altered(donor, version=candidate.version)), cluster.policy)
 
 
-def _undelayed(replica: Instance) -> Instance:
+def _without_delay(replica: Instance) -> Instance:
     if not configured_delay(replica):
         return replica
     return altered(replica, channels=tuple(altered(channel, sql_delay=timedelta()) for channel in replica.channels))
@@ -416,23 +431,28 @@ def _undelayed(replica: Instance) -> Instance:
 
 
 def _why_lost(
-    replica_set: ReplicaSet, replica: Instance, source: Instance, has: GtidSet | None, *, stays_replica: bool = False
+    replica_set: ReplicaSet,
+    replica: Instance,
+    source: Instance,
+    source_gtids: GtidSet | None,
+    *,
+    stays_replica: bool = False,
 ) -> str:
-    """Return why a replica cannot replicate from a server with these transactions; empty if it can."""
+    """Return why a replica cannot replicate from `source` once that has `source_gtids`, or "" if it can."""
     failed, is_promoted = replica_set.failed.key, replica_set.promotes and not stays_replica
     if replica.key in replica_set.immovable:
         return replica_set.immovable[replica.key]
-    source = _undelayed(source) if is_promoted else source
+    source = _without_delay(source) if is_promoted else source
     refusal = why_not_replicate_from(replica, source, replica_set.policy, promoted=is_promoted and replica_set.by_gtid)
     if replica.version_numbers and not source.version_numbers:
         refusal = refusal or "the version there is not known"
     if refusal:
         return f"cannot replicate from {source.key}: {refusal}"
     if not replica_set.by_gtid:
-        return "" if replica_set.is_switchover else _why_elsewhere(replica_set, replica, source)
-    if diverged := why_diverged(replica_set.holdings[replica.key], Held(has, None), source):
+        return "" if replica_set.is_switchover else _why_no_file_position(replica_set, replica, source)
+    if diverged := why_diverged(replica_set.holdings[replica.key], Held(source_gtids, None), source):
         return diverged
-    if only_relayed := only_in_relay_log(replica, failed, source if source.log_replica_updates else None):
+    if only_relayed := find_only_in_relay_log(replica, failed, source if source.log_replica_updates else None):
         lag, limit = lag_of(replica, failed), replica_set.policy.reasonable_maintenance_lag
         is_late = lag is not None and lag > limit
         if why := _why_not_applied(replica_set, replica) or ("it lags too much to apply them first" if is_late else ""):
@@ -440,51 +460,59 @@ def _why_lost(
     return ""
 
 
-def only_in_relay_log(replica: Instance, old_source: InstanceKey, new_source: Instance | None) -> GtidSet | None:
+def find_only_in_relay_log(replica: Instance, old_source: InstanceKey, new_source: Instance | None) -> GtidSet | None:
     """Return the unapplied transactions of a replica that its next source has purged: it must apply them first.
 
     Args:
-        new_source: None: it has not logged any of them.
+        new_source: None if the next source has logged none of these transactions.
     """
-    gone = purged(new_source) if new_source is not None else None
-    if new_source is not None and not gone:
+    purged_gtids = purged(new_source) if new_source is not None else None
+    if new_source is not None and not purged_gtids:
         return None
-    left = unapplied(replica, old_source)
-    return common(left, gone) if left and gone is not None and type(gone) is type(left) else left
+    unapplied_gtids = unapplied(replica, old_source)
+    return (
+        common(unapplied_gtids, purged_gtids)
+        if unapplied_gtids and purged_gtids is not None and type(purged_gtids) is type(unapplied_gtids)
+        else unapplied_gtids
+    )
 
 
-def _why_elsewhere(replica_set: ReplicaSet, replica: Instance, chosen: Instance) -> str:
-    """Return why a replica without GTID gets no position in the binary log of the chosen one; empty if it does."""
+def _why_no_file_position(replica_set: ReplicaSet, replica: Instance, chosen: Instance) -> str:
+    """Return why a replica without GTIDs has no matching position in the binary log of `chosen`, or "" if it has."""
     source = replica_set.failed.key
-    mine, theirs = received_position(replica, source), received_position(chosen, source)
-    if mine is not None and mine == theirs:
+    position, chosen_position = received_position(replica, source), received_position(chosen, source)
+    if position is not None and position == chosen_position:
         return ""
-    if mine is None or theirs is None:
+    if position is None or chosen_position is None:
         why = "one of the two positions is not known"
-    elif theirs.follows(mine):
+    elif chosen_position.follows(position):
         why = why_cannot_match(replica, chosen, replica_set.cluster.group_version)
     else:
         why = "it has received more"
     return why and f"is at a different position than {chosen.key}, and cannot follow it without GTID: {why}"
 
 
-def why_diverged(mine: Held, theirs: Held, source: Instance) -> str:
-    """Return why the transactions of an instance keep it from replicating from a source; empty if they do not."""
-    if mine.everything is None or mine.replicated is None or theirs.everything is None:
+def why_diverged(replica_holding: Held, source_holding: Held, source: Instance) -> str:
+    """Return why a replica's GTIDs keep it from replicating from `source`, or "" if they do not."""
+    if replica_holding.everything is None or replica_holding.replicated is None or source_holding.everything is None:
         return "its position could not be read"
-    ahead = missing(mine.replicated, theirs.everything)
-    if ahead:
-        return f"it has transactions that {source.key} lacks: {ahead}"
+    extra_gtids = missing(replica_holding.replicated, source_holding.everything)
+    if extra_gtids:
+        return f"it has transactions that {source.key} lacks: {extra_gtids}"
     unlogged = bool(source.channels_in_use) and not source.log_replica_updates
-    gone = theirs.everything if unlogged else purged(source)
-    if gone is None or missing(gone, mine.everything):
+    unavailable_gtids = source_holding.everything if unlogged else purged(source)
+    if unavailable_gtids is None or missing(unavailable_gtids, replica_holding.everything):
         why = "does not log replicated changes, such as" if unlogged else "has purged transactions it lacks"
-        lacks = f" {missing(gone, mine.everything)}, which it lacks" if unlogged and gone is not None else ""
-        return f"cannot replicate from {source.key}, which {why}{lacks}"
-    if isinstance(mine.everything, MariadbGtidSet) and isinstance(theirs.everything, MariadbGtidSet):
-        parted = mine.everything.parted_domains(theirs.everything)
-        if parted:
-            return f"its history has diverged from that of {source.key} in domain {min(parted)}"
+        missing_text = (
+            f" {missing(unavailable_gtids, replica_holding.everything)}, which it lacks"
+            if unlogged and unavailable_gtids is not None
+            else ""
+        )
+        return f"cannot replicate from {source.key}, which {why}{missing_text}"
+    if isinstance(replica_holding.everything, MariadbGtidSet) and isinstance(source_holding.everything, MariadbGtidSet):
+        diverged_domains = replica_holding.everything.parted_domains(source_holding.everything)
+        if diverged_domains:
+            return f"its history has diverged from that of {source.key} in domain {min(diverged_domains)}"
     return ""
 
 
@@ -495,7 +523,7 @@ def _why_commits_wait(replica_set: ReplicaSet, candidate: Instance, sources: Map
     cluster = replica_set.cluster
     if candidate.fails_writes:
         return f"the write probe of {candidate.key} fails"
-    if not (cluster.policy.is_strict and cluster.remembered.strict):  # Otherwise its commits do not wait for ever.
+    if not (cluster.policy.is_strict and cluster.remembered.strict):  # Only strict commits wait forever.
         return ""
     followers = [replica for replica in replica_set.replicas if sources.get(replica.key) == candidate.key]
     followers += (
@@ -505,7 +533,9 @@ def _why_commits_wait(replica_set: ReplicaSet, candidate: Instance, sources: Map
         replica.key: cluster.hands_off.get(replica.key) or why_no_acknowledger(replica, candidate, followers, cluster)
         for replica in followers
     }
-    reasons |= {key: STOPPED for key, kept in replica_set.stopped.items() if key in reasons and Threads.IO in kept}
+    reasons |= {
+        key: STOPPED for key, threads in replica_set.stopped.items() if key in reasons and Threads.IO in threads
+    }
     if not all(reasons.values()):
         return ""
     details = "; ".join(f"{key}: {why}" for key, why in reasons.items())
@@ -515,8 +545,8 @@ def _why_commits_wait(replica_set: ReplicaSet, candidate: Instance, sources: Map
 def why_no_acknowledger(replica: Instance, primary: Instance, siblings: Iterable[Instance], cluster: Cluster) -> str:
     """Return why a server should not acknowledge commits as a direct replica of a primary; empty if it should.
 
-    It acknowledges only if a failover could use a transaction that no other server has: by promoting it, or with it as
-    the donor. Only its configuration counts. A transient state such as lag must not stop the commits of the primary;
+    A replica should acknowledge only if a failover could recover a transaction from it, by promoting it or by using it
+    as the donor. Only its configuration counts. A transient state such as lag must not stop the commits of the primary;
     the dry run reports it instead.
     """
     policy = cluster.policy
@@ -534,6 +564,6 @@ def why_no_acknowledger(replica: Instance, primary: Instance, siblings: Iterable
         return "its replication filters exclude some changes"
     if (no_source := why_no_source(replica)) is not None:
         is_banned = replica.promotion_rule is PromotionRule.MUST_NOT or policy.ignores(replica.key)
-        if is_banned or location_refusal(replica, primary, policy):
+        if is_banned or check_location(replica, primary, policy):
             return f"it is never promoted, and {no_source[1]}"
     return ""

@@ -1,6 +1,7 @@
-"""What would go wrong if one server failed now, whichever replica has the last write. Pure.
+"""Predicts what would go wrong if one server failed now, whichever replica has the last write. Pure.
 
-Between two readings any replica can be ahead of the others, so their present positions promise nothing.
+Between two probes, any replica can get ahead of the others, so the present positions guarantee nothing. This module
+first levels the positions, and then tries each replica as the only one with the last write.
 """
 
 from __future__ import annotations
@@ -12,9 +13,9 @@ from dataclasses import replace
 from functools import reduce
 from typing import Final, NamedTuple
 
-from services.recovery.core.candidates.choice import choose
-from services.recovery.core.candidates.eligibility import loss_refusal
-from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, hands_over, why_no_acknowledger
+from services.recovery.core.candidates.choice import choose_candidate
+from services.recovery.core.candidates.eligibility import check_loss
+from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, can_pass_on_last_write, why_no_acknowledger
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT
@@ -35,7 +36,7 @@ _LOSS_OF_MANY: Final = Loss(LossState.BOUNDED, transaction_count=sys.maxsize)
 
 
 class WeaknessKind(enum.Enum):
-    """The kinds of weaknesses."""
+    """The ways in which a single failure can end badly."""
 
     REFUSED = enum.auto()
     WRITE_LOST = enum.auto()
@@ -51,35 +52,35 @@ class Weakness(NamedTuple):
     text: str
 
 
-def weaknesses(replica_set: ReplicaSet) -> list[Weakness]:
-    """Return the first weakness of each kind and server, for replicas whose positions are `levelled`."""
+def find_weaknesses(replica_set: ReplicaSet) -> list[Weakness]:
+    """Return the first weakness of each kind and server. The caller must have applied `level_positions`."""
     first: dict[tuple[WeaknessKind, InstanceKey], Weakness] = {}
-    for weakness in _weaknesses(replica_set):
+    for weakness in _generate_weaknesses(replica_set):
         first.setdefault((weakness.kind, weakness.server), weakness)
     return list(first.values())
 
 
-def _weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
-    primary, policy, usual = replica_set.failed, replica_set.policy, choose(replica_set).best
-    if usual is None:
+def _generate_weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
+    primary, policy, usual_outcome = replica_set.failed, replica_set.policy, choose_candidate(replica_set).best
+    if usual_outcome is None:
         yield Weakness(
             WeaknessKind.REFUSED, primary.key, "a failover would be refused, because no replica may be promoted"
         )
         return
-    yield from _of_outcome(replica_set, usual, None)
+    yield from _find_outcome_weaknesses(replica_set, usual_outcome, None)
 
-    receiving = [replica for replica in replica_set.reachable if _receives(replica, primary.key)]
+    receiving = [replica for replica in replica_set.reachable if _is_receiving_from(replica, primary.key)]
     for replica in receiving if replica_set.by_gtid else ():
-        if hands_over(replica_set, replica, usual):
+        if can_pass_on_last_write(replica_set, replica, usual_outcome):
             continue
-        result = choose(_with_last_write(replica_set, replica)).best
-        if result is not None and _stays_delayed(result.candidate):
-            result = None
-        if result is not None:
-            yield from _of_outcome(replica_set, result, replica)
-        if result is None or result.behind > usual.behind:
+        outcome = choose_candidate(_with_last_write(replica_set, replica)).best
+        if outcome is not None and _stays_delayed(outcome.candidate):
+            outcome = None
+        if outcome is not None:
+            yield from _find_outcome_weaknesses(replica_set, outcome, replica)
+        if outcome is None or outcome.behind > usual_outcome.behind:
             case = f"if only {replica.key} had the last write"
-            if replica_set.is_worth_waiting_for(replica) and loss_refusal(_LOSS_OF_MANY, policy):
+            if replica_set.is_worth_waiting_for(replica) and check_loss(_LOSS_OF_MANY, policy):
                 text = f"a failover would be refused {case}: that replica can neither be promoted nor pass the write on"
                 yield Weakness(WeaknessKind.REFUSED, replica.key, text)
             elif may_acknowledge(replica):
@@ -98,31 +99,31 @@ def _stays_delayed(candidate: Instance) -> bool:
 
 
 def _has_no_spare_acknowledger(replica_set: ReplicaSet, receiving: Sequence[Instance]) -> bool:
-    """Return whether a primary never stops waiting, by its durability or its own settings, and needs every replica."""
-    primary, cluster, waits = replica_set.failed, replica_set.cluster, replica_set.failed.semi_sync
+    """Return whether a primary waits for semi-sync without a timeout, and needs every one of its semi-sync replicas."""
+    primary, cluster, semi_sync = replica_set.failed, replica_set.cluster, replica_set.failed.semi_sync
     if cluster.policy.is_strict and cluster.remembered.strict:
         count = sum(not why_no_acknowledger(replica, primary, replica_set.replicas, cluster) for replica in receiving)
     else:
-        count = (waits.clients or 0) if never_falls_back(waits) else 0
-    return 0 < count <= (waits.wait_for_replica_count or 1)
+        count = (semi_sync.clients or 0) if never_falls_back(semi_sync) else 0
+    return 0 < count <= (semi_sync.wait_for_replica_count or 1)
 
 
-def _of_outcome(replica_set: ReplicaSet, result: Outcome, ahead: Instance | None) -> Iterator[Weakness]:
-    """Yield what is wrong with an outcome. A replica that is lost only for being ahead does not count."""
+def _find_outcome_weaknesses(replica_set: ReplicaSet, outcome: Outcome, ahead: Instance | None) -> Iterator[Weakness]:
+    """Yield the weaknesses of an outcome. Losing `ahead`, the replica with the last write, does not count."""
     case = f"if only {ahead.key} has the last write, " if ahead is not None else ""
-    failover = f"{case}a failover to {result.candidate.key}"
-    if result.why_commits_wait:
-        text = f"after a failover to {result.candidate.key}, writes would hang, because {result.why_commits_wait}"
+    failover = f"{case}a failover to {outcome.candidate.key}"
+    if outcome.why_commits_wait:
+        text = f"after a failover to {outcome.candidate.key}, writes would hang, because {outcome.why_commits_wait}"
         text += f"; this happens if only {ahead.key} has the last write" if ahead is not None else ""
         yield Weakness(WeaknessKind.COMMITS_WAIT, replica_set.failed.key, text)
     for replica in replica_set.reachable:
         is_excused = replica is ahead or replica.downtime or not replica.replicating
-        if replica.key in result.lost and not is_excused:
-            text = f"{failover} would leave {replica.key} without a source ({result.lost[replica.key]})"
+        if replica.key in outcome.lost and not is_excused:
+            text = f"{failover} would leave {replica.key} without a source ({outcome.lost[replica.key]})"
             yield Weakness(WeaknessKind.REPLICA_LOST, replica.key, text)
 
 
-def _receives(replica: Instance, primary: InstanceKey) -> bool:
+def _is_receiving_from(replica: Instance, primary: InstanceKey) -> bool:
     channel = channel_from(replica, primary)
     return channel is not None and channel.io_state is ThreadState.ON
 
@@ -139,25 +140,26 @@ def _with_last_write(replica_set: ReplicaSet, ahead: Instance) -> ReplicaSet:
     return replace(replica_set, replicas=replicas)
 
 
-def levelled(situation: Situation) -> Situation:
+def level_positions(situation: Situation) -> Situation:
     """Return a situation without the differences that a busy cluster shows at any moment."""
-    return _without_short_backlogs(_read_at_once(situation))
+    return _without_short_backlogs(_as_read_at_once(situation))
 
 
 def _without_short_backlogs(situation: Situation) -> Situation:
-    """Let running appliers catch up if policy refuses a backlog: a short one only delays the start of a failover."""
+    """Treat short relay log backlogs as applied, if the policy refuses a backlog: they only delay a failover."""
     if not situation.policy.fail_promotion_if_applier_behind:
         return situation
     replica_set = ReplicaSet.of(situation)
     running = (replica for replica in situation.direct_replicas if replica.replicating)
-    prompt = (replica for replica in running if not (configured_delay(replica) or replica_set.is_slow(replica)))
-    return situation.with_readings(map(as_applied, prompt))
+    fast_replicas = (replica for replica in running if not (configured_delay(replica) or replica_set.is_slow(replica)))
+    return situation.with_readings(map(as_applied, fast_replicas))
 
 
-def _read_at_once(situation: Situation) -> Situation:
+def _as_read_at_once(situation: Situation) -> Situation:
     """Return a situation in which the connected replicas were read at the same moment.
 
-    Under load, the one that was read last seems to be seconds ahead. `Replicating` reports one that really is behind.
+    Under load, the replica that was read last seems to be seconds ahead. If a replica really is behind, the health
+    condition `Replicating` reports it.
     """
     connected = [
         (replica, channel)
@@ -169,11 +171,11 @@ def _read_at_once(situation: Situation) -> Situation:
     if len(positions) < 2:
         return situation
     newest = reduce(lambda first, second: first if first.follows(second) else second, positions)
-    sets = ",".join(filter(None, (channel.received_gtid_set for _, channel in connected)))
-    received = difference(situation.primary.flavor, sets)
+    gtid_sets = ",".join(filter(None, (channel.received_gtid_set for _, channel in connected)))
+    received = difference(situation.primary.flavor, gtid_sets)
     replicas = []
     for replica, channel in connected:
-        level = altered(channel, read_position=newest, received_gtid_set=received)
-        channels = tuple(level if other is channel else other for other in replica.channels)
+        levelled_channel = altered(channel, read_position=newest, received_gtid_set=received)
+        channels = tuple(levelled_channel if other is channel else other for other in replica.channels)
         replicas.append(altered(replica, channels=channels))
     return situation.with_readings(replicas)

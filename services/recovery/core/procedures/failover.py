@@ -22,9 +22,15 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.candidates.choice import Choice, choose, explain
-from services.recovery.core.candidates.eligibility import RefusedCandidate, loss_refusal, why_banned
-from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, fetched_drift, only_in_relay_log, outcome
+from services.recovery.core.candidates.choice import Choice, choose_candidate, explain_choice
+from services.recovery.core.candidates.eligibility import RefusedCandidate, check_loss, why_banned
+from services.recovery.core.candidates.outcome import (
+    Outcome,
+    ReplicaSet,
+    find_only_in_relay_log,
+    get_drift_from_donor,
+    predict_outcome,
+)
 from services.recovery.core.cluster.situation import (
     Situation,
     find_dead_intermediates,
@@ -333,7 +339,7 @@ def _promote_chosen_replica(run: Run, failures: Failures) -> Procedure[StepResul
             failures.passed_over.add(successor.key)
             return None
         if donor_key:
-            run.add_drift(successor, fetched_drift(run.server(donor_key), successor, run.situation().cluster))
+            run.add_drift(successor, get_drift_from_donor(run.server(donor_key), successor, run.situation().cluster))
         fetch = catch_up_step(successor, source, donor_key) if donor_key else None
         # If the leader is lost, an announced promotion counts as possibly done, so it must not precede a long wait.
         is_quick = not unfrozen_keys and not may_have_backlog(
@@ -383,7 +389,7 @@ def _must_apply_before_fetch(run: Run, donor: Instance) -> bool:
     channel = channel_from(successor, source)
     is_applying = channel is not None and channel.sql_state is ThreadState.ON and not channel.sql_delay
     is_busy = is_applying and applied_all(successor, source) is False
-    return is_busy or bool(only_in_relay_log(successor, source, donor) or run.cluster.drift_of(donor))
+    return is_busy or bool(find_only_in_relay_log(successor, source, donor) or run.cluster.drift_of(donor))
 
 
 def _note_failed_apply(run: Run, failures: Failures, replica: InstanceKey, apply_result: StepResult) -> None:
@@ -454,7 +460,7 @@ def choose_successor(situation: Situation) -> Choice:
             situation.policy, prevent_cross_data_center=False, prevent_cross_region=False, fail_promotion_on_lag=None
         )
         replica_set = replace(replica_set, cluster=replace(situation.cluster, policy=unrestricted_policy), indirect=())
-    return choose(replica_set, situation.excluded, is_requested=situation.is_forced)
+    return choose_candidate(replica_set, situation.excluded, is_requested=situation.is_forced)
 
 
 def plan_adoption(situation: Situation) -> Plan | None:
@@ -493,7 +499,7 @@ def plan_adoption(situation: Situation) -> Plan | None:
     )
     situation = replace(situation.with_readings([writer]), passed_over=frozenset({writer.key}))
     choice = choose_successor(situation)
-    adopted_outcome = outcome(choice.replica_set, writer)
+    adopted_outcome = predict_outcome(choice.replica_set, writer)
     if lost_key := next(
         (replica.key for replica in choice.replica_set.reachable if replica.key in adopted_outcome.lost), None
     ):
@@ -528,13 +534,13 @@ def _plan_promotion_of_target(situation: Situation, choice: Choice, best: Outcom
     target_replica = next((replica for replica in situation.replicas if replica.key == target), None)
     if target_replica is None:
         reason = why_no_target(situation, target)
-        return refuse_plan(situation, explain(choice, best), PlanRefusal.SUCCESSOR_NOT_DIRECT_REPLICA, reason)
+        return refuse_plan(situation, explain_choice(choice, best), PlanRefusal.SUCCESSOR_NOT_DIRECT_REPLICA, reason)
     if ban := why_banned(target_replica, situation.cluster):
         reason = f"{target} is never promoted: {ban[1]}"
-        return refuse_plan(situation, explain(choice, best), PlanRefusal.SUCCESSOR_BANNED, reason)
+        return refuse_plan(situation, explain_choice(choice, best), PlanRefusal.SUCCESSOR_BANNED, reason)
     if target == situation.claimed and (reason := _why_needs_consent(situation, target_replica)):
-        return refuse_plan(situation, explain(choice, best), PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, reason)
-    target_outcome = outcome(choice.replica_set, target_replica)
+        return refuse_plan(situation, explain_choice(choice, best), PlanRefusal.SUCCESSOR_NOT_PROMOTABLE, reason)
+    target_outcome = predict_outcome(choice.replica_set, target_replica)
     refusal = _why_cannot_replace_best(choice, target_outcome, best)
     if not refusal:
         return _plan_promotion_of(situation, choice, target_outcome, "it was named")
@@ -565,9 +571,9 @@ def _plan_promotion_of(situation: Situation, choice: Choice, chosen: Outcome, wh
     replica_set, successor = choice.replica_set, chosen.candidate
     situation = replace(situation, cluster=situation.cluster.with_drift(successor, chosen.drift))
     own_holding = replica_set.holdings.get(successor.key, Held(None, None))
-    holdings = {**replica_set.holdings, successor.key: Held(chosen.has, own_holding.errant, own_holding.foreign)}
+    holdings = {**replica_set.holdings, successor.key: Held(chosen.gtids, own_holding.errant, own_holding.foreign)}
     loss = expected_loss(situation, successor, holdings if replica_set.by_gtid else None)
-    candidates = explain(choice, chosen, why_chosen)
+    candidates = explain_choice(choice, chosen, why_chosen)
     refusal = choice.refusals.get(successor.key)
     if veto := refusal if refusal and refusal[0].is_by_policy else _why_loss_refused(situation, successor, loss):
         vetoed_candidate = replace(candidates[0], verdict=CandidateVerdict.REFUSED, refusal=veto[0], reason=veto[1])
@@ -596,12 +602,12 @@ def _why_loss_refused(situation: Situation, successor: Instance, loss: Loss) -> 
         return None
     if situation.is_forced and is_absent(situation.primary) and has_every_copy(situation, successor, loss):
         return None  # An operator has declared that the primary's data will not return.
-    return loss_refusal(loss, situation.policy)
+    return check_loss(loss, situation.policy)
 
 
 def _refuse_without_candidate(situation: Situation, choice: Choice) -> Plan:
     """Return the refusal if no replica may be promoted, with the reason for each replica."""
-    candidates = explain(choice, None)
+    candidates = explain_choice(choice, None)
     for candidate in candidates:
         if candidate.refusal is not None and candidate.refusal.is_by_policy:
             reason = f"{candidate.instance} would be promoted, but {candidate.reason}"
@@ -666,7 +672,7 @@ def plan_co_primary_failover(situation: Situation) -> Plan:
     is_in_ring = partner is None and primary is not None and primary.key == situation.failed
     if partner is None and not is_in_ring:
         reason = f"{situation.failed} is not known to be one of two co-primaries"
-        return refuse_plan(situation, explain(choice, choice.best), PlanRefusal.PRIMARY_NOT_FOUND, reason)
+        return refuse_plan(situation, explain_choice(choice, choice.best), PlanRefusal.PRIMARY_NOT_FOUND, reason)
     if choice.best is None:
         return _refuse_without_candidate(situation, choice)
     if partner is None or partner.reading.has_failed or partner.key in situation.excluded:  # As for a single primary.
@@ -674,10 +680,12 @@ def plan_co_primary_failover(situation: Situation) -> Plan:
     # A writable co-primary must not remain beside a new primary; unknown counts as writable.
     if not situation.policy.co_primary_must_promote_other and partner.read_only is True:
         return _plan_promotion_of(situation, choice, choice.best)
-    partner_outcome = outcome(choice.replica_set, partner)
+    partner_outcome = predict_outcome(choice.replica_set, partner)
     if refusal := _why_cannot_replace_best(choice, partner_outcome, choice.best):
         reason = f"{partner.key}, the other primary, must be promoted and cannot be: {refusal}"
-        return refuse_plan(situation, explain(choice, choice.best), PlanRefusal.OTHER_CO_PRIMARY_NOT_PROMOTED, reason)
+        return refuse_plan(
+            situation, explain_choice(choice, choice.best), PlanRefusal.OTHER_CO_PRIMARY_NOT_PROMOTED, reason
+        )
     return _plan_promotion_of(situation, choice, partner_outcome, "it is the other primary")
 
 

@@ -17,7 +17,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.candidates.outcome import only_in_relay_log
+from services.recovery.core.candidates.outcome import find_only_in_relay_log
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.cluster.stops import STOPPED
 from services.recovery.core.model import sequences
@@ -520,7 +520,7 @@ def _needs_relay_log(run: Run, key: InstanceKey) -> bool:
     """Return whether a follower's relay log has transactions that its new source cannot send again."""
     recovery = run.recovery
     source = run.server(recovery.source_after(key) or run.successor.key)
-    return bool(only_in_relay_log(run.server(key), recovery.source_before(key), source))
+    return bool(find_only_in_relay_log(run.server(key), recovery.source_before(key), source))
 
 
 def _repoint_follower_step(run: Run, key: InstanceKey) -> Step:

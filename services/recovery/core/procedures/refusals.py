@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from services.recovery.core.candidates.choice import ranked
+from services.recovery.core.candidates.choice import rank_candidates
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import CandidateVerdict, Loss, LossState, Plan, PlanRefusal, PromotionCandidate
 from services.shared.topology.key import InstanceKey
@@ -25,7 +25,12 @@ def refuse_plan(
         for candidate in candidates
     ]
     return situation.plan(
-        None, (), _WITHOUT_PROMOTION, candidates=ranked(unchosen_candidates), refusal=refusal, refusal_reason=reason
+        None,
+        (),
+        _WITHOUT_PROMOTION,
+        candidates=rank_candidates(unchosen_candidates),
+        refusal=refusal,
+        refusal_reason=reason,
     )
 
 

@@ -19,7 +19,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from services.recovery.core.candidates.choice import PREFERRED, choose_source, near, ranked
+from services.recovery.core.candidates.choice import PREFERRED, choose_source, is_near, rank_candidates
 from services.recovery.core.candidates.eligibility import why_banned, why_no_source
 from services.recovery.core.cluster.situation import Situation, as_unreachable, describe_unreachable, instance_of
 from services.recovery.core.model.plan import (
@@ -180,7 +180,7 @@ def plan_moves(
         successor,
         steps,
         NO_LOSS,
-        candidates=ranked(tuple(candidates_by_key.values())),
+        candidates=rank_candidates(tuple(candidates_by_key.values())),
         lost_replicas=tuple(sorted(replica.key for replica in lost_replicas)),
         followers=tuple(sorted(moves.sources)),
     )
@@ -346,9 +346,9 @@ def _choose_sibling(siblings: Sequence[Instance], failed: Instance) -> Instance 
     """Return the best sibling. A preferred promotion rule counts first, and nearness to the dead server second."""
     preferred = [sibling for sibling in siblings if sibling.promotion_rule in PREFERRED]
     ordered_siblings = (
-        *(sibling for sibling in preferred if near(sibling, failed)),
+        *(sibling for sibling in preferred if is_near(sibling, failed)),
         *preferred,
-        *(sibling for sibling in siblings if near(sibling, failed)),
+        *(sibling for sibling in siblings if is_near(sibling, failed)),
         *siblings,
     )
     return ordered_siblings[0] if ordered_siblings else None

@@ -16,13 +16,13 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from services.recovery.core.candidates.choice import Choice, choose, explain
+from services.recovery.core.candidates.choice import Choice, choose_candidate, explain_choice
 from services.recovery.core.candidates.eligibility import (
-    loss_refusal,
-    policy_refusal,
+    check_loss,
+    check_policy,
     why_no_source,
 )
-from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, outcome
+from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, predict_outcome
 from services.recovery.core.cluster.situation import Situation, describe_unreachable
 from services.recovery.core.model.operations import WaitForClients
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
@@ -268,14 +268,14 @@ def plan_switchover(situation: Situation) -> Plan:
     """Plan a switchover to the named replica, to the only one, or to the best."""
     # A busy replica nearly always has unapplied transactions. Writes are blocked only once it keeps up.
     situation = situation.with_policy(replace(situation.policy, fail_promotion_if_applier_behind=False))
-    choice = choose(replace(ReplicaSet.of(situation), indirect=(), is_switchover=True, in_backup=frozenset()))
+    choice = choose_candidate(replace(ReplicaSet.of(situation), indirect=(), is_switchover=True, in_backup=frozenset()))
     partner = next((replica for replica in situation.replicas if situation.primary.sources == (replica.key,)), None)
     refusal = why_not_sole_primary(situation, partner.key if partner else None) or _why_primary_is_unfit(situation)
     if partner is not None:
         refusal = refusal or _why_pair_cannot_switch(situation, partner)
         situation = replace(situation, target=partner.key)
     if refusal is not None:
-        return refuse_plan(situation, explain(choice, choice.best), *refusal)
+        return refuse_plan(situation, explain_choice(choice, choice.best), *refusal)
     targets, refusal = _list_targets(situation, choice)
     for target in targets:
         if (problem := _why_target_is_unfit(situation, choice, target)) is None:
@@ -284,7 +284,7 @@ def plan_switchover(situation: Situation) -> Plan:
                 return _build_plan(situation, choice, target_outcome)
         refusal = refusal or problem  # The reason for the best replica is the most useful one.
     assert refusal is not None
-    return refuse_plan(situation, explain(choice, choice.best), *refusal)
+    return refuse_plan(situation, explain_choice(choice, choice.best), *refusal)
 
 
 def _why_pair_cannot_switch(situation: Situation, partner: Instance) -> RefusedPlan | None:
@@ -380,7 +380,7 @@ def _why_target_is_unfit(situation: Situation, choice: Choice, target: Instance)
             f"{target.key} is not ready, because {text_of(readiness.mismatches)}",
         )
     policy, loss = situation.policy, _assess_loss(situation, target)
-    if veto := policy_refusal(target, situation.primary, situation.failed, policy) or loss_refusal(loss, policy):
+    if veto := check_policy(target, situation.primary, situation.failed, policy) or check_loss(loss, policy):
         return PlanRefusal.VETO, f"{target.key} would be promoted, but {veto[1]}"
     return _why_lagging(situation, target, situation.policy.reasonable_maintenance_lag, "reasonable_maintenance_lag")
 
@@ -399,7 +399,7 @@ def _why_drift_would_spread(situation: Situation, target: Instance) -> str:
         return f"{drift_text(drifts)}, but {complete_key} has all rows"
     if situation.force or not cluster.handling_of(target).is_alarm:
         return ""
-    may_force = not loss_refusal(_assess_loss(situation, target), situation.policy)
+    may_force = not check_loss(_assess_loss(situation, target), situation.policy)
     return f"{drift_text(drifts)}; rebuild it first{', or add --force and rebuild the others' if may_force else ''}"
 
 
@@ -461,7 +461,7 @@ def _why_lagging(situation: Situation, target: Instance, limit: timedelta, limit
 
 def _predict_outcome(situation: Situation, choice: Choice, target: Instance) -> Outcome:
     """Return the outcome of a switchover, in which siblings without GTID must also reach the final position."""
-    target_outcome = outcome(choice.replica_set, target)
+    target_outcome = predict_outcome(choice.replica_set, target)
     followers = (replica for replica in situation.replicas if replica.key in target_outcome.sources)
     late_reasons = {
         replica.key: reason
@@ -526,7 +526,7 @@ def _build_plan(situation: Situation, choice: Choice, target_outcome: Outcome) -
         target.key,
         (),
         _assess_loss(situation, target),
-        candidates=explain(choice, target_outcome, "the target of the switchover"),
+        candidates=explain_choice(choice, target_outcome, "the target of the switchover"),
         lost_replicas=tuple(sorted([*target_outcome.lost, *([failed] if follow_refusal else [])])),
         followers=tuple(sorted([*target_outcome.sources, *([failed] if old_primary_follows else [])])),
     )

@@ -14,7 +14,7 @@ from typing import Final
 from primacy.consensus.v1.registry_pb2 import DurabilityState
 
 from services.recovery.core.candidates.outcome import ReplicaSet, why_no_acknowledger
-from services.recovery.core.candidates.worst_case import WeaknessKind, levelled, weaknesses
+from services.recovery.core.candidates.worst_case import WeaknessKind, find_weaknesses, level_positions
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.operations import Degrade, SetSemiSync
@@ -102,7 +102,7 @@ def failover_warnings(situation: Situation) -> tuple[str, ...]:
     )
     if not situation.policy.is_strict:
         return (_RECOMMENDATION,) if len(situation.servers) == 2 and not untested else untested
-    situation = levelled(situation)
+    situation = level_positions(situation)
     primary, replicas = situation.primary, situation.direct_replicas
     acknowledgers = [str(server.key) for server in replicas if should_acknowledge(situation, primary, server)]
     record = situation.cluster.record
@@ -115,7 +115,7 @@ def failover_warnings(situation: Situation) -> tuple[str, ...]:
     unset = [
         altered(replica, semi_sync=SemiSync(priority=replica.semi_sync.priority)) for replica in replica_set.replicas
     ]
-    weak_points = weaknesses(replace(replica_set, replicas=unset))
+    weak_points = find_weaknesses(replace(replica_set, replicas=unset))
     remedy = [_RECOMMENDATION] if any(weakness.kind is WeaknessKind.COMMITS_WAIT for weakness in weak_points) else []
     return (*untested, *(weakness.text for weakness in weak_points), *remedy)
 

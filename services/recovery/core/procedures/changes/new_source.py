@@ -12,7 +12,7 @@ from dataclasses import replace
 from types import MappingProxyType
 
 from services.recovery.core.candidates.choice import choose_source
-from services.recovery.core.candidates.outcome import outcome
+from services.recovery.core.candidates.outcome import predict_outcome
 from services.recovery.core.model import sequences
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, LeftOut, Refused
 from services.recovery.core.model.operations import (
@@ -177,7 +177,7 @@ def _choose_intermediate(
             refusals.append(f"{replica.key}: it does not replicate")
         else:
             # A replica that is ahead stays below a dead source, where a failover finds its transactions.
-            return replica, {} if is_alive else outcome(choice.replica_set, replica).lost
+            return replica, {} if is_alive else predict_outcome(choice.replica_set, replica).lost
     raise Refused(
         ChangeRefusal.CANNOT_REPLICATE_FROM,
         f"no replica of {source.key} can be the source of the others: {'; '.join(refusals)}",

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.candidates.eligibility import loss_refusal
+from services.recovery.core.candidates.eligibility import check_loss
 from services.recovery.core.model.plan import CandidateVerdict, Loss, LossState, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind
 from services.shared.registry.policy import LossRule, Policy
@@ -101,5 +101,5 @@ def test_higher_version_may_feed_when_policy_allows_it() -> None:
     ],
 )
 def test_bound_of_a_loss_is_a_number_of_transactions(loss: Loss, refused: bool) -> None:
-    forbidden = loss_refusal(loss, Policy(loss_rule=LossRule.BOUNDED, max_lost_transactions=5))
+    forbidden = check_loss(loss, Policy(loss_rule=LossRule.BOUNDED, max_lost_transactions=5))
     assert (forbidden is not None) is refused
