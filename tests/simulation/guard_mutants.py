@@ -23,12 +23,12 @@ BARE_PYTEST: Final = [
     "--rootdir=.", "-p", "no:cacheprovider",
 ]  # fmt: skip
 _EQUIVALENT: Final = (
-    "`not lacking` is False",
-    "`has is None or not without(executed(donor) or has, has)` is False",
-    "without `not without(executed(donor) or has, has)`",
-    "without `has is None`",
-    "without `has`",
-    "`had` is True",
+    "`not missing_gtids` is False",
+    "`target_gtids is None or not without(executed(donor) or target_gtids, target_gtids)` is False",
+    "without `not without(executed(donor) or target_gtids, target_gtids)`",
+    "without `target_gtids is None`",
+    "without `replica_gtids`",
+    "`recorded_gtids` is True",
 )
 """Mutations that change no result: of shortcuts for speed, and of checks for the type checker."""
 

@@ -64,7 +64,7 @@ _OF_THE_JUDGE: Final = (
     ),
     Mutant(
         "fence-not-required",
-        f"{_CORE}.safety.single_writer:_waiver_of_failed",
+        f"{_CORE}.safety.single_writer:_find_waiver_for_failed",
         "if situation.policy.fence_required:",
         "if False:",
     ),
@@ -79,7 +79,7 @@ _OF_THE_JUDGE: Final = (
 _OF_A_READER: Final = (
     Mutant(
         "required-fence-waived-for-silent-primary",
-        f"{_CORE}.safety.single_writer:_waiver_of_failed",
+        f"{_CORE}.safety.single_writer:_find_waiver_for_failed",
         "if situation.policy.fence_required:",
         "if situation.policy.fence_required and state not in (State.SILENT, State.UNREAD):",
     ),
@@ -97,13 +97,13 @@ _OF_A_READER: Final = (
     ),
     Mutant(
         "semi-sync-quorum-off-by-one",
-        f"{_CORE}.safety.loss:_acknowledged",
-        "absent >= needed",
-        "absent > needed",
+        f"{_CORE}.safety.loss:_bound_by_fence_or_semi_sync",
+        "unread_count >= wait_count",
+        "unread_count > wait_count",
     ),
     Mutant(
         "restarted-acknowledger-counts-as-read",
-        f"{_CORE}.safety.loss:_accounted",
+        f"{_CORE}.safety.loss:_has_all_it_acknowledged",
         "_has_kept_running(replica, failed, now)",
         "replica.reading.last_check_valid",
     ),

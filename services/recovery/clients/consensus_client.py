@@ -30,7 +30,7 @@ from services.recovery.core.model.errors import (
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery, RecoverySelection
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.switchover import get_client_wait
-from services.recovery.core.safety.closed_writes import closure_by, opens_writes
+from services.recovery.core.safety.closed_writes import get_requested_closure, opens_writes
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, RecordUpdate
 from services.recovery.messages.convert import (
     closure_to_proto,
@@ -113,7 +113,7 @@ class ConsensusClient:
             expected_version=recovery.expected_version,
             notes=members_to_proto(notes),
         )
-        if (closure := closure_by(recovery)) is not None:
+        if (closure := get_requested_closure(recovery)) is not None:
             request.closure.CopyFrom(closure_to_proto(closure))
         elif opens_writes(recovery):
             request.open_writes = True

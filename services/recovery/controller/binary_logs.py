@@ -24,10 +24,10 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.safety.binary_logs import (
     LOW_PERCENT,
     choose_purge,
-    excess_bytes,
-    needs_of,
-    old_count,
-    size_of,
+    compute_excess_bytes,
+    count_old_logs,
+    find_needs,
+    sum_sizes,
 )
 from services.shared.registry.policy import Policy, value_text
 from services.shared.runtime.clock import monotonic_s, utc_now
@@ -75,7 +75,7 @@ class _Watch:
             self.listings.popleft()
         since_s, earlier = self.listings[0]
         sizes = {file.name: file.size_bytes for _, listed in self.listings for file in listed}
-        return int(max(sum(sizes.values()) - size_of(earlier), 0) * _REACTION_S / max(now_s - since_s, _REACTION_S))
+        return int(max(sum(sizes.values()) - sum_sizes(earlier), 0) * _REACTION_S / max(now_s - since_s, _REACTION_S))
 
     def back_off(self) -> None:
         self.retry_s = min(2 * self.retry_s, _MAX_RETRY_S)
@@ -152,7 +152,7 @@ class BinaryLogs:
             if (disk := _disk_of(report, details.log_directory)) is not None:
                 disk = replace(disk, growth_bytes=growth_bytes, backlog_bytes=self._backlog_bytes(server))
             is_low = disk is not None and disk.free_percent < LOW_PERCENT
-            is_low = is_low or bool(excess_bytes(policy, details.binary_logs, disk))
+            is_low = is_low or bool(compute_excess_bytes(policy, details.binary_logs, disk))
             if is_low and details.binary_logs:
                 details = await executor.details(request, server)
         if not (logs := details.binary_logs):
@@ -160,21 +160,21 @@ class BinaryLogs:
             watch.back_off()
             return True
         if not is_low:
-            self._state.log_usage[server.key], watch.retry_s = LogUsage(size_of(logs)), _MIN_PAUSE_S
+            self._state.log_usage[server.key], watch.retry_s = LogUsage(sum_sizes(logs)), _MIN_PAUSE_S
             return False
 
         cluster = self._node.policies.cluster(server.cluster_id, self._node.policies.topology())
         server = cluster.snapshot.instances.get(server.key, server)
-        needs = needs_of(cluster, server, logs)
-        count = min([old_count(logs), *(need.count for need in needs)])
+        needs = find_needs(cluster, server, logs)
+        count = min([count_old_logs(logs), *(need.count for need in needs)])
         is_due = choose_purge(policy, logs, needs, disk).count > 0
         age = f"the minimum age of {value_text(policy.purge_logs_older_than)}" if count < len(logs) - 1 else ""
         refusal = self._why_not_now(server) if policy.purges_logs else ""
         obstacle = refusal or (self._last_failure(server) if is_due else "")
         self._state.log_usage[server.key] = LogUsage(
-            size_of(logs),
-            purgeable_bytes=size_of(logs[:count]),
-            kept_bytes=size_of(logs[count:-1]),
+            sum_sizes(logs),
+            purgeable_bytes=sum_sizes(logs[:count]),
+            kept_bytes=sum_sizes(logs[count:-1]),
             kept_for=str(needs[0]) if needs and needs[0].count == count else age,
             is_purged=is_due and not obstacle,
             obstacle=obstacle,
@@ -237,12 +237,12 @@ def _disk_of(report: AgentReport, log_directory: str) -> LogDisk | None:
 
 def _bytes_after(logs: Sequence[LogFile], position: BinlogPosition | None) -> int:
     index = next((index for index, file in enumerate(logs) if position and file.name == position.file), len(logs))
-    return size_of(logs[index + 1 :])
+    return sum_sizes(logs[index + 1 :])
 
 
 def _reason(policy: Policy, logs: Sequence[LogFile], disk: LogDisk | None) -> str:
-    if disk is None or (policy.max_log_size and size_of(logs) > policy.max_log_size):
-        return f"its binary logs take {size_text(size_of(logs))}, more than {size_text(policy.max_log_size or 0)}"
+    if disk is None or (policy.max_log_size and sum_sizes(logs) > policy.max_log_size):
+        return f"its binary logs take {size_text(sum_sizes(logs))}, more than {size_text(policy.max_log_size or 0)}"
     expected = max(disk.growth_bytes, disk.backlog_bytes)
     return f"its disk has {disk.free_percent} % free" + (
         f", and is about to get {size_text(expected)}" * bool(expected)

@@ -23,12 +23,12 @@ from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import StepKind
 from services.recovery.core.procedures.reconcile import must_reconcile_before_copy, plan_reconcile
-from services.recovery.core.safety.degradation import replicas_in_service, why_interrupted
+from services.recovery.core.safety.degradation import find_replicas_in_service, why_interrupted
 from services.recovery.core.safety.durability import (
-    absent_acknowledgers,
-    is_disturbed,
+    build_durability_state,
+    find_absent_acknowledgers,
+    has_restarted_or_changed_role,
     is_provisional,
-    state_to_remember,
 )
 from services.recovery.core.servers.record import ClusterRecord
 from services.recovery.core.steps.configure import record_degradation_step
@@ -141,7 +141,7 @@ class DurabilityKeeper:
         members = [
             (
                 (server.key, server.reading.has_failed, server.read_only, server.sources, server.replicating),
-                (server.data_center, server.downtime, is_disturbed(situation, server)),
+                (server.data_center, server.downtime, has_restarted_or_changed_role(situation, server)),
                 self._state.option_files.get(server.key),
                 altered(server.semi_sync, **dict.fromkeys(_PROGRESS)),
             )
@@ -186,7 +186,7 @@ class DurabilityKeeper:
         record = self._state.primaries.get(cluster_id)
         if record is None or not (record.degrade_time or self._node.policies.policy(cluster_id).is_strict):
             return _ROUTINE_S
-        has_replica = bool(replicas_in_service(self._node.situation(record.endpoint)))
+        has_replica = bool(find_replicas_in_service(self._node.situation(record.endpoint)))
         if record.degrade_time:
             return _CATCH_UP_S if has_replica else _ROUTINE_S
         return _ROUTINE_S if has_replica else _DISCONNECTED_S
@@ -216,14 +216,14 @@ class DurabilityKeeper:
             return False
         if steps and situation.policy.durability is None:
             return False  # The difference must not be remembered as intended.
-        state = state_to_remember(situation, known.now, primary.version)
+        state = build_durability_state(situation, known.now, primary.version)
         if state is not None and state != situation.cluster.remembered:
             await self._remember(state)
         if not steps:
             schedule.attempted = None
         if steps or state is None:
             return False
-        return not (is_provisional(state, situation) or (state.strict and absent_acknowledgers(situation)))
+        return not (is_provisional(state, situation) or (state.strict and find_absent_acknowledgers(situation)))
 
     async def _preempt_copy(self, known: Situation, copied: InstanceKey) -> None:
         """Cancel the rebuild of `copied` if it delays a change of semi-synchronous settings that commits depend on.

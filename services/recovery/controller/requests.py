@@ -65,8 +65,8 @@ from services.recovery.core.procedures.changes.server_changes import find_transa
 from services.recovery.core.procedures.planning import choose_kind_if_dead
 from services.recovery.core.procedures.reconcile import must_reconcile_before_copy
 from services.recovery.core.procedures.refusals import refuse_plan
-from services.recovery.core.safety.durability import failover_warnings, why_unattainable
-from services.recovery.core.safety.loss import unbound_warning
+from services.recovery.core.safety.durability import list_failover_warnings, why_unattainable
+from services.recovery.core.safety.loss import describe_read_only_bypass
 from services.recovery.core.servers.inventory import restart_warning, why_not_cloned
 from services.recovery.core.servers.record import ClusterRecord
 from services.shared.advice.login import ROUTER_FAILING
@@ -200,7 +200,7 @@ class Requests:
         situation, planned = await self._confirmed_dry_run(situation, options)
         if kind is RecoveryKind.SWITCHOVER and planned.refusal is None and planned.successor is not None:
             planned = await self._with_writer(situation, options, planned)
-        warnings = [planned.warning, unbound_warning(primary.key, clients)]
+        warnings = [planned.warning, describe_read_only_bypass(primary.key, clients)]
         successor = planned.successor
         if successor and (downtime := self._node.downtime_ended_by_promotion(primary.cluster_id, successor)):
             warnings.append(f"the promotion of {successor} ends its downtime by {author(downtime.written)}")
@@ -498,7 +498,7 @@ class Requests:
             if monotonic_s() > deadline_s or not self._overlaps_reconciliation(known):
                 return refuse_plan(situation, (), PlanRefusal.NOT_SUPPORTED, refusal)
             await asyncio.sleep(_READ_AGAIN_S)
-        planned = replace(self._dry_run(situation), warning="; ".join(failover_warnings(situation)))
+        planned = replace(self._dry_run(situation), warning="; ".join(list_failover_warnings(situation)))
         if refusal := await self._why_not_permitted(planned, is_strict=policy.is_strict):
             return refuse_plan(situation, (), PlanRefusal.PRIVILEGES_MISSING, refusal)
         hold = self._policies.why_not_reconciled(known.primary)

@@ -14,7 +14,7 @@ from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.decision.decision import Row
-from services.recovery.core.safety.rewind import tail_search, why_no_rewind, why_tail_stays
+from services.recovery.core.safety.rewind import build_tail_search, why_no_rewind, why_tail_stays
 from services.recovery.core.servers.agents import TailSearch
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.key import InstanceKey
@@ -49,7 +49,7 @@ class Rewinds:
                 if reason := why_no_rewind(member, self._node.policies.policy(cluster.cluster_id, server), utc_now()):
                     return reason
                 if cluster.primary is None or cluster.primary.state is not State.UNREAD:
-                    return tail_search(member, cluster)
+                    return build_tail_search(member, cluster)
             await asyncio.sleep(_POLL_S)
 
     async def refusal(self, server: InstanceKey, gtid_set: str) -> str:

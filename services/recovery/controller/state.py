@@ -29,8 +29,8 @@ from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding
 from services.recovery.core.model.recovery import JournalRecord, Recovery
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
-from services.recovery.core.safety.degradation import stall_time
-from services.recovery.core.safety.loss import previous_reading, with_actual_loss
+from services.recovery.core.safety.degradation import compute_stall_time
+from services.recovery.core.safety.loss import choose_previous_reading, with_actual_loss
 from services.recovery.core.servers.option_files import OptionFile
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, Pause
 from services.shared.registry.items import Registry, Scope, holds_at
@@ -300,7 +300,7 @@ class NodeState:
         for server in newer:
             if server.semi_sync.source_enabled or self.stall_times:
                 kept = self.stall_times.pop(server.key, None)
-                if since := stall_time(kept, self._topology.instance(server.key), server):
+                if since := compute_stall_time(kept, self._topology.instance(server.key), server):
                     self.stall_times[server.key] = since
 
     def _note_return(self, server: Instance) -> None:
@@ -340,7 +340,7 @@ class NodeState:
                 before = self._topology.instance(server.key)
                 if before is not None and before.executed_gtid_set != server.executed_gtid_set:
                     kept = self.previous_readings.get(server.key)
-                    self.previous_readings[server.key] = previous_reading(kept, before, server)
+                    self.previous_readings[server.key] = choose_previous_reading(kept, before, server)
             elif self.previous_readings:
                 self.previous_readings.pop(server.key, None)
 

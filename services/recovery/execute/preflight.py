@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from services.recovery.core.model.step import StepState
-from services.recovery.core.safety.loss import unbound_warning
+from services.recovery.core.safety.loss import describe_read_only_bypass
 from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.preflight import PreflightResult
@@ -47,7 +47,7 @@ def _refused_logins(work: AnyWork, replica: Instance) -> str:
 
 def _preflight_primary(work: AnyWork, state: Instance) -> StepResult:
     note_privileged_clients(work)
-    warning = unbound_warning(state.key, work.session.earlier_clients)
+    warning = describe_read_only_bypass(state.key, work.session.earlier_clients)
     count = work.session.prepared_count()  # A read-only server still commits them.
     prepared = f"warning: end its prepared XA transactions ({count}) on the new primary; here, a commit would be lost"
     outcome = "; ".join(filter(None, ("is writable", warning, prepared if count else "")))

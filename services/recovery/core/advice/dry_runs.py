@@ -24,7 +24,7 @@ from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
-from services.recovery.core.safety.durability import RECOMMENDED_DEGRADE_AFTER, enforced
+from services.recovery.core.safety.durability import RECOMMENDED_DEGRADE_AFTER, get_enforced_durability
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
@@ -77,7 +77,7 @@ def advise_degradation(inputs: DecisionInput) -> Advice:
     cluster, primary = inputs.cluster, inputs.cluster.primary
     if primary is None or primary.has_restarted or cluster.contenders or cluster.group_version < GroupVersion.V0_2:
         return NO_ADVICE
-    if not (cluster.policy.is_strict and enforced(inputs.situation(primary.key))):
+    if not (cluster.policy.is_strict and get_enforced_durability(inputs.situation(primary.key))):
         return NO_ADVICE
     if (delay := cluster.policy.degrade_after) and delay <= RECOMMENDED_DEGRADE_AFTER:
         gate = advise_opening_gate(inputs, RecoveryKind.DEGRADE, primary.key)

@@ -14,8 +14,8 @@ from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
-from services.recovery.core.safety.degradation import replicas_in_service
-from services.recovery.core.safety.durability import awaited_servers, why_unattainable
+from services.recovery.core.safety.degradation import find_replicas_in_service
+from services.recovery.core.safety.durability import find_awaited_servers, why_unattainable
 from services.recovery.core.servers.positions import by_position
 from services.shared.advice.advice import (
     NO_ADVICE,
@@ -39,7 +39,7 @@ def advise_waiting_commits(problem: Problem, primary: Instance, inputs: Decision
 
 def _advise_semi_sync_replica(problem: Problem, primary: Instance, inputs: DecisionInput) -> Advice:
     """Advise starting, attaching or repairing a replica, so that it can acknowledge commits."""
-    awaited = awaited_servers(inputs.situation(primary.key)) if inputs.open is None else []
+    awaited = find_awaited_servers(inputs.situation(primary.key)) if inputs.open is None else []
     roles = {inputs.cluster.role_of(server.key) for server in awaited}
     is_unusable = awaited and all(
         inputs.cluster.role_of(server.key) in (Role.DIVERGED, Role.COPYING) or never_sent(server, primary)
@@ -64,7 +64,7 @@ def advise_reduced_durability(problem: Problem, primary: Instance, inputs: Decis
     if semi_sync.lacks_replicas:
         return advise_waiting_commits(problem, primary, inputs)
     if inputs.cluster.is_degraded and inputs.cluster.policy.is_strict:
-        if not (replicas := replicas_in_service(inputs.situation(primary.key))):
+        if not (replicas := find_replicas_in_service(inputs.situation(primary.key))):
             return _advise_semi_sync_replica(problem, primary, inputs) or by_hand("repair, undrain or add a replica")
         gate = dry_runs.advise_opening_gate(inputs, RecoveryKind.RECONCILE, primary.key)
         return gate or Advice.of(WaitUntil(f"{replicas[0].key} has caught up"))

@@ -9,11 +9,11 @@ from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.safety.no_avoidable_loss import (
-    abandoned,
-    complete_original,
-    is_fed,
-    kept_by_replaced,
-    lost_in_setback,
+    find_abandoned,
+    find_complete_original,
+    find_kept_by_replaced,
+    find_lost_in_setback,
+    is_connected_to_current_process,
 )
 from services.recovery.core.servers.positions import (
     executed,
@@ -94,13 +94,13 @@ def manual_candidates(known: DecisionInput) -> list[Member]:
 def _has_complete_original(member: Member, known: DecisionInput) -> bool:
     if member.reading is None or not known.cluster.may_lack_rows(member.reading):
         return False
-    return complete_original(known.situation(known.primary.key), member.reading) is not None
+    return find_complete_original(known.situation(known.primary.key), member.reading) is not None
 
 
 def ahead_of_replicas(known: DecisionInput) -> list[Member]:
     """Return the former primaries that hold transactions of the current primary which no responding replica has."""
     situation = known.situation(known.primary.key)
-    lacking = [kept_by_replaced(situation, replica) for replica in witnesses(known)]
+    lacking = [find_kept_by_replaced(situation, replica) for replica in witnesses(known)]
     return [member for member in known.cluster.responding if lacking and all(member.key in kept for kept in lacking)]
 
 
@@ -112,7 +112,7 @@ def ahead_of(promoted: Member, known: DecisionInput) -> list[Member]:
     if promoted.reading is None:
         return []
     cluster, situation = known.cluster, known.situation(known.primary.key)
-    holders = {*abandoned(situation, promoted.reading), *situation.find_complete_alternatives(promoted.reading)}
+    holders = {*find_abandoned(situation, promoted.reading), *situation.find_complete_alternatives(promoted.reading)}
     return [
         member
         for member in cluster.with_role(Role.PRIMARY, Role.REPLICA, Role.LEFT)
@@ -129,16 +129,16 @@ def lost_in_restart(known: DecisionInput) -> str:
     primary, reading = known.primary, known.primary.reading
     if reading is None or reading.group is not None:
         return ""
-    behind = abandoned(known.situation(primary.key), reading)
+    behind = find_abandoned(known.situation(primary.key), reading)
     for holder in (member for member in known.cluster.responding if member.is_comparable):
         assert holder.reading is not None
         # A writable primary is ahead of its own reading, and uses the GTIDs that it has lost again.
-        is_cut_off = not is_fed(holder.reading, reading)
+        is_cut_off = not is_connected_to_current_process(holder.reading, reading)
         is_comparable = primary.is_read_only or (is_cut_off and _is_read_before(holder.reading, reading))
         evidence = (
             behind.get(holder.key) if is_comparable else None,
             still_lacking(holder, known),
-            lost_in_setback(primary.record, reading, holder.reading),
+            find_lost_in_setback(primary.record, reading, holder.reading),
         )
         if lost := next(filter(None, evidence), None):
             return f"{holder.key} has {lost}, which {primary.key} lacks"
@@ -152,7 +152,7 @@ def ahead_of_primary(known: DecisionInput) -> list[Member]:
     """
     if (reading := known.primary.reading) is None:
         return []
-    holders = abandoned(known.situation(reading.key), reading)
+    holders = find_abandoned(known.situation(reading.key), reading)
     return [member for member in known.cluster.responding if member.key in holders]
 
 
@@ -222,7 +222,7 @@ def is_compared_with_all(known: DecisionInput) -> bool:
     if not is_probed or cluster.awaits_reading:
         return False
     ahead = (member.reading for member in ahead_of_primary(known) if member.reading and member.is_comparable)
-    return all(is_fed(server, reading) for server in ahead)
+    return all(is_connected_to_current_process(server, reading) for server in ahead)
 
 
 def _is_read_before(first: Instance, second: Instance) -> bool:

@@ -33,7 +33,7 @@ from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recov
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.discarded_gtids import get_gtids_discarded_by_copy
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.safety.loss import unacknowledged_at
+from services.recovery.core.safety.loss import find_unacknowledged_at_fence
 from services.recovery.core.servers.commit_times import why_cannot_match
 from services.recovery.core.servers.positions import executed, own_transactions
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, StopCause
@@ -304,7 +304,7 @@ def _found_waiting(member: MemberRecord, earlier: ExtraTransactions | None, run:
     is_compared = member.role is not Role.DEPOSED or (member.errant is not None and not member.errant.is_empty)
     if fence is None or member.acknowledged is None or is_compared:
         return None
-    return unacknowledged_at(fence, member.acknowledged) or earlier
+    return find_unacknowledged_at_fence(fence, member.acknowledged) or earlier
 
 
 def _drift_of_copy(record: ClusterRecord, run: Run) -> Drifts:

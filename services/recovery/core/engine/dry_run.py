@@ -20,7 +20,7 @@ from services.recovery.core.model.step import RecoveryKind, StepState, numbered
 from services.recovery.core.procedures.planning import plan_recovery
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.side_effects import NO_SIDE_EFFECTS, SideEffects
-from services.recovery.core.safety.no_avoidable_loss import abandoned
+from services.recovery.core.safety.no_avoidable_loss import find_abandoned
 from services.recovery.core.servers.positions import executed, missing, received, union, without
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -149,7 +149,7 @@ def _align_readings(situation: Situation, *, crashes: bool) -> Iterator[Instance
         yield replace(
             primary,
             executed_gtid_set=str(
-                reduce(union, abandoned(situation, primary, with_imports=True).values(), primary_gtids)
+                reduce(union, find_abandoned(situation, primary, with_imports=True).values(), primary_gtids)
             ),
         )
         return

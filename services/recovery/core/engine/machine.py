@@ -49,9 +49,9 @@ from services.recovery.core.procedures.stopped_replica import start_stopped_repl
 from services.recovery.core.procedures.switchover import run_switchover
 from services.recovery.core.procedures.upstream import reconcile_upstreams
 from services.recovery.core.safety.closed_writes import why_closed
-from services.recovery.core.safety.durability import remembered_channel
+from services.recovery.core.safety.durability import get_remembered_channel
 from services.recovery.core.safety.no_avoidable_loss import why_abandons, why_only_copy
-from services.recovery.core.safety.single_writer import possible_writers, why_never_writable, why_second_writer
+from services.recovery.core.safety.single_writer import find_possible_writers, why_never_writable, why_second_writer
 from services.recovery.core.steps.catalogue import as_command, get_command_class
 from services.recovery.core.steps.command import Command, Context, GuardResult, StepResult
 from services.shared.topology.instance import Instance
@@ -352,7 +352,7 @@ class RecoveryMachine:
         # If a former leader has already promoted the server, this step only completes that promotion.
         if not self._establishes_primary(step) or self.run.was_promoted(server):
             return None
-        writers = possible_writers(situation, besides=server.key)
+        writers = find_possible_writers(situation, besides=server.key)
         if problem := why_never_writable(server) or why_second_writer(writers, automatic=situation.automatic):
             return GuardResult.of(step, PlanRefusal.PRIMARY_NOT_UNIQUE, problem)
         # A primary that is still writable is not compared: its replicas may have received new transactions since it was
@@ -461,7 +461,7 @@ class RecoveryMachine:
             was_primary=lambda key: run.cluster.record is None or key in run.cluster.replaced,
             has_agent=run.has_agent,
             apply_timeout=run.apply_timeout,
-            remembered_channel=remembered_channel(run.cluster.remembered),
+            remembered_channel=get_remembered_channel(run.cluster.remembered),
             hook_calls=self._side_effects.list_hook_calls,
             writes_closed=run.cluster.is_closed,
         )

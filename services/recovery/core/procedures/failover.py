@@ -56,9 +56,9 @@ from services.recovery.core.procedures.promotion import (
 from services.recovery.core.procedures.refusals import RefusedPlan, refuse_plan, why_no_target
 from services.recovery.core.procedures.row_events import accept_row_events, restore_binlog_format
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.safety.loss import expected_loss, has_every_copy, is_unacknowledged
-from services.recovery.core.safety.no_avoidable_loss import abandoned, why_wait_for_replicas
-from services.recovery.core.safety.single_writer import possible_writers
+from services.recovery.core.safety.loss import estimate_loss, has_every_copy, is_unacknowledged
+from services.recovery.core.safety.no_avoidable_loss import find_abandoned, why_wait_for_replicas
+from services.recovery.core.safety.single_writer import find_possible_writers
 from services.recovery.core.servers.agents import why_cannot_fetch
 from services.recovery.core.servers.positions import (
     Held,
@@ -170,7 +170,7 @@ def _promote_best_replica(run: Run) -> Procedure[StepResult]:
 def _is_claimed_member_writable(run: Run) -> bool:
     """Return whether the member that this failover was started to adopt may be writable, which blocks all others."""
     situation = run.situation()
-    writers = possible_writers(situation, None)
+    writers = find_possible_writers(situation, None)
     return any(writer.instance == situation.claimed and writer.waiver is None for writer in writers)
 
 
@@ -513,7 +513,7 @@ def _why_not_adopted(situation: Situation, writer: Instance) -> str:
     """Return why a replica that was promoted by hand cannot stay the primary, or "" if it can."""
     if any(by_position(replica, situation.failed) for replica in situation.direct_replicas):
         return f"replicas use file positions, and the position at which {writer.key} was promoted is not known"
-    if missing_by_holder := abandoned(situation, writer):
+    if missing_by_holder := find_abandoned(situation, writer):
         holder = min(missing_by_holder)
         return f"{holder} has {missing_by_holder[holder]}, which {writer.key} lacks"
     if not applied_all(writer, situation.failed):
@@ -572,7 +572,7 @@ def _plan_promotion_of(situation: Situation, choice: Choice, chosen: Outcome, wh
     situation = replace(situation, cluster=situation.cluster.with_drift(successor, chosen.drift))
     own_holding = replica_set.holdings.get(successor.key, Held(None, None))
     holdings = {**replica_set.holdings, successor.key: Held(chosen.gtids, own_holding.errant, own_holding.foreign)}
-    loss = expected_loss(situation, successor, holdings if replica_set.by_gtid else None)
+    loss = estimate_loss(situation, successor, holdings if replica_set.by_gtid else None)
     candidates = explain_choice(choice, chosen, why_chosen)
     refusal = choice.refusals.get(successor.key)
     if veto := refusal if refusal and refusal[0].is_by_policy else _why_loss_refused(situation, successor, loss):

@@ -9,7 +9,7 @@ from services.recovery.core.model.operations import SetReadOnly, dialect_of
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
 from services.recovery.core.procedures.rewind import check_rewound_rows, kill_for_rewind
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
-from services.recovery.core.safety.loss import actual_loss
+from services.recovery.core.safety.loss import measure_actual_loss
 from services.recovery.core.steps.catalogue import as_command
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
 from services.recovery.core.steps.fence import FenceResult, fence_step, is_held_up_by_own_commits
@@ -61,7 +61,7 @@ def fence_and_compare(run: Run) -> Procedure[None]:
     situation = run.situation()
     fence_result = replace(fence_result, reading=fence_result.reading and situation.as_writer(fence_result.reading))
     primary = verify_result.reading and situation.with_waiting_commits(verify_result.reading, run.subject)
-    loss, extra = actual_loss(run.recovery, fence_result, primary, run.cluster)
+    loss, extra = measure_actual_loss(run.recovery, fence_result, primary, run.cluster)
     run.update(loss=loss, extra=extra)
     yield from check_rewound_rows(run)
 

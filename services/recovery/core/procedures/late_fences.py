@@ -14,7 +14,7 @@ from services.recovery.core.cluster.classify import NEW_PROCESS
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
-from services.recovery.core.safety.loss import actual_loss, corrected, with_other_losses
+from services.recovery.core.safety.loss import correct_loss, measure_actual_loss, with_other_losses
 from services.recovery.core.servers.positions import executed
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import FenceCommand, FenceResult, fence_step, final_fence_step
@@ -115,11 +115,11 @@ class LateFences:
         if isinstance(fence, FenceResult) and fence.done and verify is not None and verify.number in results:
             fence = replace(fence, reading=fence.reading and run.situation().as_writer(fence.reading))
             primary = results[verify.number].reading
-            loss, extra = actual_loss(recovery, fence, primary, run.cluster)
+            loss, extra = measure_actual_loss(recovery, fence, primary, run.cluster)
             if (
                 primary is not None
                 and run.is_done(StepKind.PROMOTE)
                 and (primary_gtids := executed(primary)) is not None
             ):
                 loss = with_other_losses(loss, run.situation(), primary, primary_gtids)
-            run.update(loss=corrected(recovery.loss, loss), extra=extra)
+            run.update(loss=correct_loss(recovery.loss, loss), extra=extra)

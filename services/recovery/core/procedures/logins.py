@@ -22,7 +22,7 @@ from services.recovery.core.model.recovery import PREEMPTED_BY
 from services.recovery.core.model.step import Step, StepKind, StepState, step_on
 from services.recovery.core.procedures.promotion import list_direct_followers, will_acknowledge
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.safety.durability import acknowledges, before_writes
+from services.recovery.core.safety.durability import is_acknowledging, plan_semi_sync_before_writes
 from services.recovery.core.servers.positions import channel_from
 from services.recovery.core.servers.replicate_from import configured_delay, has_filters, why_not_replicate_from
 from services.recovery.core.steps.configure import get_semi_sync_wait
@@ -83,7 +83,7 @@ def has_moved(run: Run, login: Step) -> bool:
 
 def _get_target_wait_count(run: Run) -> int:
     """Return how many replicas the first commit on the target waits for, without a timeout."""
-    return sum(wait.replica_count or 1 for wait in before_writes(run.situation(), run.successor))
+    return sum(wait.replica_count or 1 for wait in plan_semi_sync_before_writes(run.situation(), run.successor))
 
 
 def _plan_logins(run: Run) -> Iterator[Step]:
@@ -96,10 +96,10 @@ def _plan_logins(run: Run) -> Iterator[Step]:
 
     spare_count = _count_spare_acknowledgers(run)
     for replica in sorted(siblings, key=lambda replica: not will_acknowledge(run, replica.key)):
-        is_needed = acknowledges(replica) and spare_count is not None and spare_count <= 0
+        is_needed = is_acknowledging(replica) and spare_count is not None and spare_count <= 0
         misses_changes = why_not_replicate_from(replica, target, run.policy) or has_filters(target) is not False
         if not (is_needed or misses_changes or replica.downtime):
-            spare_count = spare_count and spare_count - acknowledges(replica)
+            spare_count = spare_count and spare_count - is_acknowledging(replica)
             tried_servers.append(replica)
             yield move_step(replica, primary.key, target.key, acknowledges=will_acknowledge(run, replica.key))
 
@@ -123,6 +123,6 @@ def _count_spare_acknowledgers(run: Run) -> int | None:
     """Return how many acknowledging replicas the old primary can do without, or None if it does not wait for any."""
     wait, acknowledger_count = (
         get_semi_sync_wait(run.old_primary),
-        sum(map(acknowledges, run.situation().direct_replicas)),
+        sum(map(is_acknowledging, run.situation().direct_replicas)),
     )
     return None if wait is None else acknowledger_count - wait.wait_for_replica_count

@@ -39,11 +39,17 @@ from services.recovery.core.model.plan import LOST_BECAUSE, Loss, LossState, Pla
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.upstream import upstream_steps
-from services.recovery.core.safety.closed_writes import keeping_closed
+from services.recovery.core.safety.closed_writes import without_enabling_writes
 from services.recovery.core.safety.degradation import may_degrade
-from services.recovery.core.safety.durability import acknowledges, before_writes, desired, enforced, should_acknowledge
+from services.recovery.core.safety.durability import (
+    choose_semi_sync,
+    get_enforced_durability,
+    is_acknowledging,
+    plan_semi_sync_before_writes,
+    should_acknowledge,
+)
 from services.recovery.core.safety.loss import why_crash_may_lose
-from services.recovery.core.safety.single_writer import possible_writers, why_second_writer
+from services.recovery.core.safety.single_writer import find_possible_writers, why_second_writer
 from services.recovery.core.servers.commit_times import why_cannot_match
 from services.recovery.core.servers.positions import by_position, executed, received, received_position, without
 from services.recovery.core.steps.apply import ApplyCommand, apply_step
@@ -91,7 +97,7 @@ def stop_other_writers(run: Run, besides: InstanceKey | None = None) -> Procedur
     gets a full fence if `read_only` was blocked by commits that wait for an acknowledgement which will never come.
     """
     situation, steps, replica_keys = run.situation(), [], []
-    for writer in possible_writers(situation, besides):
+    for writer in find_possible_writers(situation, besides):
         server = run.server(writer.instance)
         if writer.waiver is not None or server.key == situation.failed or not server.takes_writes:
             continue
@@ -114,7 +120,7 @@ def _choose_read_only_operation(replica: Instance) -> SetReadOnly:
 def require_single_writer(run: Run, writer: InstanceKey | None) -> None:
     """Abort early if the current readings show that the single-writer guard would refuse later."""
     situation = run.situation()
-    if refusal := why_second_writer(possible_writers(situation, writer), automatic=situation.automatic):
+    if refusal := why_second_writer(find_possible_writers(situation, writer), automatic=situation.automatic):
         raise Abort(refusal, PlanRefusal.PRIMARY_NOT_UNIQUE)
 
 
@@ -149,9 +155,11 @@ def promotion_step(run: Run, old_primary: Instance) -> Step:
     """Return the promotion. If policy allows no loss, it enables the wait for acknowledgements before any write."""
     successor = run.successor
     predecessor = old_primary if _may_stay_a_pair(run, old_primary) else replace(old_primary, channels=())
-    promote = keeping_closed(promote_step(successor, predecessor, run.recovery.interim), run.cluster)
+    promote = without_enabling_writes(promote_step(successor, predecessor, run.recovery.interim), run.cluster)
     promote = _add_event_operations(promote, successor, old_primary, run.situation())
-    protection: Operations = tuple(_limit_wait_count(run, wait) for wait in before_writes(run.situation(), successor))
+    protection: Operations = tuple(
+        _limit_wait_count(run, wait) for wait in plan_semi_sync_before_writes(run.situation(), successor)
+    )
     if not protection and run.policy.loss_rule is not LossRule.LOSSLESS:
         return promote
     protection = protection or inherit_wait_operations(
@@ -192,7 +200,7 @@ def enable_wait_before_publication(run: Run) -> Procedure[None]:
     if promote.operations_of(SetSemiSync) or run.is_done(StepKind.SEMI_SYNC, successor.key):
         return
     # No replica is re-pointed to the successor, so the wait counts only its own replicas.
-    if wait := before_writes(replace(run.situation(), failed=successor.key), successor):
+    if wait := plan_semi_sync_before_writes(replace(run.situation(), failed=successor.key), successor):
         result = yield from execute(step_on(successor, StepKind.SEMI_SYNC, wait))
         if not result.done and not isinstance(result, GuardResult):
             problem = f"durability is strict, and its wait for replicas could not be enabled: {result.error}"
@@ -203,9 +211,11 @@ def add_replica_settings(run: Run, step: Step) -> Step:
     """Return a re-point or attach step that first gives its server the semi-sync settings of a replica."""
     assert step.instance is not None
     situation, primary = run.situation(), run.successor
-    if step.kind is not StepKind.ATTACH and enforced(situation) is None:
+    if step.kind is not StepKind.ATTACH and get_enforced_durability(situation) is None:
         return step
-    settings = desired(situation, primary, run.server(step.instance), direct=step.source in (None, primary.key))
+    settings = choose_semi_sync(
+        situation, primary, run.server(step.instance), direct=step.source in (None, primary.key)
+    )
     other_operations = (operation for operation in step.operations if not isinstance(operation, SetSemiSync))
     return replace(step, operations=(settings, *other_operations)) if settings else step
 
@@ -224,7 +234,9 @@ def enlist_own_replicas(run: Run) -> Procedure[bool]:
         for key, step in recorded_steps.items()
         if step.state is StepState.UNKNOWN
     }
-    needed_count = sum(wait.replica_count or 1 for wait in before_writes(situation, successor) if wait.source)
+    needed_count = sum(
+        wait.replica_count or 1 for wait in plan_semi_sync_before_writes(situation, successor) if wait.source
+    )
     for replica in list_own_replicas(run) if _count_acknowledgers(run) < needed_count else ():
         can_acknowledge = replica.replicating and replica.semi_sync.replica_enabled is False
         if (
@@ -246,7 +258,9 @@ def enlist_own_replicas(run: Run) -> Procedure[bool]:
 
 def require_acknowledgers(run: Run) -> None:
     """Abort if no commit could complete on the chosen replica under strict durability."""
-    if before_writes(run.situation(), run.successor) and not (run.policy.may_degrade or _count_acknowledgers(run)):
+    if plan_semi_sync_before_writes(run.situation(), run.successor) and not (
+        run.policy.may_degrade or _count_acknowledgers(run)
+    ):
         problem = f"no replica would acknowledge the commits of {run.successor.key}, and durability is strict"
         raise Abort(problem, PlanRefusal.VETO)
 
@@ -277,7 +291,9 @@ def _roll_back(run: Run) -> Procedure[str]:
     recovery = run.recovery
     candidates = map(run.server, sorted(recovery.maybe_promoted))
     keys_in_doubt = [server.key for server in candidates if not (server.reading.last_check_valid and server.read_only)]
-    restores = (_add_wait_to_restore(run, keeping_closed(step, run.cluster)) for step in restore_steps(recovery.steps))
+    restores = (
+        _add_wait_to_restore(run, without_enabling_writes(step, run.cluster)) for step in restore_steps(recovery.steps)
+    )
     steps = [step for step in restores if step.instance not in keys_in_doubt and _is_as_recovery_left_it(run, step)]
     # A promotion that failed half-way may have left its server writable, which would keep the old primary read-only.
     failed_promotion_keys = {
@@ -325,7 +341,9 @@ def _add_wait_to_restore(run: Run, restore: Step) -> Step:
     reopens_primary = restore.instance == run.recovery.failed and restore.enables_writes
     if not reopens_primary or any(wait.source for wait in restore.operations_of(SetSemiSync)):
         return restore
-    return replace(restore, operations=(*before_writes(run.situation(), run.old_primary), *restore.operations))
+    return replace(
+        restore, operations=(*plan_semi_sync_before_writes(run.situation(), run.old_primary), *restore.operations)
+    )
 
 
 def _is_as_recovery_left_it(run: Run, restore: Step) -> bool:
@@ -403,7 +421,7 @@ def complete_promotion(run: Run, promote_result: StepResult | None) -> Procedure
     if run.recovery.loss is not None:  # Every proof is about the process that was chosen.
         run.update(loss=run.recovery.loss.with_doubt(why_crash_may_lose(run.recovery, run.successor)))
     must_commit = run.recovery.kind is RecoveryKind.SWITCHOVER and not run.cluster.is_closed
-    if verify_result.done and must_commit and before_writes(run.situation(), run.successor):
+    if verify_result.done and must_commit and plan_semi_sync_before_writes(run.situation(), run.successor):
         # A connected replica may still not acknowledge, and no timeout would end that wait.
         commit = step_on(run.successor, StepKind.CONFIGURE, [ReleaseCommits()], purpose="complete an empty commit")
         if not (commit_result := (yield from execute(commit))).done:
@@ -627,8 +645,8 @@ def _plan_remaining_steps(run: Run, promote_result: StepResult | None) -> Iterat
 
     # The new primary waits for acknowledgements as the old one did, unless its commits would hang.
     old_wait, acknowledger_count = recovery.semi_sync_source, _count_acknowledgers(run)
-    if durability := enforced(run.situation()):
-        settings = desired(run.situation(), successor, successor)
+    if durability := get_enforced_durability(run.situation()):
+        settings = choose_semi_sync(run.situation(), successor, successor)
         if settings and settings.source and acknowledger_count and not durability.is_strict:
             yield step_on(successor, StepKind.SEMI_SYNC, (_limit_wait_count(run, settings),))
     elif protection := inherit_wait_operations(old_wait, promote.apply(successor), acknowledger_count):
@@ -680,4 +698,4 @@ def list_own_replicas(run: Run) -> list[Instance]:
 def _count_acknowledgers(run: Run) -> int:
     """Return how many replicas will acknowledge the commits of the new primary."""
     repointed_count = sum(will_acknowledge(run, key) for key in list_direct_followers(run))
-    return repointed_count + sum(map(acknowledges, list_own_replicas(run)))
+    return repointed_count + sum(map(is_acknowledging, list_own_replicas(run)))

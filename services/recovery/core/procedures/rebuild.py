@@ -32,7 +32,7 @@ from services.recovery.core.procedures.refusals import RefusedPlan, refuse_plan
 from services.recovery.core.procedures.rejoin import attach_subject, why_not_attach
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.safety.degradation import may_degrade
-from services.recovery.core.safety.durability import before_writes, has_other_acknowledger
+from services.recovery.core.safety.durability import has_other_acknowledger, plan_semi_sync_before_writes
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.servers.copies import (
     BY_AGENTS,
@@ -327,7 +327,7 @@ def _may_suspend_writes(server: Instance, primary: Instance, situation: Situatio
     have no upstream, because an import commits despite `read_only`.
     """
     primary_situation = replace(situation, failed=primary.key)
-    if not primary.writable or primary.upstreams or not before_writes(primary_situation, primary):
+    if not primary.writable or primary.upstreams or not plan_semi_sync_before_writes(primary_situation, primary):
         return False
     return primary.semi_sync.lacks_replicas and not has_other_acknowledger(primary_situation, server.key)
 

@@ -33,23 +33,23 @@ from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState, step_on
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
-from services.recovery.core.safety.degradation import is_still_degraded, nearly_in_sync, why_interrupted
+from services.recovery.core.safety.degradation import find_replicas_nearly_in_sync, is_still_degraded, why_interrupted
 from services.recovery.core.safety.durability import (
-    acknowledges,
-    desired,
-    enforced,
+    choose_semi_sync,
+    get_enforced_durability,
+    has_restarted_or_changed_role,
     imports_asynchronously,
-    is_disturbed,
+    is_acknowledging,
     why_unattainable,
 )
 from services.recovery.core.safety.startup_options import (
     NET_TIMEOUT,
-    durability_options,
-    file_update,
-    option_file_of,
-    options_for_every_role,
-    required_options,
-    unsaved,
+    build_durability_options,
+    build_options_for_every_role,
+    build_required_options,
+    find_unsaved_options,
+    get_writable_option_file,
+    plan_file_update,
 )
 from services.recovery.core.steps.configure import record_degradation_step, release_commits_step, restore_flushing_step
 from services.shared.mysql.option_file import option_lines
@@ -99,7 +99,7 @@ def reconcile_settings(run: Run) -> Procedure[None]:
         plan = plan_reconcile(run.situation())
 
     for server, options in _list_required_options(situation := run.situation()):
-        if option_file_of(situation.cluster, server) is None and unsaved(server, options):
+        if get_writable_option_file(situation.cluster, server) is None and find_unsaved_options(server, options):
             outcome = "needs these lines in its option file, unless it has them"
             skipped = step_on(server, StepKind.CONFIGURE, state=StepState.SKIPPED, outcome=outcome)
             run.record(replace(skipped, remaining_statements=option_lines(options)))
@@ -153,13 +153,13 @@ def must_reconcile_before_copy(situation: Situation, copied_key: InstanceKey) ->
 
 def _list_goals(situation: Situation) -> Iterator[tuple[Instance, SetSemiSync]]:
     """Yield each server that may be changed, with its goal. A former primary gets its settings when it rejoins."""
-    primary, is_enforced = situation.primary, enforced(situation) is not None
+    primary, is_enforced = situation.primary, get_enforced_durability(situation) is not None
     for server in situation.servers:
         is_excluded = server.key in situation.cluster.hands_off or (server.downtime and not server.downtime.is_drain)
         has_role = server.key == primary.key or (server.sources and not server.leads)
         if server.reading.last_check_valid and has_role and not is_excluded:
-            goal = desired(situation, primary, server, direct=primary.key in server.sources)
-            if goal and (is_enforced or is_disturbed(situation, server)):
+            goal = choose_semi_sync(situation, primary, server, direct=primary.key in server.sources)
+            if goal and (is_enforced or has_restarted_or_changed_role(situation, server)):
                 yield server, goal
             elif server.key != primary.key and _waits_without_replicas(situation, server):
                 yield server, SetSemiSync(source=False, replica=server.semi_sync.replica_enabled)
@@ -172,12 +172,12 @@ def _waits_without_replicas(situation: Situation, replica: Instance) -> bool:
 
 def _plan_steps(situation: Situation) -> Iterator[Step]:
     """Yield the steps in a safe order. A step has no operations if its server needs no change."""
-    primary, durability, goals = situation.primary, enforced(situation), list(_list_goals(situation))
+    primary, durability, goals = situation.primary, get_enforced_durability(situation), list(_list_goals(situation))
     primary_goal = next((goal for server, goal in goals if server.key == primary.key), SetSemiSync())
     replicas = [(server, goal) for server, goal in goals if server.key != primary.key]
     surplus_keys = {server.key for server, goal in replicas if goal.replica is False and may_acknowledge(server)}
     staying_count = sum(
-        acknowledges(replica) for replica in situation.direct_replicas if replica.key not in surplus_keys
+        is_acknowledging(replica) for replica in situation.direct_replicas if replica.key not in surplus_keys
     )
     has_enough = staying_count >= (primary_goal.replica_count or primary.semi_sync.wait_for_replica_count or 1)
 
@@ -209,12 +209,12 @@ def _plan_steps(situation: Situation) -> Iterator[Step]:
         is_reached = goal.source == bool(server.semi_sync.source_enabled)
         is_importing = server.key == primary.key and imports_asynchronously(situation.cluster)
         startup_goal = altered(goal, replica=False) if is_importing else goal
-        options = unsaved(server, durability_options(situation, server, startup_goal))
+        options = find_unsaved_options(server, build_durability_options(situation, server, startup_goal))
         if is_reached and dialect_of(server).persists_variables and options:
             yield _configure_step(server, "keep these settings after a restart", PersistOptions(options))
     for server, wanted_options in _list_required_options(situation):
-        if (file := option_file_of(situation.cluster, server)) is not None:
-            yield _configure_step(server, WRITE_OPTION_FILE, *file_update(file, wanted_options))
+        if (file := get_writable_option_file(situation.cluster, server)) is not None:
+            yield _configure_step(server, WRITE_OPTION_FILE, *plan_file_update(file, wanted_options))
 
 
 def _configure_step(server: Instance, purpose: str, *operations: Operation, undo: Operations = ()) -> Step:
@@ -246,7 +246,7 @@ def _end_degradation_steps(situation: Situation, wait: SetSemiSync) -> Iterator[
     primary, wait_count = situation.primary, wait.replica_count or 1
     if not situation.policy.is_strict:
         yield _configure_step(primary, "end the degradation, because durability is not strict", EndDegradation())
-    elif wait.source and len(replicas := nearly_in_sync(situation)) >= wait_count:
+    elif wait.source and len(replicas := find_replicas_nearly_in_sync(situation)) >= wait_count:
         ending = EndDegradation(tuple(replica.key for replica in replicas[:wait_count]))
         yield _configure_step(primary, "wait for acknowledgements again, which ends the degradation", wait, ending)
 
@@ -312,8 +312,8 @@ def _list_required_options(situation: Situation) -> Iterator[tuple[Instance, Map
 
     An asynchronous cluster promises nothing about its writes, so only its semi-sync settings are required.
     """
-    if (durability := enforced(situation)) is not None:
-        options_of = options_for_every_role if durability is Durability.ASYNC else required_options
+    if (durability := get_enforced_durability(situation)) is not None:
+        options_of = build_options_for_every_role if durability is Durability.ASYNC else build_required_options
         for server, _ in _list_goals(situation):
             if not dialect_of(server).persists_variables:
                 yield server, options_of(situation, server)

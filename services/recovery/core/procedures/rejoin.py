@@ -27,7 +27,7 @@ from services.recovery.core.procedures.in_order import execute_in_order
 from services.recovery.core.procedures.refusals import RefusedPlan, refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run
 from services.recovery.core.procedures.upstream import why_upstream_stays
-from services.recovery.core.safety.durability import awaited_servers, before_writes
+from services.recovery.core.safety.durability import find_awaited_servers, plan_semi_sync_before_writes
 from services.recovery.core.safety.loss import is_same_classification
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.servers.commit_times import why_cannot_match
@@ -79,7 +79,9 @@ def attach_subject(run: Run) -> Procedure[None]:
 
 def _reopen_primary_step(primary_situation: Situation) -> Step:
     primary = primary_situation.primary
-    return step_on(primary, StepKind.MAKE_WRITABLE, (*before_writes(primary_situation, primary), SetReadOnly(False)))
+    return step_on(
+        primary, StepKind.MAKE_WRITABLE, (*plan_semi_sync_before_writes(primary_situation, primary), SetReadOnly(False))
+    )
 
 
 def _plan_from_run(run: Run) -> Plan:
@@ -128,7 +130,9 @@ def _is_last_awaited_replica(server: Instance, primary_situation: Situation) -> 
         primary.key in list_sources_above(primary_situation.snapshot, server.key) and primary.key not in server.sources
     )
     return (
-        is_enough and is_indirect and any(awaited.key == server.key for awaited in awaited_servers(primary_situation))
+        is_enough
+        and is_indirect
+        and any(awaited.key == server.key for awaited in find_awaited_servers(primary_situation))
     )
 
 
@@ -234,7 +238,7 @@ def _import_steps(server: Instance, primary_situation: Situation) -> list[Step]:
     if not (primary.flavor is Flavor.MARIADB and primary.writable and _import_waits_for_replica(primary)):
         return []
     is_ahead = isinstance(compare(server, primary), Has) and not server.upstreams
-    is_awaited = any(awaited.key == server.key for awaited in awaited_servers(primary_situation))
-    if not (is_ahead and is_awaited and before_writes(primary_situation, primary)):
+    is_awaited = any(awaited.key == server.key for awaited in find_awaited_servers(primary_situation))
+    if not (is_ahead and is_awaited and plan_semi_sync_before_writes(primary_situation, primary)):
         return []
     return [import_step(primary, server.key), _reopen_primary_step(primary_situation)]

@@ -21,7 +21,7 @@ from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Procedure, Run, Together
 from services.recovery.core.procedures.stopped_replica import reconnect_if_due_steps
 from services.recovery.core.procedures.upstream import upstream_steps
-from services.recovery.core.safety.durability import before_writes
+from services.recovery.core.safety.durability import plan_semi_sync_before_writes
 from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.steps.fence import fence_step
 from services.shared.registry.durability import may_acknowledge
@@ -81,7 +81,7 @@ def plan_writable(situation: Situation) -> Plan:
             return refuse_plan(
                 situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, f"{primary.key} replicates from {source.key}"
             )
-    operations = (*before_writes(situation, primary), SetReadOnly(False))
+    operations = (*plan_semi_sync_before_writes(situation, primary), SetReadOnly(False))
     steps = (
         [] if situation.cluster.is_closed else [step_on(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
     )

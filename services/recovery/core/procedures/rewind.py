@@ -12,7 +12,7 @@ from services.recovery.core.model.plan import ExtraTransactions, LossState
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind
 from services.recovery.core.procedures.discarded_gtids import record_log_readers
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
-from services.recovery.core.safety.rewind import tail_search, why_no_rewind
+from services.recovery.core.safety.rewind import build_tail_search, why_no_rewind
 from services.recovery.core.steps.rewind import CheckRowsCommand, KillCommand, RowsResult
 from services.shared.topology.role import Role
 
@@ -34,7 +34,7 @@ def kill_for_rewind(run: Run) -> Procedure[bool]:
     member = cluster.member_at(run.recovery.failed)
     if not run.asks_for_rewinds or member is None or run.recovery.last_step(StepKind.FENCE) is not None:
         return False
-    if why_no_rewind(member, run.policy, run.now) or isinstance(tail_search(member, cluster), str):
+    if why_no_rewind(member, run.policy, run.now) or isinstance(build_tail_search(member, cluster), str):
         return False
     kill = KillCommand(Step(0, StepKind.KILL, member.key), process=member.record.process)
     return run.is_done(StepKind.KILL) or (yield from execute(kill)).done

@@ -16,7 +16,7 @@ from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.rebuild import needs_backup
 from services.recovery.core.rules.dispatch import refusal_of
 from services.recovery.core.safety.degradation import why_degrade
-from services.recovery.core.safety.durability import before_writes
+from services.recovery.core.safety.durability import plan_semi_sync_before_writes
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
 from services.recovery.core.servers.positions import own_transactions
@@ -186,7 +186,7 @@ def waits_as_required(member: Member, known: DecisionInput) -> bool:
     Either its commits never fall back to asynchronous replication, or a promotion by primacy would not enforce that.
     """
     assert member.reading is not None
-    is_required = before_writes(known.situation(known.primary.key), member.reading)
+    is_required = plan_semi_sync_before_writes(known.situation(known.primary.key), member.reading)
     return not is_required or never_falls_back(member.reading.semi_sync)
 
 
@@ -629,7 +629,9 @@ def has_lost_semi_sync(primary: Member, known: DecisionInput) -> bool:
     semi_sync = primary.reading.semi_sync
     is_lost = semi_sync.source_enabled is False or (semi_sync.timeout is not None and semi_sync.timeout < NO_FALLBACK)
     may_reopen = known.policy_of(primary.key).reopen_restarted_primary
-    waits = before_writes(known.situation(primary.key), primary.reading) if is_lost and may_reopen else ()
+    waits = (
+        plan_semi_sync_before_writes(known.situation(primary.key), primary.reading) if is_lost and may_reopen else ()
+    )
     return any(wait.source for wait in waits)
 
 

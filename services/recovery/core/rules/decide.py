@@ -18,7 +18,7 @@ from services.recovery.core.procedures.rebuild import get_rebuild_sort_key
 from services.recovery.core.rules.dispatch import choose
 from services.recovery.core.rules.drift import with_drift
 from services.recovery.core.rules.rules import NOTES, OF_PRIMARY, PUBLICATIONS, REPAIRS, WRITERS, Call, Table
-from services.recovery.core.safety.degradation import degrade_deadline
+from services.recovery.core.safety.degradation import compute_degrade_deadline
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
@@ -52,7 +52,7 @@ def decide(stored: DecisionInput) -> Decision:
         pairs = zip(stored.cluster.members, with_drift(stored).cluster.members, strict=True)
         decision.notes = [now.record for old, now in pairs if now.record != old.record and now.key != known.open.failed]
     is_empty = not (calls or decision.notes or decision.upstreams is not None) and known is stored
-    decision.deadline = degrade_deadline(known.cluster, known.primary.key)
+    decision.deadline = compute_degrade_deadline(known.cluster, known.primary.key)
     decision.is_settled = is_empty and _is_whole(known.cluster)
     return decision
 

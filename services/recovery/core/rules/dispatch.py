@@ -23,7 +23,7 @@ from services.recovery.core.model.operations import Degrade
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.safety.durability import awaited_servers, has_other_acknowledger
+from services.recovery.core.safety.durability import find_awaited_servers, has_other_acknowledger
 from services.shared.registry.policy import Mode
 
 _LONG_TERM_BLOCKERS: Final = (
@@ -128,7 +128,7 @@ def _is_more_urgent(action: Action, running: Recovery, known: DecisionInput) -> 
     if not running.is_preemptible:
         return False
     if action.kind is RecoveryKind.REJOIN and running.kind is RecoveryKind.REBUILD and primary is not None:
-        awaited = awaited_servers(known.situation(primary.key))
+        awaited = find_awaited_servers(known.situation(primary.key))
         return action.server != running.failed and any(server.key == action.server for server in awaited)
     if action.kind is RecoveryKind.DEGRADE:  # A rebuild may have ended the wait itself, after the last reading.
         return not (running.kind is RecoveryKind.REBUILD and any(step.operations_of(Degrade) for step in running.steps))

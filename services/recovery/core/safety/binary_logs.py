@@ -38,11 +38,12 @@ NEARLY_FULL_PERCENT: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class Need:
-    """A server needs the binary logs of another one, except for the oldest `count` files.
+    """A server needs the binary logs of another server, except for the oldest `count` files.
 
     Attributes:
         cause: Why, as a clause about the server in need.
-        may_give_up: It is no primary and is not known to replicate, so a rebuild of it is better than a full disk.
+        may_give_up: The server is not a primary and is not known to replicate, so rebuilding it is better than a full
+            disk.
     """
 
     server: InstanceKey
@@ -62,40 +63,48 @@ class Purge:
     given_up: tuple[InstanceKey, ...] = ()
 
 
-def size_of(logs: Sequence[LogFile]) -> int:
+def sum_sizes(logs: Sequence[LogFile]) -> int:
     return sum(log.size_bytes for log in logs)
 
 
-def old_count(logs: Sequence[LogFile]) -> int:
+def count_old_logs(logs: Sequence[LogFile]) -> int:
     """Return how many files are closed and have the minimum age of the policy."""
     return len(list(takewhile(lambda log: not log.is_recent, logs[:-1])))
 
 
-def needs_of(cluster: Cluster, server: Instance, logs: Sequence[LogFile]) -> list[Need]:
-    """Return the servers that need a closed binary log of `server`, first the one that needs the oldest file.
+def find_needs(cluster: Cluster, server: Instance, logs: Sequence[LogFile]) -> list[Need]:
+    """Return the servers that need a closed binary log of `server`, ordered by the oldest file that each needs.
 
     These are the other members of its cluster, and any server that replicates from it. If the position of such a server
     is unknown, it needs all files.
     """
-    heads = list(takewhile(lambda head: head is not None, (_earlier(server, log) for log in logs)))
-    needs = (*_needs_of_known(cluster, server, logs, heads), *_needs_of_unknown(cluster, server))
-    closed = (need for need in needs if need.count < len(logs) - 1)
+    gtids_before_files = list(
+        takewhile(lambda gtids: gtids is not None, (_parse_earlier_gtids(server, log) for log in logs))
+    )
+    needs = (
+        *_find_needs_of_discovered(cluster, server, logs, gtids_before_files),
+        *_find_needs_of_undiscovered(cluster, server),
+    )
+    needs_of_closed_files = (need for need in needs if need.count < len(logs) - 1)
     # All members lack an errant transaction, and the primary's need explains that.
-    return sorted(closed, key=lambda need: (need.count, cluster.role_of(need.server) is not Role.PRIMARY, need.server))
+    return sorted(
+        needs_of_closed_files,
+        key=lambda need: (need.count, cluster.role_of(need.server) is not Role.PRIMARY, need.server),
+    )
 
 
-def _earlier(server: Instance, log: LogFile) -> GtidSet | None:
+def _parse_earlier_gtids(server: Instance, log: LogFile) -> GtidSet | None:
     return None if log.earlier_gtids is None else parsed(server.flavor, log.earlier_gtids)
 
 
-def _needs_of_known(
-    cluster: Cluster, server: Instance, logs: Sequence[LogFile], heads: Sequence[GtidSet | None]
+def _find_needs_of_discovered(
+    cluster: Cluster, server: Instance, logs: Sequence[LogFile], gtids_before_files: Sequence[GtidSet | None]
 ) -> Iterator[Need]:
     members = {member.key: member for member in cluster.members if member.record.server_uuid != server.server_uuid}
     for unread in (member for member in members.values() if member.instance is None):
         yield Need(unread.key, 0, "has an unknown position", _may_give_up(unread))
     for other in cluster.snapshot.instances.values():
-        member, channel = members.get(other.key), _channel_from(other, server.key)
+        member, channel = members.get(other.key), _find_channel(other, server.key)
         if member is not None and member.instance is None:
             continue
         if other.key == server.key or not (member or channel or other.cluster_id == server.cluster_id):
@@ -108,24 +117,24 @@ def _needs_of_known(
             continue  # Galera does not replicate through binary logs.
         elif server.allows_anonymous:  # Without GTIDs, its position in the logs of this server is unknown.
             count = len(logs) if _is_working(other) else 0
-        elif _is_stranded(cluster, other, member, heads[0] if heads else None):
+        elif _is_stranded(cluster, other, member, gtids_before_files[0] if gtids_before_files else None):
             continue
         else:
-            count = _count_by_gtid(_applied(other, member), heads)
+            count = _count_by_gtid(_get_applied_gtids(other, member), gtids_before_files)
         may_give_up = not _is_working(other) if member is None else _may_give_up(member)
-        yield Need(other.key, count, _cause(cluster, other), may_give_up)
+        yield Need(other.key, count, _describe_need(cluster, other), may_give_up)
 
 
 def _is_working(server: Instance) -> bool:
     return server.reading.last_check_valid and (server.replicating or server.writable)
 
 
-def _needs_of_unknown(cluster: Cluster, server: Instance) -> Iterator[Need]:
+def _find_needs_of_undiscovered(cluster: Cluster, server: Instance) -> Iterator[Need]:
     """Yield the replicas that the server reports and primacy has not read.
 
     They may be given up, because they are connected, and a server keeps the file that a connection reads.
     """
-    readers = [other for other in cluster.snapshot.instances.values() if _channel_from(other, server.key)]
+    readers = [other for other in cluster.snapshot.instances.values() if _find_channel(other, server.key)]
     # A replica without `report_host` is reported under the name or address of its connection, so its ID decides.
     reader_ids = {reader.server_id for reader in readers if reader.server_id}
     explained = {report.key for report in server.replica_reports if report.server_id in reader_ids or report.log_reader}
@@ -135,7 +144,7 @@ def _needs_of_unknown(cluster: Cluster, server: Instance) -> Iterator[Need]:
             yield Need(key, 0, "replicates from it and is not discovered", may_give_up=True)
 
 
-def _channel_from(replica: Instance, source: InstanceKey) -> ReplicationChannel | None:
+def _find_channel(replica: Instance, source: InstanceKey) -> ReplicationChannel | None:
     """Return the channel from a source, even if it is detached."""
     for channel in (*replica.channels, *replica.upstreams):
         if (channel.source.host.removeprefix(DETACHED), channel.source.port) == (source.host, source.port):
@@ -144,20 +153,23 @@ def _channel_from(replica: Instance, source: InstanceKey) -> ReplicationChannel 
 
 
 def _count_by_position(channel: ReplicationChannel, logs: Sequence[LogFile]) -> int:
-    """The applied position counts, because a relay log may be lost."""
+    """Return how many files precede a replica's applied position. Its relay log is ignored, because it may be lost."""
     position = channel.executed_position
     return next((index for index, log in enumerate(logs) if position and log.name == position.file), 0)
 
 
-def _count_by_gtid(applied: GtidSet | None, heads: Sequence[GtidSet | None]) -> int:
-    """Return how many files have only applied transactions; `heads` has the GTIDs before each file."""
-    if applied is None or not heads or (purged := heads[0]) is None:
+def _count_by_gtid(applied: GtidSet | None, gtids_before_files: Sequence[GtidSet | None]) -> int:
+    """Return how many files have only applied transactions; `gtids_before_files` has the GTIDs before each file."""
+    if applied is None or not gtids_before_files or (purged := gtids_before_files[0]) is None:
         return 0
-    known = union(applied, purged)
-    return bisect_left(heads, True, key=lambda head: head is None or bool(missing(head, known))) - 1
+    unneeded_gtids = union(applied, purged)
+    return (
+        bisect_left(gtids_before_files, True, key=lambda gtids: gtids is None or bool(missing(gtids, unneeded_gtids)))
+        - 1
+    )
 
 
-def _applied(server: Instance, member: Member | None) -> GtidSet | None:
+def _get_applied_gtids(server: Instance, member: Member | None) -> GtidSet | None:
     """Return the transactions that a server will not request from a source again; None = unknown.
 
     MariaDB's position is one number for each domain, which a server's own writes also raise. A former primary at 105,
@@ -186,8 +198,8 @@ def _is_stranded(cluster: Cluster, server: Instance, member: Member | None, purg
     if primary is None or not (not server.replicating if server.reading.last_check_valid else is_given_up):
         return False
     # Purged errant transactions do not count: every other member lacks them.
-    gone, applied = shared(purged, executed(primary)), _applied(server, member)
-    return gone is not None and applied is not None and bool(missing(gone, applied))
+    purged_gtids, applied = shared(purged, executed(primary)), _get_applied_gtids(server, member)
+    return purged_gtids is not None and applied is not None and bool(missing(purged_gtids, applied))
 
 
 def _may_give_up(member: Member) -> bool:
@@ -195,7 +207,7 @@ def _may_give_up(member: Member) -> bool:
     return member.role not in (Role.PRIMARY, Role.CLAIMED) and (member.is_absent or is_stopped)
 
 
-def _cause(cluster: Cluster, server: Instance) -> str:
+def _describe_need(cluster: Cluster, server: Instance) -> str:
     role = cluster.role_of(server.key)
     if role is Role.COPYING:
         return "is being rebuilt"
@@ -211,20 +223,20 @@ def _cause(cluster: Cluster, server: Instance) -> str:
     return f"lags in the standby {standby}" if standby else "has not applied them yet"
 
 
-def excess_bytes(policy: Policy, logs: Sequence[LogFile], disk: LogDisk | None) -> int:
-    """Return how much the policy would like to purge; 0 = nothing.
+def compute_excess_bytes(policy: Policy, logs: Sequence[LogFile], disk: LogDisk | None) -> int:
+    """Return how many bytes of binary logs the policy should purge; 0 if none.
 
-    It is more than the limits require, so that purges are rare.
+    The result is more than the limits require, so that purges are rare.
     """
-    return max(_excess_by_size(policy, logs), _excess_by_disk(disk)) if policy.purges_logs else 0
+    return max(_compute_size_excess(policy, logs), _compute_disk_excess(disk)) if policy.purges_logs else 0
 
 
-def _excess_by_size(policy: Policy, logs: Sequence[LogFile]) -> int:
+def _compute_size_excess(policy: Policy, logs: Sequence[LogFile]) -> int:
     limit = policy.max_log_size
-    return size_of(logs) - limit * 3 // 4 if limit and size_of(logs) > limit else 0
+    return sum_sizes(logs) - limit * 3 // 4 if limit and sum_sizes(logs) > limit else 0
 
 
-def _excess_by_disk(disk: LogDisk | None) -> int:
+def _compute_disk_excess(disk: LogDisk | None) -> int:
     if disk is None:
         return 0
     expected_free = disk.free_bytes - max(disk.growth_bytes, disk.backlog_bytes)
@@ -233,20 +245,24 @@ def _excess_by_disk(disk: LogDisk | None) -> int:
 
 
 def choose_purge(policy: Policy, logs: Sequence[LogFile], needs: Sequence[Need], disk: LogDisk | None) -> Purge:
-    """Return what the policy purges now.
+    """Return the purge that the policy calls for now.
 
-    A purge must be worth it: on a disk that is full of data, it would only cost the logs. So it must add a quarter to
-    the free space, and giving up a member must double it.
+    If data fills the disk, a purge would lose the logs and gain little. So a purge for disk space must add a quarter to
+    the free space, and a purge that gives up a member must double the free space.
     """
-    sizes = [0, *accumulate(log.size_bytes for log in logs)]
-    wanted = min(bisect_left(sizes, excess_bytes(policy, logs, disk)), old_count(logs))
-    safe = min([wanted, *(need.count for need in needs)])
+    cumulative_sizes = [0, *accumulate(log.size_bytes for log in logs)]
+    wanted_count = min(bisect_left(cumulative_sizes, compute_excess_bytes(policy, logs, disk)), count_old_logs(logs))
+    safe_count = min([wanted_count, *(need.count for need in needs)])
     if disk is not None:
-        free_bytes = disk.free_bytes + sizes[safe]
-        forced = min([wanted, *(need.count for need in needs if not need.may_give_up)])
+        free_bytes = disk.free_bytes + cumulative_sizes[safe_count]
+        forced_count = min([wanted_count, *(need.count for need in needs if not need.may_give_up)])
         is_nearly_full = free_bytes - disk.growth_bytes < disk.share(NEARLY_FULL_PERCENT)
-        if is_nearly_full and sizes[forced] - sizes[safe] > free_bytes:
-            return Purge(forced, tuple(need.server for need in needs if need.count < forced))
-        if _excess_by_disk(disk) and sizes[safe] >= disk.free_bytes // 4:
-            return Purge(safe)
-    return Purge(safe if _excess_by_size(policy, logs) and sizes[safe] >= (policy.max_log_size or 0) // 8 else 0)
+        if is_nearly_full and cumulative_sizes[forced_count] - cumulative_sizes[safe_count] > free_bytes:
+            return Purge(forced_count, tuple(need.server for need in needs if need.count < forced_count))
+        if _compute_disk_excess(disk) and cumulative_sizes[safe_count] >= disk.free_bytes // 4:
+            return Purge(safe_count)
+    return Purge(
+        safe_count
+        if _compute_size_excess(policy, logs) and cumulative_sizes[safe_count] >= (policy.max_log_size or 0) // 8
+        else 0
+    )

@@ -2,6 +2,12 @@
 
 Failovers and other recoveries run as usual, but omit the statements that would make a server writable. See
 `docs/concepts/safety.md#closed-writes`.
+
+The record calls a write freeze a `Closure`. Example:
+
+1. An operator freezes writes, and the primary db1 then dies.
+2. The failover promotes db2 and re-points db3, but leaves db2 read-only.
+3. db2 becomes writable only when the operator ends the freeze.
 """
 
 from __future__ import annotations
@@ -14,7 +20,7 @@ from services.recovery.core.model.step import Step
 from services.recovery.core.servers.record import Closure
 
 
-def closure_by(recovery: Recovery) -> Closure | None:
+def get_requested_closure(recovery: Recovery) -> Closure | None:
     """Return the write freeze (owner, reason, time) that an operator requests with this recovery; otherwise None."""
     if recovery.change is None or not recovery.change.closes_writes:
         return None
@@ -35,7 +41,7 @@ def why_closed(cluster: Cluster, recovery: Recovery) -> str:
     return str(record.closure)
 
 
-def keeping_closed(step: Step, cluster: Cluster) -> Step:
+def without_enabling_writes(step: Step, cluster: Cluster) -> Step:
     """Return a step without its operations that enable writes, if the cluster has a write freeze."""
     if not cluster.is_closed:
         return step

@@ -13,6 +13,12 @@ intervene.
 `degrade_after` decides only whether primacy may cause a degradation. Others can cause one under any strict policy: an
 operator switches the wait off, a replica deletes its relay log, or the group is restored from a backup. primacy records
 such an interruption before it repairs anything, and ends it in the same way.
+
+Example of why the fact is committed first:
+
+1. The only replica db2 goes down at GTID 100, and the commits on db1 wait.
+2. primacy records the degradation, and then switches semi-sync off. db1 acknowledges 101, and dies.
+3. The last probe of db1 may still show semi-sync. Without the record, a failover to db2 could claim to lose nothing.
 """
 
 from __future__ import annotations
@@ -25,10 +31,10 @@ from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.operations import Degrade, EndDegradation
 from services.recovery.core.model.step import StepState
 from services.recovery.core.safety.durability import (
-    acknowledges,
-    enforced,
+    get_enforced_durability,
     has_replicated_commits,
-    is_disturbed,
+    has_restarted_or_changed_role,
+    is_acknowledging,
     should_acknowledge,
     was_seen_strict,
 )
@@ -41,12 +47,12 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 _PROBE_INTERVAL: Final = timedelta(seconds=1)
-"""The most by which the estimated start of a commit's semi-sync wait is early: it is the previous probe's time."""
+"""The start of a semi-sync wait is estimated as the previous probe's time, so it can be early by this much."""
 
 
 def may_degrade(situation: Situation) -> bool:
     """Return whether primacy manages a cluster's semi-sync, and may turn it off when no replica acknowledges."""
-    return situation.policy.may_degrade and enforced(situation) is not None
+    return situation.policy.may_degrade and get_enforced_durability(situation) is not None
 
 
 def is_still_degraded(situation: Situation) -> bool:
@@ -59,7 +65,7 @@ def is_still_degraded(situation: Situation) -> bool:
 def why_not_in_sync(situation: Situation) -> str:
     """Return why a failed primary may have acknowledged writes that no replica has; empty if semi-sync may prove more.
 
-    The stated loss asks this function. The dry run, the rewind and the automatic rebuild use that loss.
+    `loss.py` calls this function. The dry run, the rewind and the automatic rebuild use that loss.
     """
     cluster, primary = situation.cluster, situation.primary
     if (degrade_time := cluster.degrade_time) is not None:  # The last reading may still show the wait.
@@ -73,7 +79,7 @@ def why_interrupted(situation: Situation) -> str:
     """Return why a strict cluster must be recorded as degraded; empty if it is in sync, or is recorded already.
 
     Args:
-        situation: Its primary was read before its replicas. Otherwise they seem to lack the newest commits.
+        situation: The primary must have been read before its replicas. Otherwise they seem to lack the newest commits.
     """
     cluster, primary = situation.cluster, situation.primary
     can_record = cluster.group_version >= GroupVersion.V0_2 and not is_still_degraded(situation)
@@ -96,42 +102,51 @@ def _why_unreplicated(situation: Situation) -> str:
     A primary that has just restarted or been promoted also has commits that no client saw, so this proves nothing.
     """
     primary, cluster = situation.primary, situation.cluster
-    if not was_seen_strict(situation) or is_disturbed(situation, primary):
+    if not was_seen_strict(situation) or has_restarted_or_changed_role(situation, primary):
         return ""
     others = {server.key: server for server in situation.servers if server.key != primary.key}
     if not all(key in others and others[key].reading.last_check_valid for key in cluster.acknowledgers - {primary.key}):
         return ""
-    lacking = executed(situation.as_writer(primary))
-    if isinstance(lacking, MysqlGtidSet):
-        lacking = lacking.only_uuids([primary.server_uuid])
+    unreplicated_gtids = executed(situation.as_writer(primary))
+    if isinstance(unreplicated_gtids, MysqlGtidSet):
+        unreplicated_gtids = unreplicated_gtids.only_uuids([primary.server_uuid])
     elif primary.semi_sync.committed_position is None or has_replicated_commits(situation):
         return ""
     for server in others.values():
-        lacking = lacking and without(lacking, received(server, primary.key))
-    return f"{primary.key} has completed commits that no replica has received" if lacking else ""
+        unreplicated_gtids = unreplicated_gtids and without(unreplicated_gtids, received(server, primary.key))
+    return f"{primary.key} has completed commits that no replica has received" if unreplicated_gtids else ""
 
 
-def stall_time(kept: datetime | None, before: Instance | None, source: Instance) -> datetime | None:
+def compute_stall_time(
+    previous_result: datetime | None, previous_reading: Instance | None, source: Instance
+) -> datetime | None:
     """Return since when a writable source has lacked semi-sync acknowledgements; None: it gets them, or needs none.
 
-    A hung replica stays connected, so a commit that waits during two successive probes also shows such a lack. `before`
-    is the previous probe result of `source`, and `kept` is what this function returned for it.
+    A hung replica stays connected, so a commit that waits during two successive probes also shows such a lack.
+    `previous_reading` is the previous probe result of `source`, and `previous_result` is what this function returned
+    for it.
     """
-    waits, seen_time = source.semi_sync, source.reading.last_seen_time
-    if seen_time is None or not (source.writable and never_falls_back(waits)):
+    semi_sync, seen_time = source.semi_sync, source.reading.last_seen_time
+    if seen_time is None or not (source.writable and never_falls_back(semi_sync)):
         return None
     # The first reading with evidence can be seconds late: on MariaDB, waiting commits make one probe time out.
-    wait_start = waits.wait_start_time + _PROBE_INTERVAL if waits.wait_start_time else seen_time
-    if waits.lacks_replicas:
-        return kept or min(seen_time, wait_start)
-    if before is None or waits.read_time == before.semi_sync.read_time:
-        return kept
-    if waits.wait_start_time != before.semi_sync.wait_start_time:  # On MariaDB, a client can also kill its commit.
-        return kept if waits.unacknowledged_count != before.semi_sync.unacknowledged_count else None
-    return kept or wait_start
+    wait_start = semi_sync.wait_start_time + _PROBE_INTERVAL if semi_sync.wait_start_time else seen_time
+    if semi_sync.lacks_replicas:
+        return previous_result or min(seen_time, wait_start)
+    if previous_reading is None or semi_sync.read_time == previous_reading.semi_sync.read_time:
+        return previous_result
+    if (
+        semi_sync.wait_start_time != previous_reading.semi_sync.wait_start_time
+    ):  # On MariaDB, a client can also kill its commit.
+        return (
+            previous_result
+            if semi_sync.unacknowledged_count != previous_reading.semi_sync.unacknowledged_count
+            else None
+        )
+    return previous_result or wait_start
 
 
-def degrade_deadline(cluster: Cluster, primary: InstanceKey) -> datetime | None:
+def compute_degrade_deadline(cluster: Cluster, primary: InstanceKey) -> datetime | None:
     """Return when to turn semi-sync off on a primary that gets no acknowledgements, by the policy's `degrade_after`.
 
     None if the primary does not lack acknowledgements, or the policy lets it wait forever.
@@ -144,31 +159,37 @@ def degrade_deadline(cluster: Cluster, primary: InstanceKey) -> datetime | None:
 
 def why_degrade(situation: Situation) -> str:
     """Return why the primary should stop waiting for semi-sync acknowledgements now; empty if it should not."""
-    primary, cluster, waits = situation.primary, situation.cluster, situation.primary.semi_sync
-    if not (may_degrade(situation) and waits.source_enabled and cluster.is_in_place(primary)):
+    primary, cluster, semi_sync = situation.primary, situation.cluster, situation.primary.semi_sync
+    if not (may_degrade(situation) and semi_sync.source_enabled and cluster.is_in_place(primary)):
         return ""
-    count, drained = waits.wait_for_replica_count or 1, cluster.drained - {primary.key}
-    connected = {replica.key for replica in situation.direct_replicas if acknowledges(replica)}
-    if (leaving := drained & (connected | cluster.acknowledgers)) and len(replicas_in_service(situation)) < count:
+    wait_count, drained = semi_sync.wait_for_replica_count or 1, cluster.drained - {primary.key}
+    connected = {replica.key for replica in situation.direct_replicas if is_acknowledging(replica)}
+    if (leaving := drained & (connected | cluster.acknowledgers)) and len(
+        find_replicas_in_service(situation)
+    ) < wait_count:
         return f"{min(leaving)} is drained, and no other replica could acknowledge commits"
-    if (deadline := degrade_deadline(cluster, primary.key)) is None or situation.now < deadline:
+    if (deadline := compute_degrade_deadline(cluster, primary.key)) is None or situation.now < deadline:
         return ""
     # The server's count of waiting sessions can stay too high, so that an idle primary seems to wait.
-    is_confirmed = waits.lacks_replicas or primary.commit_wait is not None or len(nearly_in_sync(situation)) < count
+    is_confirmed = (
+        semi_sync.lacks_replicas
+        or primary.commit_wait is not None
+        or len(find_replicas_nearly_in_sync(situation)) < wait_count
+    )
     return "too few replicas acknowledge its commits" if is_confirmed else ""
 
 
-def replicas_in_service(situation: Situation) -> list[Instance]:
+def find_replicas_in_service(situation: Situation) -> list[Instance]:
     """Return the connected replicas that should send semi-sync acknowledgements, and are not out of service."""
     return [
         replica
         for replica in situation.direct_replicas
         if replica.key not in situation.cluster.drained and should_acknowledge(situation, situation.primary, replica)
-        if acknowledges(replica) or (replica.reading.last_check_valid and replica.replicating)
+        if is_acknowledging(replica) or (replica.reading.last_check_valid and replica.replicating)
     ]
 
 
-def nearly_in_sync(situation: Situation) -> list[Instance]:
+def find_replicas_nearly_in_sync(situation: Situation) -> list[Instance]:
     """Return the semi-sync replicas in service that have received the primary's binary log as of its last probe."""
-    primary, replicas = situation.primary, filter(acknowledges, replicas_in_service(situation))
+    primary, replicas = situation.primary, filter(is_acknowledging, find_replicas_in_service(situation))
     return [replica for replica in replicas if has_received(replica, primary.key, primary.binlog_position)]

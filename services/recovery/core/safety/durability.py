@@ -1,7 +1,10 @@
 """Computes the semi-sync settings that each server should have, and the semi-sync state that primacy stores. Pure.
 
-Every recovery that sets semi-sync, such as a promotion or a rejoin, takes the settings from `desired`. See
-`docs/how-to/durability.md`.
+The policy's *durability* is its semi-sync mode. *Strict* durability is semi-sync without a timeout. An *acknowledger*
+is a replica that sends semi-sync acknowledgements. See `docs/how-to/durability.md`.
+
+Every recovery that sets semi-sync, such as a promotion or a rejoin, takes the settings from `choose_semi_sync`. The
+stored state (`Cluster.remembered`) tells a later failover which replicas it must read to prove that nothing was lost.
 """
 
 from __future__ import annotations
@@ -45,8 +48,8 @@ _RECOMMENDATION: Final = (
 )
 
 
-def enforced(situation: Situation) -> Durability | None:
-    """Return the policy's durability (semi-sync mode) for a cluster; None: none is set, or it cannot apply there."""
+def get_enforced_durability(situation: Situation) -> Durability | None:
+    """Return the policy's durability for a cluster; None if none is set, or it cannot apply there."""
     return None if why_unsupported(situation) else situation.policy.durability
 
 
@@ -79,7 +82,7 @@ def why_unattainable(situation: Situation) -> str:
     if (unsupported := why_unsupported(situation)) or not durability.is_strict:
         return unsupported
     responding = (server for server in situation.direct_replicas if server.reading.last_check_valid)
-    running = [server for server in responding if server.replicating or acknowledges(server)]
+    running = [server for server in responding if server.replicating or is_acknowledging(server)]
     for replica in running:
         if by_position(replica, primary.key):
             return f"{replica.key} replicates without GTIDs, so no failover could be proven lossless"
@@ -87,8 +90,8 @@ def why_unattainable(situation: Situation) -> str:
     return "" if needs_no_replica else _why_none_acknowledges(situation, running)
 
 
-def failover_warnings(situation: Situation) -> tuple[str, ...]:
-    """Return warnings on what one server's failure would cause under the policy's semi-sync mode.
+def list_failover_warnings(situation: Situation) -> tuple[str, ...]:
+    """Return warnings about the effects of one server's failure under the policy's durability.
 
     For example, with one replica and semi-sync without a timeout, commits block when the replica fails.
     """
@@ -107,15 +110,15 @@ def failover_warnings(situation: Situation) -> tuple[str, ...]:
     acknowledgers = [str(server.key) for server in replicas if should_acknowledge(situation, primary, server)]
     record = situation.cluster.record
     state = DurabilityState(strict=True, acknowledgers=acknowledgers, record_version=record.version if record else 0)
-    in_force = replace(
+    strict_cluster = replace(
         situation.cluster, policy=replace(situation.policy, loss_rule=LossRule.LOSSLESS), remembered=state
     )
-    replica_set = replace(ReplicaSet.of(situation), cluster=in_force)
-    # The reconciliation decides which replicas acknowledge, whatever they do now.
-    unset = [
+    replica_set = replace(ReplicaSet.of(situation), cluster=strict_cluster)
+    # Ignore the present settings, because primacy will decide which replicas acknowledge.
+    unconfigured = [
         altered(replica, semi_sync=SemiSync(priority=replica.semi_sync.priority)) for replica in replica_set.replicas
     ]
-    weak_points = find_weaknesses(replace(replica_set, replicas=unset))
+    weak_points = find_weaknesses(replace(replica_set, replicas=unconfigured))
     remedy = [_RECOMMENDATION] if any(weakness.kind is WeaknessKind.COMMITS_WAIT for weakness in weak_points) else []
     return (*untested, *(weakness.text for weakness in weak_points), *remedy)
 
@@ -136,31 +139,37 @@ def _why_none_acknowledges(situation: Situation, replicas: Iterable[Instance]) -
     return ""
 
 
-def desired(situation: Situation, primary: Instance, server: Instance, *, direct: bool = True) -> SetSemiSync | None:
+def choose_semi_sync(
+    situation: Situation, primary: Instance, server: Instance, *, direct: bool = True
+) -> SetSemiSync | None:
     """Return the semi-sync settings that `server` should have while `primary` is the primary; None: change nothing.
 
     `direct` is whether `server` replicates directly from `primary`, or is about to.
     """
-    durability = enforced(situation)
+    durability = get_enforced_durability(situation)
     if durability is None:
-        return None if why_unsupported(situation) else _as_remembered(situation, primary, server, direct=direct)
-    if server.key != primary.key:  # With the source side, its applier would wait for replicas of its own.
-        is_wanted = should_acknowledge(situation, primary, server) and not _is_spared(situation, primary, server)
+        return (
+            None if why_unsupported(situation) else _choose_stored_semi_sync(situation, primary, server, direct=direct)
+        )
+    if server.key != primary.key:  # With source-side semi-sync, its applier would wait for its own replicas.
+        is_wanted = should_acknowledge(situation, primary, server) and not _is_excused_by_drain(
+            situation, primary, server
+        )
         return SetSemiSync(source=False, replica=direct and is_wanted)
     if durability is Durability.ASYNC or (
         durability is Durability.SEMI_SYNC and is_only_replica_drained(situation, primary)
     ):
         return SetSemiSync(source=False)
 
-    before = situation.primary.semi_sync
+    current = situation.primary.semi_sync
     others = (replica for replica in situation.direct_replicas if replica.key != primary.key)
-    suitable = [replica for replica in others if should_acknowledge(situation, primary, replica)]
-    kept = min(before.wait_for_replica_count or 1, len(suitable))
-    restored = min(_count_to_restore(situation), sum(map(acknowledges, suitable)))
-    timeout = before.timeout if before.timeout and before.timeout < NO_FALLBACK else STOCK_TIMEOUT
+    suitable_replicas = [replica for replica in others if should_acknowledge(situation, primary, replica)]
+    kept_count = min(current.wait_for_replica_count or 1, len(suitable_replicas))
+    restored_count = min(_get_wait_count_to_restore(situation), sum(map(is_acknowledging, suitable_replicas)))
+    timeout = current.timeout if current.timeout and current.timeout < NO_FALLBACK else STOCK_TIMEOUT
     return SetSemiSync(
         source=True,
-        replica_count=max(1, kept, restored),
+        replica_count=max(1, kept_count, restored_count),
         timeout=FOREVER if durability.is_strict else timeout,
         wait_point=AFTER_SYNC,
         waits_without_replicas=durability.is_strict or None,
@@ -176,18 +185,18 @@ def is_only_replica_drained(situation: Situation, primary: Instance) -> bool:
     return len(suitable) == 1 and suitable <= drained
 
 
-def _is_spared(situation: Situation, primary: Instance, server: Instance) -> bool:
+def _is_excused_by_drain(situation: Situation, primary: Instance, server: Instance) -> bool:
     """Return whether a drained server need not acknowledge commits, because enough other replicas do."""
     cluster = situation.cluster
     if server.key not in cluster.drained:
         return False
     others = (replica for replica in situation.servers if replica.key not in (*cluster.drained, primary.key))
     direct = (replica for replica in others if not {primary.key, situation.failed}.isdisjoint(replica.sources))
-    count = sum(acknowledges(replica) and should_acknowledge(situation, primary, replica) for replica in direct)
+    count = sum(is_acknowledging(replica) and should_acknowledge(situation, primary, replica) for replica in direct)
     return count >= max(situation.primary.semi_sync.wait_for_replica_count or 1, cluster.remembered.wait_count)
 
 
-def _count_to_restore(situation: Situation) -> int:
+def _get_wait_count_to_restore(situation: Situation) -> int:
     """Return the stored semi-sync `wait_for_replica_count` to restore on the primary; 0 = keep the current count.
 
     Restore it if a lack of replicas, or a restart or role change of the primary, may have lowered the count. Otherwise
@@ -195,10 +204,13 @@ def _count_to_restore(situation: Situation) -> int:
     """
     state = situation.cluster.remembered
     lacked_replicas = len(state.acknowledgers) < state.wait_count
-    return state.wait_count if lacked_replicas or is_disturbed(situation, situation.primary) else 0
+    return state.wait_count if lacked_replicas or has_restarted_or_changed_role(situation, situation.primary) else 0
 
 
-def _as_remembered(situation: Situation, primary: Instance, server: Instance, *, direct: bool) -> SetSemiSync | None:
+def _choose_stored_semi_sync(
+    situation: Situation, primary: Instance, server: Instance, *, direct: bool
+) -> SetSemiSync | None:
+    """Return the semi-sync settings for `server` from the stored state, in a cluster without a durability policy."""
     state = situation.cluster.remembered
     if not state.wait_count:
         return None
@@ -210,15 +222,16 @@ def _as_remembered(situation: Situation, primary: Instance, server: Instance, *,
     return SetSemiSync(source=None if situation.snapshot.direct_replicas(server.key) else False, replica=True)
 
 
-def before_writes(situation: Situation, primary: Instance) -> tuple[SetSemiSync, ...]:
-    """Return the semi-sync operations to run before `primary` becomes writable.
+def plan_semi_sync_before_writes(situation: Situation, primary: Instance) -> tuple[SetSemiSync, ...]:
+    """Return the semi-sync operations to run before `primary` becomes writable; usually there are none.
 
-    Usually there are none. If the policy requires semi-sync without a timeout, and the cluster has had it before, the
-    operation enables it; the first activation happens elsewhere, after a check that commits can complete. If the
-    cluster is allowed and recorded to commit without replicas (degraded), and `primary` is already the recorded
-    primary, the operation disables semi-sync instead.
+    If the policy is strict, and the cluster has had strict durability before, the operation enables semi-sync. The
+    first activation happens elsewhere, after a check that commits can complete.
+
+    The operation disables semi-sync instead if the cluster is degraded, the policy allows that, and `primary` is
+    already the recorded primary.
     """
-    cluster, settings = situation.cluster, desired(situation, primary, primary)
+    cluster, settings = situation.cluster, choose_semi_sync(situation, primary, primary)
     if cluster.is_degraded and cluster.policy.may_degrade and cluster.role_of(primary.key) is Role.PRIMARY:
         return (Degrade(),)
     return (settings,) if cluster.policy.is_strict and cluster.remembered.strict and settings else ()
@@ -236,19 +249,19 @@ def imports_asynchronously(cluster: Cluster) -> bool:
     return bool(states) and is_managed and not cluster.partner
 
 
-def acknowledges(replica: Instance) -> bool:
+def is_acknowledging(replica: Instance) -> bool:
     """Return whether a replica responds, is connected to a source, and has replica-side semi-sync enabled."""
     receives = any(channel.io_state is ThreadState.ON for channel in replica.channels)
     return replica.reading.last_check_valid and receives and bool(replica.semi_sync.replica_enabled)
 
 
-def awaited_servers(situation: Situation) -> list[Instance]:
+def find_awaited_servers(situation: Situation) -> list[Instance]:
     """Return the read-only servers that could unblock the primary's commits by replicating directly from it.
 
     The result is empty unless the policy requires semi-sync without a timeout, and the primary lacks semi-sync
     replicas.
     """
-    primary, durability = situation.primary, enforced(situation)
+    primary, durability = situation.primary, get_enforced_durability(situation)
     if durability is None or not durability.is_strict or not primary.semi_sync.lacks_replicas:
         return []
     return [
@@ -269,7 +282,7 @@ def has_other_acknowledger(situation: Situation, copied: InstanceKey) -> bool:
     )
 
 
-def is_disturbed(situation: Situation, server: Instance) -> bool:
+def has_restarted_or_changed_role(situation: Situation, server: Instance) -> bool:
     """Return whether a server has restarted or changed its role since primacy last stored the semi-sync state."""
     has_restarted = started_after(server, situation.cluster.remembered.read_time.ToDatetime(UTC))
     return has_restarted or server.key in situation.cluster.reassigned
@@ -292,56 +305,65 @@ def has_replicated_commits(situation: Situation) -> bool:
     return any(has_received(replica, situation.failed, position) for replica in situation.direct_replicas)
 
 
-def remembered_channel(state: DurabilityState) -> ReplicationChannel | None:
+def get_remembered_channel(state: DurabilityState) -> ReplicationChannel | None:
     return channel_from_proto(state.channel) if state.HasField("channel") else None
 
 
-def state_to_remember(situation: Situation, read_time: datetime, record_version: int) -> DurabilityState | None:
+def build_durability_state(situation: Situation, read_time: datetime, record_version: int) -> DurabilityState | None:
     """Return the cluster's semi-sync settings and semi-sync replicas, to be stored for later failovers and restarts.
 
     The result may equal the stored state. It is None if the state cannot be confirmed now, as after a restart of the
     primary.
 
     Args:
-        situation: Without an open recovery, and with a primary that was read before its replicas.
+        situation: No recovery may be running, and the primary must have been read before its replicas.
     """
-    primary, cluster, durability = situation.primary, situation.cluster, enforced(situation)
+    primary, cluster, durability = situation.primary, situation.cluster, get_enforced_durability(situation)
     if cluster.primary is not None and cluster.primary.has_restarted:
-        return None  # It may still be fenced, and the wait that a fence ends must not count as an operator's choice.
+        return None  # A fence may have switched semi-sync off, which must not be stored as an operator's choice.
     if cluster.is_degraded:
         return None
-    state, waits = DurabilityState(), primary.semi_sync
+    state, semi_sync = DurabilityState(), primary.semi_sync
     state.CopyFrom(cluster.remembered)
     replicas = {replica.key: replica for replica in situation.direct_replicas if replica.reading.last_check_valid}
-    listed = {key for key, replica in replicas.items() if may_acknowledge(replica)}
-    count = (waits.wait_for_replica_count or 1) if waits.source_enabled else 0
+    acknowledger_keys = {key for key, replica in replicas.items() if may_acknowledge(replica)}
+    wait_count = (semi_sync.wait_for_replica_count or 1) if semi_sync.source_enabled else 0
     if durability is None:
-        if count < state.wait_count and is_disturbed(situation, primary):
+        if wait_count < state.wait_count and has_restarted_or_changed_role(situation, primary):
             return None  # Its wait is restored when it has enough replicas.
-        earlier = {*cluster.acknowledgers, *([key_from_proto(state.primary)] if state.wait_count else ())}
-        listed |= (earlier - replicas.keys()) & {member.key for member in situation.servers}
+        earlier_keys = {*cluster.acknowledgers, *([key_from_proto(state.primary)] if state.wait_count else ())}
+        acknowledger_keys |= (earlier_keys - replicas.keys()) & {member.key for member in situation.servers}
     elif durability.is_strict:
         if why_not_in_force(durability, primary, situation.servers) or not _is_replicated(situation):
             return None
-        listed |= absent_acknowledgers(situation)
+        acknowledger_keys |= find_absent_acknowledgers(situation)
 
-    if durability is not None or waits.acknowledgement_count:
-        state.wait_count = max(count, _count_to_restore(situation)) if durability and count else count
-        state.timeout.FromTimedelta(min(waits.timeout or STOCK_TIMEOUT, FOREVER))
-        state.wait_point = waits.wait_point
+    if durability is not None or semi_sync.acknowledgement_count:
+        state.wait_count = (
+            max(wait_count, _get_wait_count_to_restore(situation)) if durability and wait_count else wait_count
+        )
+        state.timeout.FromTimedelta(min(semi_sync.timeout or STOCK_TIMEOUT, FOREVER))
+        state.wait_point = semi_sync.wait_point
     state.cluster_id, state.strict = situation.cluster_id, bool(durability and durability.is_strict)
     state.primary = str(primary.key)
     del state.acknowledgers[:]
-    state.acknowledgers.extend(sorted(map(str, listed - {primary.key})))
+    state.acknowledgers.extend(sorted(map(str, acknowledger_keys - {primary.key})))
     channels = (channel for replica in replicas.values() for channel in replica.channels)
-    if like := next((channel for channel in channels if channel.source == primary.key and channel.replicating), None):
-        kept = ReplicationChannel(
-            primary.key, heartbeat_period=like.heartbeat_period, tls=like.tls, settings=like.settings
+    if example_channel := next(
+        (channel for channel in channels if channel.source == primary.key and channel.replicating), None
+    ):
+        stored_channel = ReplicationChannel(
+            primary.key,
+            heartbeat_period=example_channel.heartbeat_period,
+            tls=example_channel.tls,
+            settings=example_channel.settings,
         )
-        state.channel.CopyFrom(channel_to_proto(kept))
+        state.channel.CopyFrom(channel_to_proto(stored_channel))
 
-    has_changed = state != cluster.remembered or cluster.acknowledgers - {primary.key} != listed - {primary.key}
-    is_outdated = any(is_disturbed(situation, server) for server in (primary, *replicas.values()))
+    has_changed = state != cluster.remembered or cluster.acknowledgers - {primary.key} != acknowledger_keys - {
+        primary.key
+    }
+    is_outdated = any(has_restarted_or_changed_role(situation, server) for server in (primary, *replicas.values()))
     if has_changed or is_outdated or is_provisional(state, situation):
         state.read_time.FromDatetime(read_time)
         state.record_version = record_version
@@ -359,14 +381,22 @@ def is_provisional(state: DurabilityState, situation: Situation) -> bool:
 
 
 def _is_replicated(situation: Situation) -> bool:
-    """Return whether enough acknowledging replicas have every transaction that the primary had when it was read."""
-    primary, has = situation.primary, executed(situation.primary)
-    replicas = filter(acknowledges, situation.direct_replicas)
-    complete = sum(has is not None and not without(has, received(replica, primary.key)) for replica in replicas)
-    return complete >= (primary.semi_sync.wait_for_replica_count or 1)
+    """Return whether enough acknowledging replicas have every transaction that the primary had when it was read.
+
+    Example:
+    1. db1 commits up to GTID 100 asynchronously, and db2 has received only 90. Then strict durability is enabled.
+    2. If primacy stored the state as strict now, a failover to db2 would rely on semi-sync, which never covered 91 to
+       100. So primacy first waits until db2 has received 100.
+    """
+    primary, primary_gtids = situation.primary, executed(situation.primary)
+    replicas = filter(is_acknowledging, situation.direct_replicas)
+    complete_count = sum(
+        primary_gtids is not None and not without(primary_gtids, received(replica, primary.key)) for replica in replicas
+    )
+    return complete_count >= (primary.semi_sync.wait_for_replica_count or 1)
 
 
-def absent_acknowledgers(situation: Situation) -> set[InstanceKey]:
+def find_absent_acknowledgers(situation: Situation) -> set[InstanceKey]:
     """Return the recorded semi-sync replicas that are unreachable, unless they have evidently stopped acknowledging.
 
     The evidence is that reachable replicas account for all semi-synchronous connections of the primary.
@@ -375,8 +405,8 @@ def absent_acknowledgers(situation: Situation) -> set[InstanceKey]:
     absent = situation.cluster.acknowledgers - {
         member.key for member in situation.servers if member.reading.last_check_valid
     }
-    if primary.semi_sync.clients != sum(map(acknowledges, situation.direct_replicas)):
+    if primary.semi_sync.clients != sum(map(is_acknowledging, situation.direct_replicas)):
         return set(absent)
     seen_times = {replica.key: replica.reading.last_seen_time for replica in situation.direct_replicas}
     timeout = policy.longest_failure_timeout
-    return {key for key in absent if (seen := seen_times.get(key)) and situation.now - seen < timeout}
+    return {key for key in absent if (seen_time := seen_times.get(key)) and situation.now - seen_time < timeout}

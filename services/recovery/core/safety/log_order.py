@@ -3,6 +3,12 @@
 A failover compares servers by sequence number. Without `gtid_strict_mode`, `mariadb-binlog | mariadb` logs old numbers
 again, and the position of the primary stays that low until its next write. A replica that lacks the replay, and
 everything before it, can then compare as complete. Only file positions still show the order.
+
+Example:
+1. The primary is at 0-1-5000. db2 has received only 0-1-3000.
+2. An operator replays an old binary log on the primary, which logs 0-1-7. db3 receives it, and the primary dies.
+3. By sequence number, db2 is ahead of db3. By file position db3 is ahead, so `find_lowered_gtid` returns 0-1-7, and the
+   loss of the failover is unknown.
 """
 
 from __future__ import annotations
@@ -30,49 +36,57 @@ class _Progress:
     gtids: str
 
 
-def lowered_gtid(situation: Situation) -> str:
+def find_lowered_gtid(situation: Situation) -> str:
     """Return a GTID that the failed primary has logged after a higher number of its domain; empty = none is known."""
     if situation.primary.flavor is not Flavor.MARIADB:
         return ""
-    received = _received(situation)
-    pairs = [(one, other.gtids) for one, other in permutations(received, 2) if other.position.follows(one.position)]
+    received = _list_received_progress(situation)
+    pairs = [
+        (progress, later_progress.gtids)
+        for progress, later_progress in permutations(received, 2)
+        if later_progress.position.follows(progress.position)
+    ]
     # The two positions of a running applier are read at different times, so they do not compare with other replicas.
     pairs += (
-        (applied, one.gtids)
-        for one in received
-        if (applied := _applied(situation, one.replica)) and one.position.follows(applied.position)
+        (applied, progress.gtids)
+        for progress in received
+        if (applied := _get_applied_progress(situation, progress.replica))
+        and progress.position.follows(applied.position)
     )
     if situation.fenced_gtids is not None:  # A lower GTID with its own server ID counts as a loss in a crash.
-        pairs += ((one, foreign_writes(situation.primary)) for one in received)
+        pairs += ((progress, foreign_writes(situation.primary)) for progress in received)
     with suppress(ValueError):  # Comparisons report a malformed position.
-        return next(filter(None, (_lowered(earlier, later) for earlier, later in pairs)), "")
+        return next(filter(None, (_find_first_lowered(earlier, later) for earlier, later in pairs)), "")
     return ""
 
 
 def may_repeat_gtids(situation: Situation, successor: Instance) -> bool:
     """Return whether the failed primary's log continues after a successor's file position, with the same GTID position.
 
-    The rest is nearly always an incomplete transaction, or the start of another file. It could also be a replay. So
-    could the rest of a donor's log that the successor has not fetched to its end.
+    The rest is nearly always an incomplete transaction, or the start of another file. But it could also be a replay.
+    The same applies to a donor's log that the successor has not fetched to its end.
     """
     primary, channel = situation.primary, channel_from(successor, situation.failed)
     if primary.flavor is not Flavor.MARIADB:
         return False
     if channel is None:
         return any(fetch.state is StepState.FAILED for fetch in situation.steps_on(successor, StepKind.CATCH_UP))
-    received = _received(situation)
-    reached = next((one for one in received if one.replica.key == successor.key), None)
+    received = _list_received_progress(situation)
+    reached = next((progress for progress in received if progress.replica.key == successor.key), None)
     if channel.sql_state is not ThreadState.ON or successor.key in situation.stuck:
-        reached = _applied(situation, successor) or reached
-    known = (*((one.position, one.gtids) for one in received), (primary.binlog_position, primary.binlog_gtid_position))
+        reached = _get_applied_progress(situation, successor) or reached
+    known_positions = (
+        *((progress.position, progress.gtids) for progress in received),
+        (primary.binlog_position, primary.binlog_gtid_position),
+    )
     return reached is not None and any(
         position and position.follows(reached.position) and set(gtids.split(",")) == set(reached.gtids.split(","))
-        for position, gtids in known
+        for position, gtids in known_positions
     )
 
 
-def _received(situation: Situation) -> list[_Progress]:
-    """Return what each replica has received from the failed primary."""
+def _list_received_progress(situation: Situation) -> list[_Progress]:
+    """Return how far each replica has received the failed primary's binary log."""
     channels = ((replica, channel_from(replica, situation.failed)) for replica in situation.direct_replicas)
     return [
         _Progress(replica, channel.read_position, channel.received_gtid_set)
@@ -81,8 +95,8 @@ def _received(situation: Situation) -> list[_Progress]:
     ]
 
 
-def _applied(situation: Situation, replica: Instance) -> _Progress | None:
-    """Return what a replica that no longer receives has applied of the failed primary's log; None = not known."""
+def _get_applied_progress(situation: Situation, replica: Instance) -> _Progress | None:
+    """Return how far a replica with a stopped IO thread has applied the failed primary's log; None if unknown."""
     channel, state = channel_from(replica, situation.failed), replica.mariadb_gtid_state
     if channel is None or state is None or channel.executed_position is None or channel.io_state is not ThreadState.OFF:
         return None
@@ -91,17 +105,21 @@ def _applied(situation: Situation, replica: Instance) -> _Progress | None:
     return _Progress(replica, channel.executed_position, state.replica_position)
 
 
-def _lowered(earlier: _Progress, later_gtids: str) -> str:
-    """Return the first of the later GTIDs that does not follow the earlier one of its domain; empty = none.
+def _find_first_lowered(earlier: _Progress, later_gtids: str) -> str:
+    """Return the first of `later_gtids` whose sequence number has not risen since `earlier`, or "" if there is none.
 
     A channel starts at the local writes of its replica, which are not in the primary's log.
     """
-    before = {
+    earlier_by_domain = {
         domain: (writer, number)
         for (domain, writer), number in newest_by_server(earlier.gtids).items()
         if writer != earlier.replica.server_id
     }
     for (domain, writer), number in newest_by_server(later_gtids).items():
-        if domain in before and (writer, number) != before[domain] and number <= before[domain][1]:
+        if (
+            domain in earlier_by_domain
+            and (writer, number) != earlier_by_domain[domain]
+            and number <= earlier_by_domain[domain][1]
+        ):
             return f"{domain}-{writer}-{number}"
     return ""

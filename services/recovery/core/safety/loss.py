@@ -1,8 +1,17 @@
 """Computes the data loss of a failover: which commits that clients saw succeed the new primary may lack. Pure.
 
-`expected_loss` is the estimate at the promotion, and `actual_loss` corrects it when the old primary has returned. A
-loss that cannot be proven is reported as unknown, never as zero. `docs/concepts/safety.md#the-stated-loss` has the
-three proofs and their assumptions.
+`estimate_loss` runs at the promotion, and `measure_actual_loss` corrects its result when the old primary has returned.
+A loss that cannot be proven is reported as unknown, never as zero.
+
+A commit is *acknowledged* once its client has seen it succeed. The *bound* (`AcknowledgedTransactions`) is a GTID set
+that contains every acknowledged commit of the old primary. There are three proofs of a bound:
+
+- Fence: the old primary was made read-only, and its GTID set was read afterwards (`_bound_by_fence_or_semi_sync`).
+- Semi-sync: every commit waited for a replica, and enough replicas were read (the same function).
+- Binary log: the agent on the host read the binary log after mysqld had ended (`_bound_by_binary_log`).
+
+`docs/concepts/safety.md#the-stated-loss` lists their assumptions. In the examples, db1 is the old primary, and db2 and
+db3 are its replicas.
 """
 
 from __future__ import annotations
@@ -28,8 +37,8 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.safety.degradation import why_not_in_sync
 from services.recovery.core.safety.durability import has_replicated_commits
-from services.recovery.core.safety.log_order import lowered_gtid, may_repeat_gtids
-from services.recovery.core.safety.no_avoidable_loss import abandoned, shows_waiting_commits
+from services.recovery.core.safety.log_order import find_lowered_gtid, may_repeat_gtids
+from services.recovery.core.safety.no_avoidable_loss import find_abandoned, shows_waiting_commits
 from services.recovery.core.servers.agents import LogOffer, search_start
 from services.recovery.core.servers.positions import (
     Held,
@@ -72,7 +81,7 @@ from services.shared.topology.server import FLUSHING_AT_COMMIT, Flavor
 
 _MAX_TIMEOUT: Final = timedelta(days=365)
 """A cap on the semi-sync timeout: some servers accept values that would overflow a date."""
-_MERGED_READINGS: Final = timedelta(seconds=3)
+_MAX_READING_GAP: Final = timedelta(seconds=3)
 """The longest gap between two probe results that still count as consecutive.
 
 It exceeds the probe interval, because discovery does not pass on every result in which only positions have changed.
@@ -92,7 +101,7 @@ _NO_REPLAY: Final = "primacy assumes that the rest of its binary log, which show
 _ANONYMOUS: Final = "the gtid_mode of the old primary is not ON, so it may have transactions without a GTID"
 
 
-def expected_loss(situation: Situation, successor: Instance, holdings: Mapping[InstanceKey, Held] | None) -> Loss:
+def estimate_loss(situation: Situation, successor: Instance, holdings: Mapping[InstanceKey, Held] | None) -> Loss:
     """Return the transactions that clients may lose if a replica is promoted.
 
     Args:
@@ -100,31 +109,32 @@ def expected_loss(situation: Situation, successor: Instance, holdings: Mapping[I
     """
     if holdings is None:
         reason = "without GTID the transactions of the failed primary are not known"
-    elif (has := holdings[successor.key].everything) is None:
+    elif (successor_gtids := holdings[successor.key].everything) is None:
         reason = "the position of the new primary could not be read"
     else:
-        loss = _loss_of_primary(situation, successor, holdings, has)
+        loss = _estimate_primary_loss(situation, successor, holdings, successor_gtids)
         if loss.state is not LossState.UNKNOWN and may_repeat_gtids(situation, successor):
             loss = replace(loss, proof=f"{loss.proof}; {_NO_REPLAY}")
-        return with_other_losses(loss, situation, successor, has)
-    return Loss(LossState.UNKNOWN, "", reason).with_doubt(_doubt(situation, successor))
+        return with_other_losses(loss, situation, successor, successor_gtids)
+    return Loss(LossState.UNKNOWN, "", reason).with_doubt(_why_rows_may_be_missing(situation, successor))
 
 
-def with_other_losses(loss: Loss, situation: Situation, successor: Instance, has: GtidSet) -> Loss:
-    """Return a failover's `loss`, extended by what the old primary's GTIDs do not show.
+def with_other_losses(loss: Loss, situation: Situation, successor: Instance, successor_gtids: GtidSet) -> Loss:
+    """Return a failover's `loss`, plus the losses that the old primary's GTIDs do not show.
 
-    The successor may lack rows despite equal GTIDs, and clients may have written on other promoted members. `has` is
-    the GTID set of the successor.
+    The successor may lack rows despite equal GTIDs, and clients may have written on other promoted members.
     """
-    return _with_contenders(loss.with_doubt(_doubt(situation, successor)), situation, successor, has)
+    return _add_contender_writes(
+        loss.with_doubt(_why_rows_may_be_missing(situation, successor)), situation, successor, successor_gtids
+    )
 
 
-def _doubt(situation: Situation, successor: Instance) -> str:
-    """Return why a successor may lack acknowledged rows even with every GTID of the old primary; empty = it cannot."""
+def _why_rows_may_be_missing(situation: Situation, successor: Instance) -> str:
+    """Return why a successor may lack acknowledged rows even with every GTID of the old primary, or "" if it cannot."""
     for key in sorted(situation.maybe_promoted - {successor.key}):
         if not instance_of(situation.snapshot, key).reading.last_check_valid:
             return f"{key} may have been writable for a moment"
-    if gtid := lowered_gtid(situation):
+    if gtid := find_lowered_gtid(situation):
         return f"{situation.failed} has logged {gtid} after a higher sequence number, and {successor.key} may lack it"
     cluster = situation.cluster
     return why_loss_hidden(cluster.drift_of(successor), successor.key) or _why_incomparable(cluster, situation.primary)
@@ -134,99 +144,140 @@ def _why_incomparable(cluster: Cluster, former: Instance) -> str:
     return "" if cluster.is_comparable(former) else drift_text(cluster.drift_of(former), former.key)
 
 
-def _loss_of_primary(
-    situation: Situation, successor: Instance, holdings: Mapping[InstanceKey, Held], has: GtidSet
+def _estimate_primary_loss(
+    situation: Situation, successor: Instance, holdings: Mapping[InstanceKey, Held], successor_gtids: GtidSet
 ) -> Loss:
-    """Return which of the old primary's transactions a promotion of `successor` may lose, by the tightest proof.
-
-    The proof comes from fencing the old primary, from semi-sync, or from the binary log read on its host. `has` is the
-    successor's GTID set, and `holdings` has the transactions of each replica.
-    """
-    loss = _loss_by(*_acknowledged(situation, holdings), situation, successor, holdings, has)
-    if loss.state is LossState.BOUNDED and (earlier := _at_previous_reading(situation)) is not None:
-        loss = min(loss, _loss_by(*_acknowledged(earlier, holdings), earlier, successor, holdings, has), key=_size)
+    """Return which of the old primary's transactions a promotion of `successor` may lose, by the tightest proof."""
+    loss = _compute_loss(
+        *_bound_by_fence_or_semi_sync(situation, holdings), situation, successor, holdings, successor_gtids
+    )
+    if loss.state is LossState.BOUNDED and (earlier_situation := _with_previous_reading(situation)) is not None:
+        loss = min(
+            loss,
+            _compute_loss(
+                *_bound_by_fence_or_semi_sync(earlier_situation, holdings),
+                earlier_situation,
+                successor,
+                holdings,
+                successor_gtids,
+            ),
+            key=_rank_loss,
+        )
     rescue = situation.rescue
     if rescue is None or loss.state is LossState.PROVEN_NONE:
         return loss
-    if rescue.offer is not None and type(rescue.logged) is type(has):
+    if rescue.offer is not None and type(rescue.logged) is type(successor_gtids):
         # The log also has commits that were never acknowledged, so semi-sync may prove a smaller loss.
-        by_log = _loss_by(*_logged(situation, rescue, rescue.offer), situation, successor, holdings, has, rescue.logged)
-        loss = min(by_log, loss, key=_size)
+        loss_by_log = _compute_loss(
+            *_bound_by_binary_log(situation, rescue, rescue.offer),
+            situation,
+            successor,
+            holdings,
+            successor_gtids,
+            rescue.logged,
+        )
+        loss = min(loss_by_log, loss, key=_rank_loss)
     return replace(loss, proof=f"{loss.proof}; the rescue failed: {rescue.error}") if rescue.error else loss
 
 
-def _size(loss: Loss) -> tuple[bool, int]:
+def _rank_loss(loss: Loss) -> tuple[bool, int]:
     return loss.state is LossState.UNKNOWN, loss.transaction_count or 0
 
 
-def _at_previous_reading(situation: Situation) -> Situation | None:
+def _with_previous_reading(situation: Situation) -> Situation | None:
     """Return `situation` with the GTID position that the failed MariaDB primary had at an earlier probe.
 
     MariaDB's position includes commits that still wait for a semi-sync acknowledgement, so the last position overstates
     the loss of a failover. Return None if the earlier position must not be used, for example because a commit may have
     completed without a replica between the two probes.
+
+    Example:
+    1. One probe reads db1 at sequence number 100. db2 receives 100, and then loses its connection.
+    2. The commit of 101 waits for an acknowledgement. The next probe reads db1 at 101, and db1 dies.
+    3. By the last position, the failover loses 101. By the earlier position it loses nothing, which is correct, because
+       no client saw 101 committed.
     """
-    last, previous = situation.primary, situation.cluster.previous_readings.get(situation.failed)
-    if previous is None or last.reading.last_check_valid or situation.fenced_gtids is not None:
+    last_reading, previous = situation.primary, situation.cluster.previous_readings.get(situation.failed)
+    if previous is None or last_reading.reading.last_check_valid or situation.fenced_gtids is not None:
         return None
-    if match_readings(previous, last) is not ProcessMatch.SAME:
+    if match_readings(previous, last_reading) is not ProcessMatch.SAME:
         return None
-    count = last.semi_sync.unacknowledged_count
-    if count is None or count != previous.semi_sync.unacknowledged_count or not has_replicated_commits(situation):
+    unacknowledged_count = last_reading.semi_sync.unacknowledged_count
+    if (
+        unacknowledged_count is None
+        or unacknowledged_count != previous.semi_sync.unacknowledged_count
+        or not has_replicated_commits(situation)
+    ):
         return None
-    if not _has_waited_since(last, previous):
+    if not _has_waited_since(last_reading, previous):
         return None  # A probe would have seen those commits wait, so they have completed.
-    reading = replace(last.reading, last_seen_time=previous.reading.last_seen_time)
-    earlier = replace(last, executed_gtid_set=previous.executed_gtid_set, semi_sync=previous.semi_sync, reading=reading)
-    return situation.with_readings([earlier])
+    reading = replace(last_reading.reading, last_seen_time=previous.reading.last_seen_time)
+    earlier_primary = replace(
+        last_reading, executed_gtid_set=previous.executed_gtid_set, semi_sync=previous.semi_sync, reading=reading
+    )
+    return situation.with_readings([earlier_primary])
 
 
-def previous_reading(kept: Instance | None, before: Instance, moved: Instance) -> Instance:
+def choose_previous_reading(kept_reading: Instance | None, old_reading: Instance, new_reading: Instance) -> Instance:
     """Return which earlier probe of a semi-sync MariaDB source to keep for computing the loss of a failover.
 
-    `before` and `moved` are successive probe results with different GTID positions. The result is normally `before`.
-    While the same commits still wait for an acknowledgement, it remains `kept`, the probe from before those commits.
+    `old_reading` and `new_reading` are successive probe results with different GTID positions. The result is normally
+    `old_reading`. While the same commits still wait for an acknowledgement, it remains `kept_reading`, the probe from
+    before those commits.
     """
-    wait_start = moved.semi_sync.wait_start_time
-    is_stuck = wait_start is not None and wait_start == before.semi_sync.wait_start_time
-    return kept if kept is not None and is_stuck and _has_waited_since(moved, kept) else before
+    wait_start = new_reading.semi_sync.wait_start_time
+    is_stuck = wait_start is not None and wait_start == old_reading.semi_sync.wait_start_time
+    return (
+        kept_reading
+        if kept_reading is not None and is_stuck and _has_waited_since(new_reading, kept_reading)
+        else old_reading
+    )
 
 
-def _has_waited_since(source: Instance, earlier: Instance) -> bool:
-    """Return whether all of a source's commits since the probe `earlier` may still be waiting for semi-sync."""
-    wait_start, earlier_time = _timeout_start(source), earlier.reading.last_seen_time
-    return wait_start is not None and earlier_time is not None and wait_start - earlier_time <= _MERGED_READINGS
+def _has_waited_since(source: Instance, earlier_reading: Instance) -> bool:
+    """Return whether all of a source's commits since the probe `earlier_reading` may still be waiting for semi-sync."""
+    wait_start, earlier_time = _get_timeout_start(source), earlier_reading.reading.last_seen_time
+    return wait_start is not None and earlier_time is not None and wait_start - earlier_time <= _MAX_READING_GAP
 
 
-def _with_contenders(loss: Loss, situation: Situation, successor: Instance, has: GtidSet) -> Loss:
-    """Return `loss` plus the writes on other possibly promoted members that the successor (GTID set `has`) lacks.
+def _add_contender_writes(loss: Loss, situation: Situation, successor: Instance, successor_gtids: GtidSet) -> Loss:
+    """Return `loss`, plus the writes on other possibly promoted members that the successor lacks.
 
     Such writes, or a member that cannot be compared, make the loss uncertain: the proofs cover only the old primary.
     """
-    caught_up = replace(successor, executed_gtid_set=str(has))
+    caught_up = replace(successor, executed_gtid_set=str(successor_gtids))
     for key in situation.cluster.addresses_of(Role.CLAIMED, Role.RIVAL):
         contender = instance_of(situation.snapshot, key)
         if key == successor.key or situation.steps_on(contender, StepKind.PROMOTE):  # See `maybe_promoted`.
             continue
         match (
-            Unknown(silent) if (silent := describe_unreachable(contender)) else own_transactions(contender, caught_up)
+            Unknown(unreachable)
+            if (unreachable := describe_unreachable(contender))
+            else own_transactions(contender, caught_up)
         ):
-            case Has(own):
-                lost = union(_parse_like(own, loss.gtid_set) or own, own)
-                doubt = f"{key} may have been promoted, and has {own}, which the new primary lacks"
-                rivals = (*loss.rivals, RivalTransactions(key, contender.server_uuid, str(own)))
-                loss = replace(loss, gtid_set=str(lost), rivals=rivals, primary_gtid_set=loss.of_primary)
+            case Has(own_gtids):
+                lost_gtids = union(_parse_like(own_gtids, loss.gtid_set) or own_gtids, own_gtids)
+                doubt = f"{key} may have been promoted, and has {own_gtids}, which the new primary lacks"
+                rivals = (*loss.rivals, RivalTransactions(key, contender.server_uuid, str(own_gtids)))
+                loss = replace(loss, gtid_set=str(lost_gtids), rivals=rivals, primary_gtid_set=loss.of_primary)
                 loss = loss.with_doubt(doubt)
             case Unknown(why):
                 loss = loss.with_doubt(f"{key} may have been promoted, and cannot be compared ({why})")
     return loss
 
 
-def _logged(situation: Situation, rescue: RescueResult, offer: LogOffer) -> tuple[AcknowledgedTransactions, str]:
+def _bound_by_binary_log(
+    situation: Situation, rescue: RescueResult, offer: LogOffer
+) -> tuple[AcknowledgedTransactions, str]:
     """Return the GTIDs in the failed primary's binary log, as an upper bound on the commits that clients saw succeed.
 
     `rescue` and `offer` describe the log, as primacy's agent on that host has read it. The second result is a sentence
     on why the bound holds, or why it may not.
+
+    Example:
+    1. mysqld on db1 crashes after logging GTID 105, but the host stays up. db2 has received only 100.
+    2. The agent fences db1, and reads its binary log to the end.
+    3. A client can only have seen logged commits, so promoting db2 loses at most 101 to 105.
     """
     doubt = offer.doubt and "its agent could not read its whole binary log"
     if not situation.is_fenced:
@@ -240,41 +291,67 @@ def _logged(situation: Situation, rescue: RescueResult, offer: LogOffer) -> tupl
     return bound, doubt or "the agent of the failed primary read its binary log after its process had ended"
 
 
-def _loss_by(
+def _compute_loss(
     acknowledged: AcknowledgedTransactions,
     evidence: str,
     situation: Situation,
     successor: Instance,
     holdings: Mapping[InstanceKey, Held],
-    has: GtidSet,
-    logged: GtidSet | None = None,
+    successor_gtids: GtidSet,
+    logged_gtids: GtidSet | None = None,
 ) -> Loss:
     """Return the transactions that promoting `successor` loses, and whether the loss is proven to be no larger.
 
     `acknowledged` bounds the commits that clients saw succeed, and `evidence` explains that bound or its absence.
-    `has`, `holdings` and `logged` are the GTIDs of the successor, of each replica, and of the old primary's binary log.
+    `holdings` has the GTIDs of each replica, and `logged_gtids` has the GTIDs in the old primary's binary log.
     """
-    elsewhere = abandoned(situation, replace(successor, executed_gtid_set=str(has))).values()
+    abandoned_gtids = find_abandoned(situation, replace(successor, executed_gtid_set=str(successor_gtids))).values()
     is_bounded = acknowledged.state is AcknowledgedState.BOUNDED
-    last = None if is_bounded and shows_waiting_commits(situation) else executed(situation.as_writer(situation.primary))
-    if last is not None and successor.writable and successor.setback is None:
-        last = without_writer(last, successor)  # A channel may have brought them since the successor was read.
-    seen = (last, logged, *(holding.replicated for holding in holdings.values()), *elsewhere)
-    lost = missing(reduce(union, (part for part in seen if part is not None and type(part) is type(has)), has), has)
+    primary_gtids = (
+        None if is_bounded and shows_waiting_commits(situation) else executed(situation.as_writer(situation.primary))
+    )
+    if primary_gtids is not None and successor.writable and successor.setback is None:
+        primary_gtids = without_writer(
+            primary_gtids, successor
+        )  # A channel may have brought them since the successor was read.
+    gtid_sets = (primary_gtids, logged_gtids, *(holding.replicated for holding in holdings.values()), *abandoned_gtids)
+    lost_gtids = missing(
+        reduce(
+            union,
+            (gtids for gtids in gtid_sets if gtids is not None and type(gtids) is type(successor_gtids)),
+            successor_gtids,
+        ),
+        successor_gtids,
+    )
 
     doubt = _why_unproven(situation) if is_bounded else evidence
     if doubt:
-        return Loss(LossState.UNKNOWN, str(lost), doubt, acknowledged=acknowledged)
-    if lost:
-        proof = f"{evidence}; the new primary lacks {lost.count()} of its transactions"
-        return Loss(LossState.BOUNDED, str(lost), proof, lost.count(), acknowledged)
+        return Loss(LossState.UNKNOWN, str(lost_gtids), doubt, acknowledged=acknowledged)
+    if lost_gtids:
+        proof = f"{evidence}; the new primary lacks {lost_gtids.count()} of its transactions"
+        return Loss(LossState.BOUNDED, str(lost_gtids), proof, lost_gtids.count(), acknowledged)
     return Loss(
         LossState.PROVEN_NONE, "", f"{evidence}; the new primary has all of its transactions", acknowledged=acknowledged
     )
 
 
-def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) -> tuple[AcknowledgedTransactions, str]:
-    """Return an upper bound on what the primary has acknowledged to clients, with the evidence or why there is none."""
+def _bound_by_fence_or_semi_sync(
+    situation: Situation, holdings: Mapping[InstanceKey, Held]
+) -> tuple[AcknowledgedTransactions, str]:
+    """Return the bound on the primary's acknowledged commits, with its evidence or the reason why there is no bound.
+
+    Example of the proof by a fence:
+
+    1. primacy makes db1 read-only for every account, and then reads its GTID set, which ends at 100.
+    2. db1 can commit nothing more, so the bound is 1 to 100.
+
+    Example of the proof by semi-sync, with a wait count of 1 and no timeout:
+
+    1. The last probe reads db1 at GTID 90. db1 continues to 101, and dies.
+    2. db2 has received 101, and db3 has received 100. Both respond, and neither has restarted.
+    3. Each acknowledged commit has reached db2 or db3, so the bound is 1 to 101.
+    4. If db2 were down too, db3 alone could not prove that 101 was never acknowledged, so there would be no bound.
+    """
     primary, now = situation.primary, situation.now
     if primary.allows_anonymous:
         return AcknowledgedTransactions(AcknowledgedState.UNKNOWN, found_time=now), _ANONYMOUS
@@ -285,60 +362,75 @@ def _acknowledged(situation: Situation, holdings: Mapping[InstanceKey, Held]) ->
     if evidence := why_not_in_sync(situation):
         return AcknowledgedTransactions(AcknowledgedState.AT_ONCE, found_time=now), evidence
 
-    at_once = primary.semi_sync.source_enabled is False
-    unknown = AcknowledgedTransactions(
-        AcknowledgedState.AT_ONCE if at_once else AcknowledgedState.UNKNOWN, found_time=now
+    is_asynchronous = primary.semi_sync.source_enabled is False
+    no_bound = AcknowledgedTransactions(
+        AcknowledgedState.AT_ONCE if is_asynchronous else AcknowledgedState.UNKNOWN, found_time=now
     )
-    last, seen_time, timeout = executed(primary), primary.reading.last_seen_time, primary.semi_sync.timeout
+    primary_gtids, seen_time, timeout = executed(primary), primary.reading.last_seen_time, primary.semi_sync.timeout
     if refusal := _why_not_semi_sync(primary, now):
-        return unknown, refusal
-    wait_start = _timeout_start(primary)
-    if last is None or primary.flavor is None or seen_time is None or timeout is None or wait_start is None:
-        return unknown, "the executed GTID set of the failed primary was never read"
+        return no_bound, refusal
+    wait_start = _get_timeout_start(primary)
+    if primary_gtids is None or primary.flavor is None or seen_time is None or timeout is None or wait_start is None:
+        return no_bound, "the executed GTID set of the failed primary was never read"
     fence_times = (step.end_time for step in situation.steps_on(primary, StepKind.FENCE) if may_have_ended_wait(step))
     if any(time and time >= seen_time for time in (situation.cluster.waits_in_doubt.get(primary.key), *fence_times)):
-        return unknown, "the primary stopped responding during a fence, which may have switched semi-sync off"
+        return no_bound, "the primary stopped responding during a fence, which may have switched semi-sync off"
 
-    possible, read = _acknowledgers(situation, holdings)
-    known_count = len(possible) + outside_acknowledger_count(primary, situation.servers)
-    needed, absent = _wait_count(primary), max(primary.semi_sync.clients or 0, known_count) - len(read)
-    if absent >= needed:
-        replicas = "a semi-sync replica" if absent == 1 else f"{absent} semi-sync replicas"
-        verb = "is" if absent == 1 else "are"
-        return unknown, f"{replicas} that may have the last commits {verb} down, just restarted or unknown"
-    if _may_have_acknowledged_in_shutdown(primary, read):
-        return unknown, _SHUTDOWN
-    received = union_all(primary.flavor, filter(None, (holdings[replica.key].replicated for replica in read)))
-    until, has_ended = wait_start + min(timeout, _MAX_TIMEOUT), situation.primary_has_ended
-    # The process that has ended during a fence may already have been its next one.
+    possible_keys, read_replicas = _find_acknowledgers(situation, holdings)
+    known_count = len(possible_keys) + outside_acknowledger_count(primary, situation.servers)
+    wait_count, unread_count = (
+        _get_wait_count(primary),
+        max(primary.semi_sync.clients or 0, known_count) - len(read_replicas),
+    )
+    if unread_count >= wait_count:
+        replicas = "a semi-sync replica" if unread_count == 1 else f"{unread_count} semi-sync replicas"
+        verb = "is" if unread_count == 1 else "are"
+        return no_bound, f"{replicas} that may have the last commits {verb} down, just restarted or unknown"
+    if _may_have_acknowledged_in_shutdown(primary, read_replicas):
+        return no_bound, _SHUTDOWN
+    received_gtids = union_all(
+        primary.flavor, filter(None, (holdings[replica.key].replicated for replica in read_replicas))
+    )
+    timeout_time, has_ended = wait_start + min(timeout, _MAX_TIMEOUT), situation.primary_has_ended
+    # If mysqld ended during a fence, it may have restarted unnoticed before that fence.
     is_last_process = has_ended and not (situation.fence and situation.fence.state is StepState.UNKNOWN)
     assumptions = [
-        *([] if has_ended else [f"it is fenced before its timeout ends at {moment(until, '%Y-%m-%d %H:%M')}"]),
+        *([] if has_ended else [f"it is fenced before its timeout ends at {moment(timeout_time, '%Y-%m-%d %H:%M')}"]),
         *(["no normal shutdown went unnoticed"] if primary.flavor is Flavor.MYSQL else []),
         *([_NO_OPEN_RESTART] if primary.flavor is Flavor.MARIADB and not is_last_process else []),
     ]
-    evidence = f"semi-sync was active (wait count {needed}, semi-sync replicas checked: {len(read)})"
-    most = received if shows_waiting_commits(situation) else union(last, received)
+    evidence = f"semi-sync was active (wait count {wait_count}, semi-sync replicas checked: {len(read_replicas)})"
+    bound_gtids = received_gtids if shows_waiting_commits(situation) else union(primary_gtids, received_gtids)
     bound = AcknowledgedTransactions(
-        AcknowledgedState.BOUNDED, str(most), until, seen_time, situation.process_ended, _log_position(primary, read)
+        AcknowledgedState.BOUNDED,
+        str(bound_gtids),
+        timeout_time,
+        seen_time,
+        situation.process_ended,
+        _find_received_position(primary, read_replicas),
     )
     return bound, evidence + (f", assuming that {' and '.join(assumptions)}" if assumptions else "")
 
 
 def _may_have_acknowledged_in_shutdown(primary: Instance, replicas: Iterable[Instance]) -> bool:
-    """Return whether a MySQL primary has reported its shutdown, and has sent none of these replicas a heartbeat since.
+    """Return whether a MySQL primary has reported its shutdown, and has sent none of `replicas` a heartbeat since.
 
     At a shutdown, MySQL releases waiting commits at once, but serves its replicas for 8 s more while any session is
     idle, as the session of primacy's leader is. A heartbeat shows that a replica has received the whole binary log.
+
+    Example:
+    1. The replicas are cut off at GTID 100, so the commit of 101 waits on db1.
+    2. An operator shuts db1 down, and the client of 101 sees success.
+    3. No replica has 101, although semi-sync was active. Without a later heartbeat, primacy cannot exclude this case.
     """
-    since = primary.reading.first_missed_time
+    shutdown_time = primary.reading.first_missed_time
     if primary.flavor is not Flavor.MYSQL or not primary.reading.shutting_down:
         return False
     channels = filter(None, (channel_from(replica, primary.key) for replica in replicas))
-    return not any(since and channel.idle_time and channel.idle_time > since for channel in channels)
+    return not any(shutdown_time and channel.idle_time and channel.idle_time > shutdown_time for channel in channels)
 
 
-def _log_position(primary: Instance, replicas: Iterable[Instance]) -> BinlogPosition | None:
+def _find_received_position(primary: Instance, replicas: Iterable[Instance]) -> BinlogPosition | None:
     """Return the primary's last known binary log file, and an offset up to which a replica has received all of it."""
     if primary.binlog_position is None:
         return None
@@ -346,28 +438,32 @@ def _log_position(primary: Instance, replicas: Iterable[Instance]) -> BinlogPosi
     return BinlogPosition(file, max((start.position for start in starts if start and start.file == file), default=0))
 
 
-def _acknowledgers(
+def _find_acknowledgers(
     situation: Situation, holdings: Mapping[InstanceKey, Held]
 ) -> tuple[set[InstanceKey], list[Instance]]:
-    """Return the servers that may have sent semi-sync acknowledgements, and those of them whose GTIDs are known.
+    """Return the servers that may have sent semi-sync acknowledgements, and the subset whose GTIDs are known.
 
     If the primary waits for k of n replicas, any n - k + 1 of them together have every acknowledged commit, and the
     rest cannot complete another. For example, with n = 3 and k = 1, all three must be read; with k = 2, any two.
     """
     primary, policy, replicas = situation.primary, situation.policy, situation.direct_replicas
-    intact = [replica for replica in replicas if _accounted(replica, holdings[replica.key], primary, situation.now)]
+    intact_replicas = [
+        replica
+        for replica in replicas
+        if _has_all_it_acknowledged(replica, holdings[replica.key], primary, situation.now)
+    ]
     if not policy.is_strict:
-        possible = {replica.key for replica in replicas if replica.semi_sync.replica_enabled}
+        possible_keys = {replica.key for replica in replicas if replica.semi_sync.replica_enabled}
         # A replica that had stopped receiving acknowledged nothing: another client may have taken its place.
-        intact = [replica for replica in intact if replica.semi_sync.replica_status is not False]
+        intact_replicas = [replica for replica in intact_replicas if replica.semi_sync.replica_status is not False]
     else:
-        moved = {member.key for member in situation.servers if _has_kept_running(member, primary, situation.now)}
-        moved -= {replica.key for replica in replicas}
-        possible = {
+        moved_keys = {member.key for member in situation.servers if _has_kept_running(member, primary, situation.now)}
+        moved_keys -= {replica.key for replica in replicas}
+        possible_keys = {
             replica.key for replica in replicas if may_acknowledge(replica) and not _is_retired(situation, replica)
         }
-        possible |= situation.cluster.acknowledgers - moved - {primary.key}
-    return possible, [replica for replica in intact if replica.key in possible]
+        possible_keys |= situation.cluster.acknowledgers - moved_keys - {primary.key}
+    return possible_keys, [replica for replica in intact_replicas if replica.key in possible_keys]
 
 
 def _is_retired(situation: Situation, replica: Instance) -> bool:
@@ -375,6 +471,12 @@ def _is_retired(situation: Situation, replica: Instance) -> bool:
 
     False if the replica shares a wholly unreachable data center with a primary that may still run: it could have
     started there unnoticed, and acknowledged commits.
+
+    Example, under strict durability:
+
+    1. db3 goes down on Monday.
+    2. On Tuesday, primacy records db2 as the only semi-sync replica, and db2 has every transaction of db1.
+    3. db1 dies on Wednesday. db3 cannot have the only copy of a commit, so the proof does not need db3.
     """
     state, seen_time, site = situation.cluster.remembered, replica.reading.last_seen_time, situation.primary.data_center
     reached_sites = {member.data_center for member in situation.servers if member.reading.last_check_valid}
@@ -390,8 +492,11 @@ def _is_retired(situation: Situation, replica: Instance) -> bool:
 def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> bool:
     """Return whether every server that could have an acknowledged transaction was read, and the successor lacks none.
 
-    A failover may then proceed without a proof of zero loss. For example, servers that do not flush each commit can
-    give no such proof after a power cut, but refusing the failover would not bring any transaction back.
+    A failover may then proceed without a proof of zero loss. Example, with servers that do not flush each commit:
+
+    1. All servers lose power, and restart. db1 returns at GTID 98, and db2 and db3 return at 100.
+    2. primacy fences db1, and reads all three servers. db1 may have acknowledged 101, so the loss is unknown.
+    3. No server has 101, so refusing to promote db2 would not bring that transaction back.
     """
     contenders = situation.cluster.addresses_of(Role.CLAIMED, Role.RIVAL)
     holders = {*situation.cluster.acknowledgers, *situation.maybe_promoted, *contenders}
@@ -414,13 +519,20 @@ def is_unacknowledged(loss: Loss) -> bool:
 
 
 def _why_unproven(situation: Situation) -> str:
-    """Return why the old primary may have acknowledged, or may yet acknowledge, unknown commits; else empty."""
+    """Return why the old primary may have acknowledged, or may yet acknowledge, unknown commits; else empty.
+
+    Example, with MySQL's default semi-sync timeout of 10 s:
+
+    1. A network partition cuts db1 off from primacy and the replicas, but not from its clients.
+    2. primacy reads all replicas after 5 s, while the commits on db1 still wait.
+    3. After 10 s, db1 falls back to asynchronous replication, and acknowledges commits that no replica has.
+    """
     primary, timeout = situation.primary, situation.primary.semi_sync.timeout or timedelta()
     if situation.fenced_gtids is not None:
         may_have_crashed = (
             situation.kind.counts_as_promotion and primary.settings is not None and not flushes_each_commit(primary)
         )
-        if may_have_crashed or primary.setback is not None or abandoned(situation, primary):
+        if may_have_crashed or primary.setback is not None or find_abandoned(situation, primary):
             return f"{primary.key} may have lost its last transactions in a crash, and some may be on no replica"
     elif not situation.primary_has_ended and timeout < NO_FALLBACK:
         return (
@@ -431,7 +543,7 @@ def _why_unproven(situation: Situation) -> str:
 
 
 def why_crash_may_lose(recovery: Recovery, server: Instance) -> str:
-    """Return why a server may have lost transactions in a restart since a recovery began; empty = it has not."""
+    """Return why a server may have lost transactions in a restart since a recovery began, or "" if it cannot have."""
     if recovery.start_time and started_after(server, recovery.start_time) and not flushes_each_commit(server):
         return f"{server.key} has restarted meanwhile, and is not known to flush each commit"
     return ""
@@ -443,11 +555,16 @@ def flushes_each_commit(server: Instance) -> bool:
     return settings is not None and settings.sync_binlog == 1 and settings.flush_log_at_commit in FLUSHING_AT_COMMIT
 
 
-def _accounted(replica: Instance, holding: Held, failed: Instance, now: datetime) -> bool:
+def _has_all_it_acknowledged(replica: Instance, holding: Held, failed: Instance, now: datetime) -> bool:
     """Return whether `holding`, the GTIDs read from a replica, has every commit that it acknowledged by semi-sync.
 
     That requires a known GTID set, and a responding replica that has not restarted since the last successful probe of
     the primary `failed`: a restart can discard the relay log.
+
+    Example:
+    1. db2 acknowledges GTID 101, which is only in its relay log.
+    2. db1 dies. db2 restarts, and discards its relay log.
+    3. db2 now reports 100, although a client saw 101 committed, so the proof must not count db2 as read.
     """
     return holding.replicated is not None and _has_kept_running(replica, failed, now)
 
@@ -460,43 +577,44 @@ def _has_kept_running(replica: Instance, failed: Instance, now: datetime) -> boo
     return has_run_for(replica, now - failed.reading.last_seen_time)
 
 
-def _wait_count(failed: Instance) -> int:
+def _get_wait_count(failed: Instance) -> int:
     # MariaDB always waits for one replica and has no setting for the number.
     return 1 if failed.flavor is Flavor.MARIADB else failed.semi_sync.wait_for_replica_count or 0
 
 
-def _timeout_start(failed: Instance) -> datetime | None:
+def _get_timeout_start(failed: Instance) -> datetime | None:
     """Return the earliest time at which the semi-sync timeout of a failed primary may have begun; None = not known.
 
     If the primary never falls back to asynchronous replication, the exact time does not matter, so the time of its last
-    successful probe replaces an unknown one.
+    successful probe is used if the start is unknown.
     """
     semi_sync = failed.semi_sync
     return semi_sync.wait_start_time or (failed.reading.last_seen_time if never_falls_back(semi_sync) else None)
 
 
 def _why_not_semi_sync(failed: Instance, now: datetime) -> str:
-    semi_sync, seen = failed.semi_sync, failed.reading.last_seen_time
-    if seen is None:
+    """Return why the failed primary may have acknowledged commits without a replica, or "" if it always waited."""
+    semi_sync, seen_time = failed.semi_sync, failed.reading.last_seen_time
+    if seen_time is None:
         return failed.reading.error if is_absent(failed) else "the failed primary was never read"
     if not semi_sync.source_enabled:
-        return f"replication is asynchronous, so commits after {moment(seen, '%H:%M:%S')} may be lost"
+        return f"replication is asynchronous, so commits after {moment(seen_time, '%H:%M:%S')} may be lost"
     if semi_sync.source_status is None:
         return "whether the primary waited for replicas is not known"
     if not semi_sync.source_status:
         return "the primary had fallen back to asynchronous replication when it was last seen"
-    if _wait_count(failed) < 1 or semi_sync.clients is None:
+    if _get_wait_count(failed) < 1 or semi_sync.clients is None:
         return "how many acknowledgements the primary waited for is not known"
     if semi_sync.waits_without_replicas is False:
         return "the primary acknowledged commits at once when too few replicas were connected (wait_no_replica = OFF)"
-    if (wait_start := _timeout_start(failed)) is None:
+    if (wait_start := _get_timeout_start(failed)) is None:
         return "how long the commits of the primary had waited for replicas is not known"
     if semi_sync.timeout is None or now - wait_start >= semi_sync.timeout:
         return "since it was last seen, the primary may have fallen back to asynchronous replication at its timeout"
     return ""
 
 
-def actual_loss(
+def measure_actual_loss(
     recovery: Recovery, fence: FenceResult, primary: Instance | None, cluster: Cluster
 ) -> tuple[Loss, ExtraTransactions]:
     """Compare a fenced former primary with the current one, and return the transactions that the failover lost.
@@ -504,8 +622,13 @@ def actual_loss(
     The first result is the loss with its proof. The second splits the same transactions by whether clients may have
     seen them committed.
 
+    Example:
+    1. db1 dies under asynchronous replication. db2 is promoted at GTID 100, and the loss is unknown.
+    2. db1 returns, and is fenced at 103. It flushes each commit, so it still has every commit that it acknowledged.
+    3. The loss is bounded by 101 to 103. db1 waited for no replica, so clients may have seen all three committed.
+
     Args:
-        recovery: Has what the failover recorded about acknowledged transactions, and an earlier classification.
+        recovery: Provides the failover's bound, and any earlier classification of the extra transactions.
         primary: The current primary, read after the fence; None: it did not respond.
     """
     former, acknowledged = fence.reading, (recovery.loss or Loss(LossState.UNKNOWN)).acknowledged
@@ -516,61 +639,67 @@ def actual_loss(
 
     assert former is not None
     assert primary is not None
-    only_there = comparison.transactions if isinstance(comparison, Has) else empty_set(former.flavor or Flavor.MYSQL)
+    extra_gtids = comparison.transactions if isinstance(comparison, Has) else empty_set(former.flavor or Flavor.MYSQL)
     if fence.still_written:
         state, proof = LossState.UNKNOWN, "some accounts can still write to the former primary"
     elif former.settings is not None and not flushes_each_commit(former):
         state, proof = LossState.UNKNOWN, "the former primary does not flush each commit, and may have lost some"
     elif former.allows_anonymous:
         state, proof = LossState.UNKNOWN, _ANONYMOUS
-    elif only_there:
+    elif extra_gtids:
         state, proof = LossState.BOUNDED, "the current primary lacks these transactions of the former one"
     else:
         state, proof = LossState.PROVEN_NONE, "the current primary has all transactions of the former one"
     extra = recovery.extra
-    if extra is not None and only_there and former.setback is None and is_within(only_there, extra.never_acknowledged):
-        extra = ExtraTransactions(str(only_there), reason=extra.reason)
-    elif extra is None or not is_same_classification(extra, only_there):
-        extra = classify_errant(only_there, acknowledged, _history(fence, former))
-    doubt = _why_incomparable(cluster, former) or _why_set_back(cluster, former, primary)
-    return Loss(state, str(only_there), proof, acknowledged=acknowledged).with_doubt(doubt), extra
+    if (
+        extra is not None
+        and extra_gtids
+        and former.setback is None
+        and is_within(extra_gtids, extra.never_acknowledged)
+    ):
+        extra = ExtraTransactions(str(extra_gtids), reason=extra.reason)
+    elif extra is None or not is_same_classification(extra, extra_gtids):
+        extra = classify_errant(extra_gtids, acknowledged, _build_history(fence, former))
+    doubt = _why_incomparable(cluster, former) or _why_own_writes_lost(cluster, former, primary)
+    return Loss(state, str(extra_gtids), proof, acknowledged=acknowledged).with_doubt(doubt), extra
 
 
-def unacknowledged_at(fence: FenceResult, acknowledged: AcknowledgedTransactions) -> ExtraTransactions | None:
+def find_unacknowledged_at_fence(
+    fence: FenceResult, acknowledged: AcknowledgedTransactions
+) -> ExtraTransactions | None:
     """Return the commits that still awaited semi-sync when a former MySQL primary was fenced; None: none are proven.
 
-    `acknowledged` is the failover's bound on the commits that clients saw succeed. Fencing ends the waiting sessions,
-    so only the first fence can observe them.
+    Fencing ends the waiting sessions, so only the first fence can observe them.
     """
-    if fence.reading is None or not isinstance(has := executed(fence.reading), MysqlGtidSet):
+    if fence.reading is None or not isinstance(executed_gtids := executed(fence.reading), MysqlGtidSet):
         return None
-    extra = classify_errant(has, acknowledged, _history(fence, fence.reading))
+    extra = classify_errant(executed_gtids, acknowledged, _build_history(fence, fence.reading))
     return ExtraTransactions(extra.never_acknowledged, reason=extra.reason) if extra.never_acknowledged else None
 
 
-def _history(fence: FenceResult, former: Instance) -> FormerPrimaryHistory:
+def _build_history(fence: FenceResult, former: Instance) -> FormerPrimaryHistory:
     times = former.reading.last_checked_time, start_time(former)
     return FormerPrimaryHistory(*times, fence.wrote, fence.was_shut_down, fence.was_waiting, fence.log_end)
 
 
-def _why_set_back(cluster: Cluster, former: Instance, primary: Instance) -> str:
-    """Return a warning if `former`, an old primary, has lost transactions that it wrote itself; else empty.
+def _why_own_writes_lost(cluster: Cluster, former: Instance, primary: Instance) -> str:
+    """Return a warning if the old primary `former` has lost transactions that it wrote itself, or "" if it has not.
 
-    It may then also have lost later ones that no server has. It is compared with the current primary plus the GTIDs
-    recorded at the promotion, because the current primary may have lost the same transactions.
+    `former` may then also have lost later transactions that no server has. The comparison uses the current primary plus
+    the GTIDs recorded at the promotion, because the current primary may have lost the same transactions.
     """
     inherited = cluster.inherited.get(former.key)
     if inherited and cluster.role_of(former.key) in (Role.DEPOSED, Role.FENCED):
         if (state := primary.mariadb_gtid_state) is None:
-            primary = replace(primary, executed_gtid_set=_joined(primary.executed_gtid_set, inherited))
+            primary = replace(primary, executed_gtid_set=_join_gtid_sets(primary.executed_gtid_set, inherited))
         else:
-            state = replace(state, binlog_state=_joined(state.binlog_state, inherited))
+            state = replace(state, binlog_state=_join_gtid_sets(state.binlog_state, inherited))
             primary = replace(primary, mariadb_gtid_state=state)
     lost = lost_own(former, primary)
     return f"{former.key} has lost its own {lost}, and may have lost later transactions" if lost else ""
 
 
-def unbound_warning(primary: InstanceKey, clients: Collection[str]) -> str:
+def describe_read_only_bypass(primary: InstanceKey, clients: Collection[str]) -> str:
     """Return a switchover's warning that these privileged clients bypass MariaDB's `read_only`; empty without any."""
     if not clients:
         return ""
@@ -580,7 +709,7 @@ def unbound_warning(primary: InstanceKey, clients: Collection[str]) -> str:
     )
 
 
-def corrected(expected: Loss | None, actual: Loss) -> Loss:
+def correct_loss(expected: Loss | None, actual: Loss) -> Loss:
     """Return the expected loss of a failover, corrected by the comparison with its returned old primary.
 
     Transactions that were already known to be lost stay in the result, and so does any reason why the loss may be
@@ -592,7 +721,9 @@ def corrected(expected: Loss | None, actual: Loss) -> Loss:
     if not actual.gtid_set:
         return expected
     if rivals := tuple(dict.fromkeys((*expected.rivals, *actual.rivals))):
-        actual = replace(actual, rivals=rivals, primary_gtid_set=_joined(expected.of_primary, actual.of_primary))
+        actual = replace(
+            actual, rivals=rivals, primary_gtid_set=_join_gtid_sets(expected.of_primary, actual.of_primary)
+        )
     for kind in (MysqlGtidSet, MariadbGtidSet):
         with suppress(GtidFormatError):
             return replace(actual, gtid_set=str(kind.parse(f"{expected.gtid_set},{actual.gtid_set}")))
@@ -606,12 +737,12 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
     as a rejoin, that found extra transactions on that server. If no client saw them committed, the loss stays as it
     was: the server may have lost others in its crash.
 
-    Once the old primary has been a replica again, its extra transactions are ordinary errant ones, and no loss. The
-    exceptions suggest that clients kept writing to the old address: the server had to be fenced again, or it is
+    Once the old primary has been a replica again, its extra transactions are ordinary errant transactions, not a loss.
+    Two exceptions suggest that clients kept writing to the old address: the server had to be fenced again, or it is
     MariaDB, whose `read_only` exempts privileged accounts, and was rebuilt within a day.
 
     Args:
-        recoveries: Those of its cluster, oldest first, including the failover.
+        recoveries: The recoveries of the cluster, oldest first, including the failover.
     """
     repoint = failover.last_step(StepKind.REPOINT, failover.failed)
     has_returned = repoint is not None and repoint.state is StepState.DONE
@@ -632,7 +763,7 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
                 extra=later.extra,
                 loss=failover.loss
                 if later.extra.harmless
-                else corrected(failover.loss, replace(later.loss, proof=proof)),
+                else correct_loss(failover.loss, replace(later.loss, proof=proof)),
             )
     return failover
 
@@ -643,7 +774,7 @@ class FormerPrimaryHistory:
 
     Attributes:
         start_time: When the process that was fenced had started; None = not read.
-        wrote_since_start: That process has written transactions of its own to its binary log; None = not known.
+        wrote_since_start: True if that process has written transactions of its own to its binary log; None = not known.
         was_shut_down, was_waiting, log_end: See `FenceResult`.
     """
 
@@ -666,25 +797,27 @@ def classify_errant(
             reason = "it waited for no replica: any of its commits may have been acknowledged to clients"
             return ExtraTransactions(possibly_acknowledged=str(extra), reason=reason)
         case AcknowledgedState.BOUNDED:
-            return _beyond_bound(extra, acknowledged, history)
+            return _classify_by_bound(extra, acknowledged, history)
         case _:
             reason = "the failover could not determine which commits it had acknowledged"
             return ExtraTransactions(unknown=str(extra), reason=reason)
 
 
-def is_same_classification(before: ExtraTransactions | None, extra: GtidSet) -> bool:
-    """Return whether `before`, a split of errant GTIDs by whether clients saw them commit, covers exactly `extra`.
+def is_same_classification(classification: ExtraTransactions | None, extra: GtidSet) -> bool:
+    """Return whether an earlier `classification` of errant GTIDs covers exactly the GTIDs `extra`.
 
-    The caller then keeps `before`, which used the time of the first fence. A new classification would wrongly assume
-    that the semi-sync wait could have timed out since, although a fenced server completes no client's commit.
+    The caller then keeps that classification, which used the time of the first fence. A new classification would
+    wrongly assume that the semi-sync wait could have timed out since, although a fenced server completes no client's
+    commit.
     """
-    if before is None:
+    if classification is None:
         return False
     parts = [
-        _parse_like(extra, text) for text in (before.never_acknowledged, before.possibly_acknowledged, before.unknown)
+        _parse_like(extra, text)
+        for text in (classification.never_acknowledged, classification.possibly_acknowledged, classification.unknown)
     ]
-    known = [part for part in parts if part is not None]
-    return len(known) == len(parts) and bool(extra) and reduce(union, known) == extra
+    parsed_parts = [part for part in parts if part is not None]
+    return len(parsed_parts) == len(parts) and bool(extra) and reduce(union, parsed_parts) == extra
 
 
 def is_unacknowledged_surplus(surplus: Comparison, member: MemberRecord | None) -> bool:
@@ -710,30 +843,39 @@ def has_lost_only_unacknowledged(failover: Recovery) -> bool:
     return False
 
 
-def _beyond_bound(
+def _classify_by_bound(
     extra: GtidSet, acknowledged: AcknowledgedTransactions, history: FormerPrimaryHistory
 ) -> ExtraTransactions:
+    """Classify the errant GTIDs `extra` of a former primary by comparing them with the bound from its failover.
+
+    Example, with a bound from semi-sync:
+
+    1. db1 hangs. The failover finds that the replicas have received up to GTID 100, which becomes the bound.
+    2. db1 responds again, and is fenced before its semi-sync timeout. The commits of 101 and 102 were still waiting.
+    3. Both GTIDs are beyond the bound, so no client saw them committed.
+    4. If the timeout had expired before the fence, both would count as possibly acknowledged.
+    """
     bound = _parse_like(extra, acknowledged.gtid_set)
     if bound is None:
         return ExtraTransactions(
             unknown=str(extra), reason="the record of its acknowledged commits could not be parsed"
         )
-    seen, beyond = common(extra, bound), missing(extra, bound)
+    within_bound, beyond_bound = common(extra, bound), missing(extra, bound)
     if acknowledged.until_time is None:  # A fence or its binary log gave the bound, which says nothing about semi-sync.
         reason = "it had committed them before its failover, and clients may have seen them"
-        if beyond:
+        if beyond_bound:
             reason = "it has transactions that its failover did not find there, and clients may have seen them"
         return ExtraTransactions(possibly_acknowledged=str(extra), reason=reason)
     mysql = isinstance(extra, MysqlGtidSet)
-    doubt, wrote = _why_bound_ends(acknowledged, history, mysql=mysql)
+    doubt, is_possibly_acknowledged = _why_bound_ends(acknowledged, history, mysql=mysql)
     if not doubt:
         reason = "it waited for a replica to receive each commit, and the unacknowledged ones were still waiting"
         if mysql and not acknowledged.process_ended and _has_started_since(acknowledged, history):
             reason += f"; {_CRASH_ASSUMED}"
-        return ExtraTransactions(str(beyond), str(seen), reason=reason)
-    if wrote:
+        return ExtraTransactions(str(beyond_bound), str(within_bound), reason=reason)
+    if is_possibly_acknowledged:
         return ExtraTransactions(possibly_acknowledged=str(extra), reason=doubt)
-    return ExtraTransactions(possibly_acknowledged=str(seen), unknown=str(beyond), reason=doubt)
+    return ExtraTransactions(possibly_acknowledged=str(within_bound), unknown=str(beyond_bound), reason=doubt)
 
 
 def _has_started_since(acknowledged: AcknowledgedTransactions, history: FormerPrimaryHistory) -> bool:
@@ -743,7 +885,7 @@ def _has_started_since(acknowledged: AcknowledgedTransactions, history: FormerPr
 def _why_bound_ends(
     acknowledged: AcknowledgedTransactions, history: FormerPrimaryHistory, *, mysql: bool
 ) -> tuple[str, bool]:
-    """Return why a former primary may have acknowledged more commits than its failover found; empty if it cannot have.
+    """Return why a former primary may have acknowledged commits beyond its bound, or "" if it cannot have.
 
     The flag is True if those commits count as possibly acknowledged, and False if they count as unknown.
     """
@@ -751,8 +893,8 @@ def _why_bound_ends(
         return "it is not known whether it restarted since its failover", False
     # A supervisor may start the next process before the failover has found the bound.
     has_restarted = acknowledged.process_ended or _has_started_since(acknowledged, history)
-    ended = history.start_time if has_restarted else history.fenced_time
-    if acknowledged.until_time is not None and ended >= acknowledged.until_time:
+    wait_end_time = history.start_time if has_restarted else history.fenced_time
+    if acknowledged.until_time is not None and wait_end_time >= acknowledged.until_time:
         return "its wait for replicas may have timed out before it stopped or became read-only", True
     if not has_restarted:
         return "" if history.was_waiting else "an operator or an earlier fence has ended its wait for replicas", False
@@ -764,18 +906,22 @@ def _why_bound_ends(
         return "it was shut down normally, at which MySQL acknowledges waiting commits", True
     if mysql and history.was_shut_down is None:
         return "its binary log does not show that it crashed, and a normal shutdown acknowledges waiting commits", False
-    before, after = acknowledged.log_position, history.log_end
-    if before is None or after is None or after.files_after(before) != 1:  # Each start begins a new file.
+    position_at_failover, position_at_fence = acknowledged.log_position, history.log_end
+    if (
+        position_at_failover is None
+        or position_at_fence is None
+        or position_at_fence.files_after(position_at_failover) != 1
+    ):  # Each start begins a new file.
         return "it may have started more than once, and have taken writes in between", False
     return "", False
 
 
-def _joined(*gtid_sets: str) -> str:
+def _join_gtid_sets(*gtid_sets: str) -> str:
     return ",".join(filter(None, gtid_sets))
 
 
-def _parse_like(like: GtidSet, text: str) -> GtidSet | None:
+def _parse_like(example: GtidSet, text: str) -> GtidSet | None:
     try:
-        return type(like).parse(text)
+        return type(example).parse(text)
     except GtidFormatError:
         return None

@@ -3,6 +3,9 @@
 This covers executed transactions, and those that are only in a relay log. The one exception is a loss that the policy
 allows and the recovery reports. Even then, the new primary must first fetch what another replica has executed and can
 send, whether or not that replica's SQL thread runs. See `docs/concepts/safety.md#no-avoidable-loss`.
+
+To *abandon* a transaction is to make a server writable that lacks it. A *holder* is a server that has such a
+transaction. In the examples, db1 is the old primary, and db2 and db3 are its replicas.
 """
 
 from __future__ import annotations
@@ -21,7 +24,11 @@ from services.recovery.core.model.operations import StartReplica, StopReplica, T
 from services.recovery.core.model.plan import Loss
 from services.recovery.core.model.sequences import NOT_YET_KNOWN
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.safety.durability import has_replicated_commits, is_confirmed_strict, is_disturbed
+from services.recovery.core.safety.durability import (
+    has_replicated_commits,
+    has_restarted_or_changed_role,
+    is_confirmed_strict,
+)
 from services.recovery.core.servers.positions import (
     applied_all,
     by_position,
@@ -53,89 +60,108 @@ from services.shared.topology.key import InstanceKey
 from services.shared.topology.process import start_time
 from services.shared.topology.server import Flavor
 
-_OLDEST_READING: Final = timedelta(seconds=30)
+_MAX_READING_AGE: Final = timedelta(seconds=30)
 """The maximum age of the last probe of a healthy replica, in the largest fleets."""
 
 
-def why_abandons(situation: Situation, target: Instance, allowed: Loss | None = None) -> str:
+def why_abandons(situation: Situation, target: Instance, allowed_loss: Loss | None = None) -> str:
     """Return a message naming transactions that another server has and `target`, about to become writable, lacks.
 
     The result is empty if making `target` writable abandons nothing.
 
+    Example:
+    1. db1 dies. db2 has executed up to GTID 100, and db3 up to 105.
+    2. Promoting db2 now would abandon 101 to 105, so the result names them.
+    3. Even if the policy allows that loss, db2 must first try to fetch them, provided that db3 can send them.
+
     Args:
-        allowed: The loss that policy has allowed for this promotion.
+        allowed_loss: The loss that policy has allowed for this promotion.
     """
-    for holder, transactions in abandoned(situation, target).items():
+    for holder, transactions in find_abandoned(situation, target).items():
         with suppress(GtidFormatError):  # A set that the journal has shortened allows nothing.
-            transactions = missing(transactions, type(transactions).parse(allowed.gtid_set if allowed else ""))
-        if lacking := transactions or donation(situation, target, holder):
-            return f"{holder} has {lacking}, which {target.key} lacks"
+            transactions = missing(
+                transactions, type(transactions).parse(allowed_loss.gtid_set if allowed_loss else "")
+            )
+        if missing_gtids := transactions or find_fetchable(situation, target, holder):
+            return f"{holder} has {missing_gtids}, which {target.key} lacks"
     cluster = situation.cluster
     for member in situation.direct_replicas if target.key == situation.failed else ():
         is_witness = member.reading.last_check_valid and cluster.is_comparable(member)
-        if is_witness and (lost := lost_in_setback(cluster.record_at(target.key), target, member)):
-            return f"{member.key} has {lost}, which {target.key} has lost"
-    if allowed is None or not situation.automatic:
+        if is_witness and (lost_gtids := find_lost_in_setback(cluster.record_at(target.key), target, member)):
+            return f"{member.key} has {lost_gtids}, which {target.key} has lost"
+    if allowed_loss is None or not situation.automatic:
         return ""
     # An operator can keep these rows by adopting that server, so no automatic failover gives them up.
-    if (original := complete_original(situation, target)) is not None:
+    if (original := find_complete_original(situation, target)) is not None:
         return f"{original} may have rows that {target.key} lacks because of its data drift"
-    if kept := kept_by_replaced(situation, target):
-        return f"the replaced primary {min(kept)} has {kept[min(kept)]}, which {target.key} lacks"
+    if kept_gtids := find_kept_by_replaced(situation, target):
+        return f"the replaced primary {min(kept_gtids)} has {kept_gtids[min(kept_gtids)]}, which {target.key} lacks"
     return ""
 
 
-def kept_by_replaced(situation: Situation, replica: Instance) -> dict[InstanceKey, GtidSet]:
-    """Return, by former primary or diverged server, its transactions that promoting `replica` would abandon.
+def find_kept_by_replaced(situation: Situation, replica: Instance) -> dict[InstanceKey, GtidSet]:
+    """Return the transactions on each former primary or diverged server that promoting `replica` would abandon.
 
     Only servers without a replication channel are included: a failover cannot fetch transactions from them.
     """
     cluster = situation.cluster
     formers = (instance_of(situation.snapshot, key) for key in cluster.replaced - cluster.copying - {situation.failed})
     detached = (former.key for former in formers if not former.channels and cluster.is_comparable(former))
-    return {key: lacking for key in detached if (lacking := abandoned(situation, replica).get(key))}
+    return {key: missing_gtids for key in detached if (missing_gtids := find_abandoned(situation, replica).get(key))}
 
 
-def lost_in_setback(record: MemberRecord | None, primary: Instance, holder: Instance) -> GtidSet | None:
+def find_lost_in_setback(record: MemberRecord | None, primary: Instance, holder: Instance) -> GtidSet | None:
     """Return the transactions that a primary lost in a restart, and that its disconnected replica `holder` has.
 
     The primary may have used these GTIDs again, so that no comparison of positions shows them.
+
+    Example:
+    1. db2 receives up to GTID 105. db1 loses power, and restarts writable at 100.
+    2. Clients write new transactions on db1, which get the GTIDs 101 to 110.
+    3. db2 has not reconnected, and seems merely behind. In fact it has the only copy of the original 101 to 105.
     """
-    setback, has = find_new_setback(record, primary), received(holder, primary.key)
-    if setback is None or is_fed(holder, primary):
+    setback, holder_gtids = find_new_setback(record, primary), received(holder, primary.key)
+    if setback is None or is_connected_to_current_process(holder, primary):
         return None
-    return shared(parsed(primary.flavor, setback.gtid_set), has)
+    return shared(parsed(primary.flavor, setback.gtid_set), holder_gtids)
 
 
-def is_fed(replica: Instance, primary: Instance) -> bool:
+def is_connected_to_current_process(replica: Instance, primary: Instance) -> bool:
     """Return whether a replica's IO thread is connected to the current mysqld process of a primary.
 
     After a power cut, an IO thread reports its dead connection until `replica_net_timeout`. Each start of mysqld begins
     a new binary log file. So if the primary has lost transactions in a restart, a thread that reads another file than
     the primary's current one does not count as connected.
     """
-    written, read = primary.binlog_position, received_position(replica, primary.key)
-    is_stale = primary.setback is not None and written is not None and read is not None and read.file != written.file
+    primary_position, read_position = primary.binlog_position, received_position(replica, primary.key)
+    is_stale = (
+        primary.setback is not None
+        and primary_position is not None
+        and read_position is not None
+        and read_position.file != primary_position.file
+    )
     return is_receiving(replica, primary.key) and not is_stale
 
 
-def complete_original(situation: Situation, replica: Instance) -> InstanceKey | None:
-    """Return a server that has all GTIDs of `replica`, and may have rows that `replica` lacks; None = there is none.
+def find_complete_original(situation: Situation, replica: Instance) -> InstanceKey | None:
+    """Return a server that has all GTIDs of `replica`, and may have rows that `replica` lacks; None if there is none.
 
-    For example, a filtered replica has the GTIDs of its former primary, but not all rows. The server returned is a
-    replaced primary, or the current one if it has lost recorded transactions. No comparison of GTIDs shows the missing
-    rows, and no catch-up can supply them.
+    The server returned is a replaced primary, or the current primary if it has lost recorded transactions. Example:
+
+    1. db2 filters out one table, so it has all GTIDs of db1, but not all rows.
+    2. db1 is replaced by db3, and stays reachable without a channel. db3 dies before it takes a write.
+    3. The result for db2 is db1. No comparison of GTIDs shows the missing rows, and no catch-up can supply them.
     """
     if not situation.cluster.may_lack_rows(replica):
         return None
     originals = set(situation.cluster.replaced) - {situation.failed}
-    if _lacking_of_record(situation, situation.primary):
+    if _find_missing_from_record(situation, situation.primary):
         originals.add(situation.failed)
     for key in sorted(originals):
         original = instance_of(situation.snapshot, key)
         if not original.reading.last_check_valid or original.channels:
             continue
-        match compare(replica, original):  # One that cannot be compared may be of any age.
+        match compare(replica, original):  # A server that cannot be compared may be far behind.
             case Same():
                 return key
             case Has(extra) if not situation.without_imports(extra):
@@ -143,24 +169,26 @@ def complete_original(situation: Situation, replica: Instance) -> InstanceKey | 
     return None
 
 
-def donation(situation: Situation, target: Instance, holder: InstanceKey) -> GtidSet | None:
+def find_fetchable(situation: Situation, target: Instance, holder: InstanceKey) -> GtidSet | None:
     """Return the primary's transactions that the candidate `target` lacks, and can fetch from the replica `holder`.
 
     Only transactions that `holder` has executed are included, so its applier need not be running. Return None if
     `holder` has executed nothing more or cannot be a source of `target`, or if `target` has already tried to catch up.
     """
-    donor, has = instance_of(situation.snapshot, holder), executed(target)
+    donor, target_gtids = instance_of(situation.snapshot, holder), executed(target)
     if donor.sources != (situation.failed,) or not donor.reading.last_check_valid:
         return None
-    if has is None or not without(executed(donor) or has, has):  # The usual case; the rest takes longer.
+    if target_gtids is None or not without(
+        executed(donor) or target_gtids, target_gtids
+    ):  # The usual case; the rest takes longer.
         return None
     was_candidate = any(step.state is not StepState.SKIPPED for step in situation.steps_on(donor, StepKind.PROMOTE))
     if was_candidate or _has_tried_to_catch_up(situation, target):
         return None
     if why_no_donor(donor, target, situation.primary, situation.cluster):
         return None
-    as_it_is = replace(donor, channels=(replace(donor.channels[0], received_gtid_set=""),))
-    return _lacking(target, as_it_is, situation.primary, situation.servers)
+    donor_without_relay_log = replace(donor, channels=(replace(donor.channels[0], received_gtid_set=""),))
+    return _find_missing(target, donor_without_relay_log, situation.primary, situation.servers)
 
 
 def _has_tried_to_catch_up(situation: Situation, candidate: Instance) -> bool:
@@ -170,7 +198,7 @@ def _has_tried_to_catch_up(situation: Situation, candidate: Instance) -> bool:
     )
 
 
-def abandoned(situation: Situation, target: Instance, *, with_imports: bool = False) -> dict[InstanceKey, GtidSet]:
+def find_abandoned(situation: Situation, target: Instance, *, with_imports: bool = False) -> dict[InstanceKey, GtidSet]:
     """Return, for each reachable server, the primary's transactions that it has and `target` has not executed.
 
     Promoting `target` now would abandon them. Errant transactions are left out: they never were on the primary. So are
@@ -182,31 +210,36 @@ def abandoned(situation: Situation, target: Instance, *, with_imports: bool = Fa
     servers, primary = situation.servers, situation.primary
     if situation.failed_uuid not in ("", primary.server_uuid):  # It has returned without its data.
         primary = replace(primary, server_uuid=situation.failed_uuid)
-    lacking = {
-        member.key: _lacking(target, member, primary, servers)
+    missing_by_holder = {
+        member.key: _find_missing(target, member, primary, servers)
         for member in servers
         if member.key != target.key and member.reading.last_check_valid
     }
-    # A crash may also have taken what the primary had inherited from earlier ones.
-    lacking = {holder: lost or _lost_of_record(situation, target, holder) for holder, lost in lacking.items()}
-    for holder, lost in lacking.items():
-        if lost and not with_imports and primary.key in (holder, target.key):
-            lacking[holder] = situation.without_imports(lost)
+    # In a crash, the primary may also have lost transactions that earlier primaries wrote.
+    missing_by_holder = {
+        holder: gtids or _find_recorded_on_holder(situation, target, holder)
+        for holder, gtids in missing_by_holder.items()
+    }
+    for holder, gtids in missing_by_holder.items():
+        if gtids and not with_imports and primary.key in (holder, target.key):
+            missing_by_holder[holder] = situation.without_imports(gtids)
     if primary.stalled and shows_waiting_commits(situation):
-        lacking.pop(primary.key, None)
-    return {holder: transactions for holder, transactions in lacking.items() if transactions}
+        missing_by_holder.pop(primary.key, None)
+    return {holder: transactions for holder, transactions in missing_by_holder.items() if transactions}
 
 
-def _lost_of_record(situation: Situation, target: Instance, holder: InstanceKey) -> GtidSet | None:
+def _find_recorded_on_holder(situation: Situation, target: Instance, holder: InstanceKey) -> GtidSet | None:
     """Return the transactions of the primary's recorded position that `holder` has received and `target` lacks."""
-    lacking = _lacking_of_record(situation, target)
-    kept = received(instance_of(situation.snapshot, holder), situation.failed)
-    return shared(lacking, kept)
+    missing_gtids = _find_missing_from_record(situation, target)
+    holder_gtids = received(instance_of(situation.snapshot, holder), situation.failed)
+    return shared(missing_gtids, holder_gtids)
 
 
-def _lacking_of_record(situation: Situation, server: Instance) -> GtidSet | None:
-    had = executed(replace(situation.primary, executed_gtid_set=situation.cluster.recorded_position(situation.failed)))
-    return without(had, executed(server)) if had else None
+def _find_missing_from_record(situation: Situation, server: Instance) -> GtidSet | None:
+    recorded_gtids = executed(
+        replace(situation.primary, executed_gtid_set=situation.cluster.recorded_position(situation.failed))
+    )
+    return without(recorded_gtids, executed(server)) if recorded_gtids else None
 
 
 def shows_waiting_commits(situation: Situation) -> bool:
@@ -216,65 +249,82 @@ def shows_waiting_commits(situation: Situation) -> bool:
     completed at the same reading, the others were still waiting. That counts only if semi-sync without a timeout was
     confirmed, and no server has restarted or changed its role since. False if the primary was fenced and read
     afterwards.
+
+    Example:
+    1. The last probe reads db1 at sequence number 102, and shows that the commits up to 100 have completed.
+    2. db1 dies. db2 has received 100, and no replica has received more.
+    3. No replica has acknowledged 101 and 102, so no client saw them committed, and promoting db2 loses nothing.
     """
     primary = situation.primary
     if primary.flavor is not Flavor.MARIADB or situation.fenced_gtids is not None or not is_confirmed_strict(situation):
         return False
-    listed = (instance_of(situation.snapshot, key) for key in situation.cluster.acknowledgers)
-    if any(is_disturbed(situation, server) for server in (primary, *situation.direct_replicas, *listed)):
+    acknowledgers = (instance_of(situation.snapshot, key) for key in situation.cluster.acknowledgers)
+    if any(
+        has_restarted_or_changed_role(situation, server)
+        for server in (primary, *situation.direct_replicas, *acknowledgers)
+    ):
         return False
     return has_replicated_commits(situation)
 
 
-def _lacking(target: Instance, holder: Instance, primary: Instance, servers: Sequence[Instance]) -> GtidSet | None:
-    has, everything = executed(target), received(holder, read_from(holder, primary.key))
-    if isinstance(has, MariadbGtidSet) and isinstance(everything, MariadbGtidSet):
-        return _lacking_on_mariadb(target, holder, primary, servers)
-    if not isinstance(has, MysqlGtidSet) or not isinstance(everything, MysqlGtidSet):
+def _find_missing(target: Instance, holder: Instance, primary: Instance, servers: Sequence[Instance]) -> GtidSet | None:
+    """Return the primary's transactions that `holder` has received and `target` has not executed; None if unknown."""
+    target_gtids, holder_gtids = executed(target), received(holder, read_from(holder, primary.key))
+    if isinstance(target_gtids, MariadbGtidSet) and isinstance(holder_gtids, MariadbGtidSet):
+        return _find_missing_on_mariadb(target, holder, primary, servers)
+    if not isinstance(target_gtids, MysqlGtidSet) or not isinstance(holder_gtids, MysqlGtidSet):
         return None
-    lacking = everything.subtract(has)
-    if not lacking:
-        return lacking
+    missing_gtids = holder_gtids.subtract(target_gtids)
+    if not missing_gtids:
+        return missing_gtids
     # Discovery reports the transactions that a primary lost in a crash as errant, so their UUID decides.
-    certain = lacking.only_uuids(filter(None, [primary.server_uuid]))
+    written_by_primary = missing_gtids.only_uuids(filter(None, [primary.server_uuid]))
     is_replica = primary.key in holder.sources
     history = (
         held(holder, primary, (member.server_uuid for member in servers)).replicated
         if is_replica
         else executed(primary)
     )
-    return certain.union(lacking.intersect(history)) if isinstance(history, MysqlGtidSet) else certain
+    return (
+        written_by_primary.union(missing_gtids.intersect(history))
+        if isinstance(history, MysqlGtidSet)
+        else written_by_primary
+    )
 
 
-def _lacking_on_mariadb(target: Instance, holder: Instance, primary: Instance, servers: Sequence[Instance]) -> GtidSet:
+def _find_missing_on_mariadb(
+    target: Instance, holder: Instance, primary: Instance, servers: Sequence[Instance]
+) -> GtidSet:
     """Return the primary's transactions that `holder` has and `target` lacks, compared by domain and server ID.
 
     Sequence numbers alone are not enough: 0-1-101 and 0-2-101 are different transactions.
     """
     state = target.mariadb_gtid_state
-    if state and target.key == primary.key and target.sources:  # A restored channel may have skipped what it has lost.
+    if state and target.key == primary.key and target.sources:  # A restored channel can skip lost GTIDs.
         replicated_up_to, position = applied_position(target), ""
     else:
         replicated_up_to, position = state.replica_position if state else "", target.executed_gtid_set
-    has = newest_by_server(f"{state.binlog_state if state else ''},{replicated_up_to},{position}")
+    target_newest = newest_by_server(f"{state.binlog_state if state else ''},{replicated_up_to},{position}")
     # A server that was made from a backup knows only the newest writer of a domain. Its own writes prove nothing.
-    copied = {origin: number for origin, number in has.items() if origin[1] != target.server_id}
+    copied = {origin: number for origin, number in target_newest.items() if origin[1] != target.server_id}
     copied |= newest_by_server(replicated_up_to)
     relayed = ",".join(channel.received_gtid_set for channel in holder.channels)
-    replicated = holder.key == primary.key or holder.sources == (primary.key,)
+    is_from_primary = holder.key == primary.key or holder.sources == (primary.key,)
     errant_writers = {member.server_id for member in servers}
-    lacking = []
-    newest = newest_by_server(f"{holder.executed_gtid_set},{relayed}")
+    missing_ranges = []
+    holder_newest = newest_by_server(f"{holder.executed_gtid_set},{relayed}")
     if holder.key == primary.key and holder.sources and holder.mariadb_gtid_state:
-        # A transaction of its source replaces its own in the position.
+        # A replicated transaction hides the primary's own last transaction in its GTID position.
         written = newest_by_server(holder.mariadb_gtid_state.binlog_state)
-        newest = {origin: number for origin, number in written.items() if origin[1] == primary.server_id} | newest
-    for (domain, writer), last in newest.items():
-        in_domain = max((number for (other, _), number in copied.items() if other == domain), default=0)
-        reached = has.get((domain, writer), in_domain)
-        if last > reached and (writer == primary.server_id or (replicated and writer not in errant_writers)):
-            lacking.append(f"{domain}-{writer}-{reached + 1}-{last}")
-    return MariadbGtidSet.parse(",".join(lacking))
+        holder_newest = {
+            origin: number for origin, number in written.items() if origin[1] == primary.server_id
+        } | holder_newest
+    for (domain, writer), last in holder_newest.items():
+        in_domain = max((number for (other_domain, _), number in copied.items() if other_domain == domain), default=0)
+        reached = target_newest.get((domain, writer), in_domain)
+        if last > reached and (writer == primary.server_id or (is_from_primary and writer not in errant_writers)):
+            missing_ranges.append(f"{domain}-{writer}-{reached + 1}-{last}")
+    return MariadbGtidSet.parse(",".join(missing_ranges))
 
 
 def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss) -> str:
@@ -282,6 +332,11 @@ def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss)
 
     It waits only if `candidate` is known to lack transactions, and at most for the policy's `replica_wait`. That time
     counts from the primary's failure, or from the candidate's start if that is later, as after a power cut.
+
+    Example:
+    1. The last probe reads db1 at GTID 105. Then db1 and db3 lose power, while db3 is still receiving.
+    2. db2 has only 100, so its promotion would lose 101 to 105.
+    3. db3 may return with those transactions, so the failover waits.
     """
     failure_time = situation.primary.reading.last_seen_time
     if not situation.automatic or not loss.gtid_set or failure_time is None:
@@ -302,10 +357,10 @@ def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss)
 
 def _may_have_more(replica: Instance, candidate: Instance, primary: InstanceKey, failure_time: datetime) -> bool:
     """Return whether an unreachable replica was ahead of the candidate, or was still receiving around the failure."""
-    has, seen_time = received(replica, primary), replica.reading.last_seen_time
-    if has and without(has, received(candidate, primary)):
+    replica_gtids, seen_time = received(replica, primary), replica.reading.last_seen_time
+    if replica_gtids and without(replica_gtids, received(candidate, primary)):
         return True
-    return bool(seen_time and is_receiving(replica) and failure_time - seen_time < _OLDEST_READING)
+    return bool(seen_time and is_receiving(replica) and failure_time - seen_time < _MAX_READING_AGE)
 
 
 def why_not_reconnect(instance: Instance, source: InstanceKey) -> str:
@@ -322,24 +377,30 @@ def why_not_reconnect(instance: Instance, source: InstanceKey) -> str:
 def why_only_copy(replica: Instance, source: InstanceKey, servers: Iterable[Instance]) -> str:
     """Return why the relay log of a replica must be kept, with the remedy; empty if reachable servers have all of it.
 
+    Example:
+    1. db2 has received up to GTID 105, but has applied only 100. db1 dies, and db3 has executed 100.
+    2. Re-pointing db2 would delete its relay log, which is the only reachable copy of 101 to 105.
+
     Args:
         servers: Read after the replica; otherwise they may seem to lack its newest transactions.
     """
     if applied_all(replica, source):
         return ""
     others = [server for server in servers if server.reading.last_check_valid and server.key != replica.key]
-    left = unapplied(replica, source)
+    only_in_relay_log = unapplied(replica, source)
     if by_position(replica, source):
-        end = received_position(replica, source)
-        never_started = end is None or end == NOT_YET_KNOWN
-        if never_started or any(other.key == source or received_position(other, source) == end for other in others):
+        received_end = received_position(replica, source)
+        never_started = received_end is None or received_end == NOT_YET_KNOWN
+        if never_started or any(
+            other.key == source or received_position(other, source) == received_end for other in others
+        ):
             return ""
-    elif left is not None:
-        for has in map(executed, others):
-            left = without(left, has)
-            if not left:
+    elif only_in_relay_log is not None:
+        for executed_gtids in map(executed, others):
+            only_in_relay_log = without(only_in_relay_log, executed_gtids)
+            if not only_in_relay_log:
                 return ""
     return (
-        f"{replica.key} has {left or 'changes'} in its relay log that it has not applied, and no other reachable server"
+        f"{replica.key} has {only_in_relay_log or 'changes'} in its relay log that it has not applied, and no other reachable server"
         f" has them: they would be deleted. Let it apply them first: {'; '.join(salvage(replica, source))}"
     )

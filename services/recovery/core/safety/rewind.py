@@ -1,4 +1,13 @@
-"""When transactions may be cut from the binary log of a former primary. Pure. See `docs/concepts/rewind.md`."""
+"""Decides when transactions may be cut from the binary log of a former primary. Pure. See `docs/concepts/rewind.md`.
+
+The *tail* is the end of that log, with commits that no client saw succeed. A *rewind* cuts the tail before mysqld
+starts, so that crash recovery rolls those commits back. Example:
+
+1. db1 logs GTID 101, and waits for a semi-sync acknowledgement. It crashes before any replica receives 101.
+2. The failover proves that db1 acknowledged at most 100, and promotes db2.
+3. Crash recovery on db1 would commit 101, so db1 would have an errant transaction, and need a rebuild.
+4. No client saw 101 committed, and no other member has it. The agent cuts it from the log, and db1 can rejoin.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +31,8 @@ from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
 _GTIDS_IN_INNODB: Final = (8, 0, 17)
-_MAX_SET: Final = 200
-"""The longest GTID set, in characters, that may be cut from a binary log. A valid one is consecutive, and so short."""
+_MAX_GTID_SET_LENGTH: Final = 200
+"""The longest GTID set, in characters, that may be cut from a binary log. A valid tail is consecutive, and so short."""
 
 
 def why_no_rewind(member: Member, policy: Policy, now: datetime) -> str:
@@ -47,7 +56,7 @@ def why_no_rewind(member: Member, policy: Policy, now: datetime) -> str:
         return "its wait point is not AFTER_SYNC, so it has committed before it waited"
     if not (server.semi_sync.source_enabled and server.semi_sync.source_status) or _was_fenced(server):
         return "it has been seen not to wait for replicas, or with a fence that completes its commits"
-    if not flushes_each_commit(server):  # Its tables could lack what stays in its log, and nothing would show that.
+    if not flushes_each_commit(server):  # Its tables could silently lack commits that stay in its log.
         return "it is not known to flush each commit"
     if server.settings is not None and server.settings.binlog_encryption:
         return "its binary log is encrypted"
@@ -64,7 +73,7 @@ def _was_fenced(server: Instance) -> bool:
     return bool(server.read_only) or (server.flavor is Flavor.MARIADB and server.is_partly_fenced)
 
 
-def tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
+def build_tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
     """Return the GTIDs and the position to keep when unacknowledged commits are cut from an old primary's binary log.
 
     If they cannot be determined safely, return the reason as a string.
@@ -83,14 +92,14 @@ def tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
     fence_time = cluster.waits_in_doubt.get(member.key)
     if fence_time is not None and (acknowledged.found_time is None or fence_time >= acknowledged.found_time):
         return "a fence may have ended its wait for replicas"
-    at_most = replace(server, executed_gtid_set=acknowledged.gtid_set, mariadb_gtid_state=None)
-    if not isinstance(compare(at_most, primary.reading), Same):
+    server_at_bound = replace(server, executed_gtid_set=acknowledged.gtid_set, mariadb_gtid_state=None)
+    if not isinstance(compare(server_at_bound, primary.reading), Same):
         return f"{primary.key} is not known to have all that it may have acknowledged"
-    kept = [primary.reading.executed_gtid_set]
+    kept_gtids = [primary.reading.executed_gtid_set]
     if server.flavor is Flavor.MARIADB:  # The new primary has reused the sequence numbers of the tail.
-        newest = _newest(primary.reading).items()
-        kept = [f"{domain}-{writer}-{last}" for (domain, writer), last in newest if writer == server.server_id]
-    if (gtids := parsed(server.flavor, ",".join(filter(None, (acknowledged.gtid_set, *kept))))) is None:
+        newest = _get_newest_sequence_numbers(primary.reading).items()
+        kept_gtids = [f"{domain}-{writer}-{last}" for (domain, writer), last in newest if writer == server.server_id]
+    if (gtids := parsed(server.flavor, ",".join(filter(None, (acknowledged.gtid_set, *kept_gtids))))) is None:
         return "its history is not known"
     return TailSearch(str(gtids), acknowledged.log_position, server.server_id, server.server_uuid)
 
@@ -101,14 +110,16 @@ def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
     No other member may have these transactions: empty transactions later take their GTIDs, which would hide that
     member's different rows.
     """
-    if isinstance(search := tail_search(member, cluster), str):
+    if isinstance(search := build_tail_search(member, cluster), str):
         return search
     assert member.instance is not None
     assert cluster.primary is not None
-    tail, kept = (parsed(member.instance.flavor, text) for text in (gtid_set, search.gtid_set))
-    if len(gtid_set) > _MAX_SET or not tail or kept is None or common(tail, kept):
+    tail, kept_gtids = (parsed(member.instance.flavor, text) for text in (gtid_set, search.gtid_set))
+    if len(gtid_set) > _MAX_GTID_SET_LENGTH or not tail or kept_gtids is None or common(tail, kept_gtids):
         return "its agent has not named transactions that only it has"
-    if member.instance.flavor is Flavor.MYSQL and _may_have(member.instance, gtid_set):  # MariaDB shows waiting ones.
+    if member.instance.flavor is Flavor.MYSQL and _may_have_any(
+        member.instance, gtid_set
+    ):  # MariaDB's GTID position also includes waiting commits.
         return f"it was seen to have committed some of {gtid_set}"
     if get_rewound_gtids(member.record) not in ("", gtid_set):
         return f"another rewind has been ordered, of {get_rewound_gtids(member.record)}"
@@ -118,30 +129,30 @@ def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
 
 def why_may_have(member: Member, primary: InstanceKey, gtid_set: str) -> str:
     """Return why a member may have received part of `gtid_set`, which the primary lacks; empty if it has none."""
-    last = member.instance
-    has_followed = last is not None and member.role is Role.REPLICA and primary in last.sources
-    if last is None or not (member.reading is not None or has_followed):
+    last_reading = member.instance
+    has_followed = last_reading is not None and member.role is Role.REPLICA and primary in last_reading.sources
+    if last_reading is None or not (member.reading is not None or has_followed):
         return f"{member.key} does not respond, and may have received {gtid_set}"
-    return f"{member.key} has received some of {gtid_set}" if _may_have(last, gtid_set) else ""
+    return f"{member.key} has received some of {gtid_set}" if _may_have_any(last_reading, gtid_set) else ""
 
 
-def _may_have(server: Instance, gtid_set: str) -> bool:
-    tail, has = parsed(server.flavor, gtid_set), parsed(server.flavor, _received(server))
-    if tail is None or has is None:
+def _may_have_any(server: Instance, gtid_set: str) -> bool:
+    tail, server_gtids = parsed(server.flavor, gtid_set), parsed(server.flavor, _join_received_gtids(server))
+    if tail is None or server_gtids is None:
         return True
     if not isinstance(tail, MariadbGtidSet):
-        return bool(common(tail, has))
-    newest = _newest(server)
+        return bool(common(tail, server_gtids))
+    newest = _get_newest_sequence_numbers(server)
     written = (f"{origin[0]}-{origin[1]}-{newest[origin]}" for origin in newest_by_server(gtid_set) if origin in newest)
     return bool(tail & MariadbGtidSet.parse(",".join(written)))
 
 
-def _received(server: Instance) -> str:
+def _join_received_gtids(server: Instance) -> str:
     relayed = (channel.received_gtid_set for channel in server.channels)
     return ",".join(filter(None, (server.executed_gtid_set, *relayed)))
 
 
-def _newest(server: Instance) -> dict[tuple[int, int], int]:
+def _get_newest_sequence_numbers(server: Instance) -> dict[tuple[int, int], int]:
     """Return the highest GTID sequence number that a MariaDB server has, by domain ID and server ID."""
     state = server.mariadb_gtid_state
-    return newest_by_server(f"{_received(server)},{state.binlog_state if state else ''}")
+    return newest_by_server(f"{_join_received_gtids(server)},{state.binlog_state if state else ''}")

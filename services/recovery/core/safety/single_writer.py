@@ -1,6 +1,12 @@
 """Single writer: no operation enables writes on a server while another member of its cluster may accept writes. Pure.
 
-`possible_writers` is the only place that decides this. See `docs/concepts/safety.md#single-writer`.
+`find_possible_writers` is the only place that decides this. See `docs/concepts/safety.md#single-writer`.
+
+Example:
+1. The primary db1 stops responding, and the attempt to fence it times out. db1 may still be writable.
+2. A failover may promote db2 nevertheless, with the waiver `FAILED_PRIMARY`, which the recovery records.
+3. If the policy requires a fence, or db1 answers the fence with an error, that waiver does not apply, and the automatic
+   promotion is refused.
 """
 
 from __future__ import annotations
@@ -21,7 +27,7 @@ from services.shared.topology.role import REPLACED, Role
 
 
 class Waiver(enum.Enum):
-    """The reasons for which a server may be made writable although another one is not confirmed read-only.
+    """The reasons for which a server may be made writable although another server is not confirmed read-only.
 
     A recovery records each of these exceptions that it has used.
     """
@@ -50,14 +56,14 @@ class Writer:
         return f"{self.instance} {self.evidence}" + (f": {self.waiver.value}" if self.waiver else "")
 
 
-def possible_writers(situation: Situation, besides: InstanceKey | None) -> list[Writer]:
+def find_possible_writers(situation: Situation, besides: InstanceKey | None) -> list[Writer]:
     """Return the members of a cluster that may accept writes, by endpoint.
 
     Args:
         besides: The server that is to accept writes; None: it is not chosen yet.
     """
     return [
-        Writer(member.key, evidence, _waiver(member, besides, situation))
+        Writer(member.key, evidence, _find_waiver(member, besides, situation))
         for member in situation.servers
         if member.key != besides and (evidence := _why_it_may_write(member, situation))
     ]
@@ -67,7 +73,7 @@ def why_second_writer(writers: Iterable[Writer], *, automatic: bool = False) -> 
     """Return the error message if one of these possibly writable servers forbids a promotion; empty if none does.
 
     Args:
-        automatic: The remedy is left out, because a blocker has its own advice.
+        automatic: True to leave the remedy out, because a blocked automatic recovery has its own advice.
     """
     rivals = "; ".join(str(writer) for writer in writers if writer.waiver is None)
     remedy = "" if automatic else "; make that server read-only, or stop it and force a failover"
@@ -102,11 +108,11 @@ def _why_it_may_write(member: Instance, situation: Situation) -> str:
     return f"may still be writable ({member.reading.error}){required}"
 
 
-def _waiver(server: Instance, target: InstanceKey | None, situation: Situation) -> Waiver | None:
+def _find_waiver(server: Instance, target: InstanceKey | None, situation: Situation) -> Waiver | None:
     """Return the exception that lets `target` become writable although `server` may accept writes; None = none."""
     role, state = situation.cluster.role_and_state(server)
     if server.key == situation.failed:
-        return _waiver_of_failed(state, situation)
+        return _find_waiver_for_failed(state, situation)
     match role, state:
         case _, State.SILENT | State.UNREAD if server.key in situation.maybe_promoted:
             return Waiver.ENDED_CANDIDATE if _is_replaceable_candidate(server, target, situation) else None
@@ -117,7 +123,7 @@ def _waiver(server: Instance, target: InstanceKey | None, situation: Situation) 
         case Role.REPLICA | Role.LEFT, _ if _is_unrelated(server, situation):
             return Waiver.UNRELATED_SERVER
         case _, State.SILENT | State.UNREAD:
-            return _waiver_of_silent(server, role, situation)
+            return _find_waiver_for_unreachable(server, role, situation)
         case Role.DEPOSED | Role.FENCED | Role.DIVERGED | Role.COPYING, _ if server.stalled and server.tx_read_only:
             return Waiver.STALLED_PRIMARY
         case _ if target is None and _is_co_primary(server, situation):
@@ -129,7 +135,7 @@ def _waiver(server: Instance, target: InstanceKey | None, situation: Situation) 
     return None
 
 
-def _waiver_of_failed(state: State, situation: Situation) -> Waiver | None:
+def _find_waiver_for_failed(state: State, situation: Situation) -> Waiver | None:
     match state:
         case _ if situation.policy.fence_required:
             return None
@@ -142,7 +148,7 @@ def _waiver_of_failed(state: State, situation: Situation) -> Waiver | None:
     return None
 
 
-def _waiver_of_silent(server: Instance, role: Role | None, situation: Situation) -> Waiver | None:
+def _find_waiver_for_unreachable(server: Instance, role: Role | None, situation: Situation) -> Waiver | None:
     if role not in (Role.CLAIMED, Role.RIVAL) and not _was_seen_as_primary(server, situation):
         return Waiver.SILENT_REPLICA
     if role is None or role in REPLACED:
@@ -151,8 +157,10 @@ def _waiver_of_silent(server: Instance, role: Role | None, situation: Situation)
 
 
 def _is_replaceable_candidate(candidate: Instance, target: InstanceKey | None, situation: Situation) -> bool:
-    is_available = situation.policy.loss_rule is LossRule.AVAILABILITY_FIRST and not situation.policy.fence_required
-    return is_available and candidate.key in situation.ended and target != situation.failed
+    prefers_availability = (
+        situation.policy.loss_rule is LossRule.AVAILABILITY_FIRST and not situation.policy.fence_required
+    )
+    return prefers_availability and candidate.key in situation.ended and target != situation.failed
 
 
 def _is_co_primary(server: Instance, situation: Situation) -> bool:
@@ -177,10 +185,10 @@ def _is_unrelated(server: Instance, situation: Situation) -> bool:
         return False
     if server.allows_anonymous or server.channels or situation.snapshot.direct_replicas(server.key):
         return False
-    own, of_primary = executed(server), executed(situation.primary)
-    if not (isinstance(own, MysqlGtidSet) and isinstance(of_primary, MysqlGtidSet) and of_primary):
+    server_gtids, primary_gtids = executed(server), executed(situation.primary)
+    if not (isinstance(server_gtids, MysqlGtidSet) and isinstance(primary_gtids, MysqlGtidSet) and primary_gtids):
         return False
-    return not own.intersect(of_primary)
+    return not server_gtids.intersect(primary_gtids)
 
 
 def _was_seen_as_primary(server: Instance, situation: Situation) -> bool:

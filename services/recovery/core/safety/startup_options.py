@@ -1,10 +1,10 @@
 """The options with which a server must start under the policy of its cluster. Pure.
 
-`required_options` is the one list for a server without `SET PERSIST`: MariaDB, and MySQL 5.7. `policy set`,
+`build_required_options` is the one list for a server without `SET PERSIST`: MariaDB, and MySQL 5.7. `policy set`,
 `preflight --apply` and `add` all use it, whether an agent writes the lines or an operator does. The list is right for
 every role, so a promotion does not change it.
 
-MySQL 8 has the other values by default. It needs only `durability_options`, which a reconciliation persists.
+MySQL 8 has the other values by default. It needs only `build_durability_options`, which a reconciliation persists.
 """
 
 from __future__ import annotations
@@ -16,7 +16,12 @@ from typing import Final
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.operations import SetSemiSync, WriteOptionFile, dialect_of
-from services.recovery.core.safety.durability import desired, enforced, imports_asynchronously, should_acknowledge
+from services.recovery.core.safety.durability import (
+    choose_semi_sync,
+    get_enforced_durability,
+    imports_asynchronously,
+    should_acknowledge,
+)
 from services.recovery.core.servers.option_files import OptionFile
 from services.shared.group_version import GroupVersion
 from services.shared.mysql.option_file import option_lines, permitted
@@ -27,12 +32,12 @@ from services.shared.topology.server import Flavor
 from services.shared.topology.value import altered
 
 NET_TIMEOUT: Final = timedelta(seconds=9)
-"""The net timeout of replicas under a durability."""
+"""The `replica_net_timeout` of replicas if the policy sets a durability."""
 STARTS_WRITABLE: Final = "starts-writable"
 _WEEK_S: Final = 7 * 86_400
 
 
-def required_options(situation: Situation, server: Instance) -> dict[str, str]:
+def build_required_options(situation: Situation, server: Instance) -> dict[str, str]:
     """Return all options that a server without `SET PERSIST` must have in its option file, by name."""
     options = {"read_only": "ON", "log_slave_updates": "ON", "sync_binlog": "1", "innodb_flush_log_at_trx_commit": "1"}
     if not server.log_bin:  # For any other server, this line would rename the log, and the old files would be lost.
@@ -44,18 +49,18 @@ def required_options(situation: Situation, server: Instance) -> dict[str, str]:
         options["binlog_format"] = "ROW"
     if dialect_of(server).mariadb and not situation.cluster.upstreams:  # An import may use the cluster's GTID domain.
         options["gtid_strict_mode"] = "ON"
-    return options | options_for_every_role(situation, server)
+    return options | build_options_for_every_role(situation, server)
 
 
-def options_for_every_role(situation: Situation, server: Instance) -> dict[str, str]:
-    """Return the part of `required_options` that belongs to the durability; empty if the policy enforces none.
+def build_options_for_every_role(situation: Situation, server: Instance) -> dict[str, str]:
+    """Return the part of `build_required_options` that belongs to the durability; empty if the policy enforces none.
 
-    The source side of semi-sync is off. So is the replica side of a server that could be in the site of a primary, or
-    could import. primacy enables them after the start.
+    Source-side semi-sync starts off. Replica-side semi-sync starts off too if a cross-site policy could put the server
+    in the primary's site, or if the cluster replicates from outside. primacy enables semi-sync after the start.
     """
-    primary, durability = situation.primary, enforced(situation)
-    waits = desired(situation, primary, primary)
-    if durability is None or waits is None:
+    primary, durability = situation.primary, get_enforced_durability(situation)
+    semi_sync = choose_semi_sync(situation, primary, primary)
+    if durability is None or semi_sync is None:
         return {}
     if server.key == primary.key:
         is_wanted = durability is not Durability.ASYNC
@@ -66,14 +71,16 @@ def options_for_every_role(situation: Situation, server: Instance) -> dict[str, 
     shares_site = sum(member.data_center == server.data_center for member in situation.servers) > 1
     is_local = durability is Durability.STRICT_CROSS_SITE and shares_site
     is_harmless = not (is_local or imports_asynchronously(situation.cluster))
-    options = durability_options(situation, server, altered(waits, source=False, replica=is_wanted and is_harmless))
+    options = build_durability_options(
+        situation, server, altered(semi_sync, source=False, replica=is_wanted and is_harmless)
+    )
     if not server.sources:  # It gets short heartbeats together with its channel.
         options.setdefault(dialect_of(server).net_timeout_variable, str(NET_TIMEOUT.seconds))
     return options
 
 
-def durability_options(situation: Situation, server: Instance, semi_sync: SetSemiSync) -> dict[str, str]:
-    """Return the options of the policy's durability for a server that is to start with some semi-sync settings."""
+def build_durability_options(situation: Situation, server: Instance, semi_sync: SetSemiSync) -> dict[str, str]:
+    """Return the startup options that the policy's durability requires, given a server's `semi_sync` settings."""
     dialect, state, settings = dialect_of(server), server.semi_sync, server.settings
     has_plugins = dialect.mariadb or (state.source_enabled is not None and state.replica_enabled is not None)
     options = semi_sync.variables(dialect) if has_plugins else {}
@@ -84,17 +91,17 @@ def durability_options(situation: Situation, server: Instance, semi_sync: SetSem
     return options
 
 
-def unsaved(server: Instance, options: Mapping[str, str]) -> dict[str, str]:
-    """Return the options with which a server is not known to start, from a reading with its settings."""
-    saved = set(map(_older_name, server.settings.startup_options if server.settings else ()))
-    return {name: value for name, value in options.items() if _older_name(f"{name}={value}") not in saved}
+def find_unsaved_options(server: Instance, options: Mapping[str, str]) -> dict[str, str]:
+    """Return the `options` with which a server is not known to start. The reading must include its settings."""
+    saved = set(map(_to_legacy_name, server.settings.startup_options if server.settings else ()))
+    return {name: value for name, value in options.items() if _to_legacy_name(f"{name}={value}") not in saved}
 
 
-def _older_name(option: str) -> str:
+def _to_legacy_name(option: str) -> str:
     return option.replace("source", "master").replace("replica", "slave")
 
 
-def option_file_of(cluster: Cluster, server: Instance) -> OptionFile | None:
+def get_writable_option_file(cluster: Cluster, server: Instance) -> OptionFile | None:
     """Return the file that primacy may write for a server through its agent; None: an operator must do that."""
     may_write = server.flavor is Flavor.MARIADB and cluster.group_version >= GroupVersion.V0_3
     return cluster.option_files.get(server.key) if may_write else None
@@ -102,7 +109,7 @@ def option_file_of(cluster: Cluster, server: Instance) -> OptionFile | None:
 
 def is_ended_by_restart(reason: str, instance: str, cluster: Cluster) -> bool:
     """Return whether a cause of `FailoverReady` ends when the servers start with the option files of their agents."""
-    files = ((server, file) for server in cluster.servers if (file := option_file_of(cluster, server)))
+    files = ((server, file) for server in cluster.servers if (file := get_writable_option_file(cluster, server)))
     if reason == STARTS_WRITABLE:
         return any(str(server.key) == instance and file.awaits_start("read_only") for server, file in files)
     return reason in ("no-ready-replica", "failover-refused") and any(
@@ -110,7 +117,7 @@ def is_ended_by_restart(reason: str, instance: str, cluster: Cluster) -> bool:
     )
 
 
-def file_update(file: OptionFile, options: Mapping[str, str]) -> tuple[WriteOptionFile, ...]:
+def plan_file_update(file: OptionFile, options: Mapping[str, str]) -> tuple[WriteOptionFile, ...]:
     """Return the operation that adds options to a file; none if the file has them.
 
     The file keeps its other options, as after `SET PERSIST`. For example, `log_bin` is required only while the binary
@@ -120,6 +127,6 @@ def file_update(file: OptionFile, options: Mapping[str, str]) -> tuple[WriteOpti
     return () if content == file.options else (WriteOptionFile(content),)
 
 
-def option_file_text(options: Mapping[str, str]) -> str:
-    """Return the end of a sentence about a server that asks an operator for some options, with their lines."""
+def describe_needed_lines(options: Mapping[str, str]) -> str:
+    """Return the end of a sentence that asks an operator to add `options` to a server's option file."""
     return "needs these lines in its option file, and a restart:\n\n" + "\n".join(option_lines(options))

@@ -14,7 +14,7 @@ from typing import Final
 
 from services.recovery.core.engine.lease import LeaseGuard, to_nanoseconds
 from services.recovery.core.model.errors import LeaseLost, WorkRefused
-from services.recovery.core.safety.startup_options import option_file_text
+from services.recovery.core.safety.startup_options import describe_needed_lines
 from services.recovery.core.servers.replicate_from import FORMAT_ORDER
 from services.recovery.execute.mysql.queries import ANY_TABLE
 from services.recovery.ports import AdminLogin, CheckVersion
@@ -180,4 +180,4 @@ def _needs_options(
     """Return the refusal that ends with one option file for all that a server lacks."""
     differing = (name for name in _AS_ON_PRIMARY if name in of_primary and variables.get(name) != of_primary[name])
     options = {**{name: of_primary[name] or "''" for name in differing}, **required}
-    return WorkRefused(f"{subject} {option_file_text(options)}")
+    return WorkRefused(f"{subject} {describe_needed_lines(options)}")

@@ -16,10 +16,10 @@ from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.reconcile import WRITE_OPTION_FILE, timers_step
 from services.recovery.core.safety.startup_options import (
-    file_update,
-    option_file_of,
-    option_file_text,
-    required_options,
+    build_required_options,
+    describe_needed_lines,
+    get_writable_option_file,
+    plan_file_update,
 )
 from services.recovery.core.steps.change import change_step
 from services.shared.mysql.option_file import is_permitted
@@ -50,9 +50,9 @@ def plan_configure(context: ChangeContext) -> ChangePlan:
         elif variables:
             option_file_fixes[key] = variables
     for server, options in _list_option_file_contents(context, option_file_fixes):
-        if (file := option_file_of(context.cluster, server)) is None:
-            left_out.append(LeftOut(server.key, ChangeRefusal.UNSUPPORTED, option_file_text(options)))
-        elif operations := file_update(file, options):
+        if (file := get_writable_option_file(context.cluster, server)) is None:
+            left_out.append(LeftOut(server.key, ChangeRefusal.UNSUPPORTED, describe_needed_lines(options)))
+        elif operations := plan_file_update(file, options):
             steps.append(change_step(server, WRITE_OPTION_FILE, *operations))
     if not steps:
         return context.refuse(ChangeRefusal.NOTHING_TO_DO, "no server can be changed now", left_out)
@@ -76,7 +76,7 @@ def _list_option_file_contents(
                     _require_settable(name, value)
             # Only `required_options` may switch on the binary log, because it knows whether the server has one.
             requested_options = {name: value for name, value in variables.items() if name != "log_bin"}
-            yield server, requested_options | required_options(situation, server)
+            yield server, requested_options | build_required_options(situation, server)
 
 
 def _persist_operations(variables: Mapping[str, str]) -> Iterator[Operation]:

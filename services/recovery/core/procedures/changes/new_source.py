@@ -42,7 +42,7 @@ from services.recovery.core.procedures.repoint import (
     plan_move_by_gtid,
     plan_move_by_position,
 )
-from services.recovery.core.safety.durability import acknowledges
+from services.recovery.core.safety.durability import is_acknowledging
 from services.recovery.core.steps.change import change_step
 from services.shared.mysql.change_source import LATER
 from services.shared.mysql.foreign_writes import foreign_writes
@@ -190,7 +190,7 @@ def _check_acknowledgements(context: ChangeContext, key: InstanceKey, steps: Seq
     if source is None or not (source.writable and source.semi_sync.source_enabled):
         return
     acknowledgers_before = {
-        replica.key for replica in context.snapshot.direct_replicas(source.key) if acknowledges(replica)
+        replica.key for replica in context.snapshot.direct_replicas(source.key) if is_acknowledging(replica)
     }
     acknowledgers_after = acknowledgers_before - {step.instance for step in steps if step.source}
     needed_count = source.semi_sync.wait_for_replica_count or 1

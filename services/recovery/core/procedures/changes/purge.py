@@ -10,7 +10,7 @@ from services.recovery.core.model.binary_logs import LogFile
 from services.recovery.core.model.change import ChangePlan, ChangeRefusal, Refused
 from services.recovery.core.model.operations import PurgeBinaryLogs
 from services.recovery.core.procedures.changes.context import ChangeContext
-from services.recovery.core.safety.binary_logs import Need, Purge, choose_purge, needs_of, old_count, size_of
+from services.recovery.core.safety.binary_logs import Need, Purge, choose_purge, count_old_logs, find_needs, sum_sizes
 from services.recovery.core.steps.change import change_step
 from services.shared.runtime.config.values import size_text
 from services.shared.topology.instance import Instance
@@ -27,7 +27,7 @@ statement runs."""
 def plan_purge(context: ChangeContext) -> ChangePlan:
     """Plan to purge the oldest binary logs of a server."""
     server, logs, request = _require_listed_logs(context), context.details.binary_logs, context.request
-    needs = needs_of(context.cluster, server, logs)
+    needs = find_needs(context.cluster, server, logs)
     if request.retention is None:
         purge = Purge(_count_requested_logs(server, logs, needs, request.oldest_log))
     else:
@@ -38,7 +38,7 @@ def plan_purge(context: ChangeContext) -> ChangePlan:
     purged_logs = logs[: purge.count]
     names = purged_logs[0].name + (f" to {purged_logs[-1].name}" if len(purged_logs) > 1 else "")
     step = change_step(
-        server, f"purge {names} ({size_text(size_of(purged_logs))})", *_purge_operations(logs, purge.count)
+        server, f"purge {names} ({size_text(sum_sizes(purged_logs))})", *_purge_operations(logs, purge.count)
     )
     notes = [f"this gives up {need}, and needs some of these logs" for need in needs if need.count < purge.count]
     if request.retention is None:
@@ -70,7 +70,7 @@ def _count_requested_logs(server: Instance, logs: Sequence[LogFile], needs: Sequ
     if oldest_kept and oldest_kept not in names:
         problem = f"{server.key} has no binary log {oldest_kept}: {names[0]} to {names[-1]}"
         raise Refused(ChangeRefusal.UNKNOWN_LOG, problem)
-    count = names.index(oldest_kept) if oldest_kept else old_count(logs)
+    count = names.index(oldest_kept) if oldest_kept else count_old_logs(logs)
     if needs and needs[0].count < count:
         if oldest_kept or not needs[0].count:
             raise Refused(ChangeRefusal.LOG_NEEDED, f"{names[needs[0].count]} of {server.key} is kept for {needs[0]}")
@@ -84,6 +84,6 @@ def _count_requested_logs(server: Instance, logs: Sequence[LogFile], needs: Sequ
 def _purge_operations(logs: Sequence[LogFile], count: int) -> Iterator[PurgeBinaryLogs]:
     first = 0
     for end in range(1, count + 1):
-        if end == count or size_of(logs[first : end + 1]) > _MAX_STATEMENT_BYTES:
+        if end == count or sum_sizes(logs[first : end + 1]) > _MAX_STATEMENT_BYTES:
             yield PurgeBinaryLogs(logs[end].name)
             first = end

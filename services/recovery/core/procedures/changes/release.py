@@ -22,7 +22,7 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.reconcile import WRITE_OPTION_FILE
 from services.recovery.core.safety.durability import STOCK_TIMEOUT
-from services.recovery.core.safety.startup_options import option_file_of
+from services.recovery.core.safety.startup_options import get_writable_option_file
 from services.recovery.core.steps.change import change_step
 from services.shared.mysql.option_file import unmanaged
 from services.shared.registry.durability import NO_FALLBACK
@@ -85,7 +85,7 @@ def undo_settings_operations(server: Instance, *, stays_read_only: bool) -> list
 
 def undo_option_file_operations(cluster: Cluster, server: Instance, *, stays_read_only: bool) -> list[Operation]:
     """Return the operation that removes the same settings from the option file of a server's agent, if it has any."""
-    if not server.reading.last_check_valid or (file := option_file_of(cluster, server)) is None:
+    if not server.reading.last_check_valid or (file := get_writable_option_file(cluster, server)) is None:
         return []
     kept_options = unmanaged(file.options)
     if stays_read_only and "read_only" in file.options:

@@ -30,7 +30,7 @@ from services.recovery.core.procedures.repoint import (
     check_move_by_gtid,
 )
 from services.recovery.core.procedures.upstream import renew_password_operations
-from services.recovery.core.safety.durability import acknowledges
+from services.recovery.core.safety.durability import is_acknowledging
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
 from services.recovery.core.servers.record import StopCause
 from services.recovery.core.steps.change import change_step, start_step, stop_step
@@ -275,7 +275,7 @@ def plan_semi_sync_switch(context: ChangeContext) -> ChangePlan:
 
 def _source_side_step(context: ChangeContext, instance: Instance, enabled: bool) -> Step:
     needed_count = instance.semi_sync.wait_for_replica_count or 1
-    acknowledgers = [replica for replica in context.snapshot.direct_replicas(instance.key) if acknowledges(replica)]
+    acknowledgers = [replica for replica in context.snapshot.direct_replicas(instance.key) if is_acknowledging(replica)]
     if enabled and len(acknowledgers) < needed_count:
         raise Refused(
             ChangeRefusal.TOO_FEW_ACKNOWLEDGE,
@@ -294,7 +294,7 @@ def _replica_side_step(context: ChangeContext, instance: Instance, enabled: bool
         other_acknowledgers = [
             replica
             for replica in context.snapshot.direct_replicas(source.key)
-            if replica.key != instance.key and acknowledges(replica)
+            if replica.key != instance.key and is_acknowledging(replica)
         ]
         if len(other_acknowledgers) < needed_count:
             raise Refused(

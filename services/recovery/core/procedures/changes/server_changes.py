@@ -23,9 +23,9 @@ from services.recovery.core.model.operations import (
     dialect_of,
 )
 from services.recovery.core.procedures.changes.context import ChangeContext
-from services.recovery.core.safety.durability import before_writes
+from services.recovery.core.safety.durability import plan_semi_sync_before_writes
 from services.recovery.core.safety.no_avoidable_loss import why_abandons
-from services.recovery.core.safety.single_writer import possible_writers, why_never_writable, why_second_writer
+from services.recovery.core.safety.single_writer import find_possible_writers, why_never_writable, why_second_writer
 from services.recovery.core.servers.positions import executed, missing
 from services.recovery.core.steps.change import change_step
 from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet
@@ -151,7 +151,7 @@ def plan_read_only(context: ChangeContext) -> ChangePlan:
         )
     if not read_only:
         _check_only_writer(context, instance)
-    before_switch = () if read_only else before_writes(_build_situation(context, instance), instance)
+    before_switch = () if read_only else plan_semi_sync_before_writes(_build_situation(context, instance), instance)
     after_switch = (
         (SetOfflineMode(False),) if not read_only and instance.is_partly_fenced and not dialect.mariadb else ()
     )
@@ -204,7 +204,7 @@ def _check_only_writer(context: ChangeContext, instance: Instance) -> None:
             ChangeRefusal.SECOND_WRITER, f"the primary of the cluster is {context.primary}; use a switchover instead"
         )
     situation = _build_situation(context, instance)
-    if refusal := why_second_writer(possible_writers(situation, instance.key)):
+    if refusal := why_second_writer(find_possible_writers(situation, instance.key)):
         raise Refused(ChangeRefusal.SECOND_WRITER, refusal)
     if claimed_keys := context.cluster.addresses_of(Role.CLAIMED, Role.RIVAL):
         raise Refused(

@@ -39,16 +39,16 @@ from services.recovery.core.procedures.planned_work.moves import (
 )
 from services.recovery.core.procedures.planned_work.upgrades import list_login_warnings, require_logins
 from services.recovery.core.procedures.switchover import plan_switchover
-from services.recovery.core.safety.degradation import replicas_in_service
+from services.recovery.core.safety.degradation import find_replicas_in_service
 from services.recovery.core.safety.durability import (
     RECOMMENDED_DEGRADE_AFTER,
     STOCK_TIMEOUT,
-    acknowledges,
-    desired,
-    enforced,
+    choose_semi_sync,
+    get_enforced_durability,
+    is_acknowledging,
     is_only_replica_drained,
 )
-from services.recovery.core.safety.startup_options import option_file_text, required_options
+from services.recovery.core.safety.startup_options import build_required_options, describe_needed_lines
 from services.recovery.core.servers.positions import executed, lag_of, received, without
 from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.advice.advice import Advice, by_hand
@@ -154,11 +154,11 @@ def plan_drain(context: JobContext, keys: Collection[InstanceKey], successor: In
 def _warn_of_single_copy(context: JobContext, keys: Collection[InstanceKey]) -> tuple[str, ...]:
     """Warn if commits wait for a replica now, and no replica would acknowledge them without these servers."""
     leaving, semi_sync = {*context.cluster.drained, *keys}, context.primary.semi_sync
-    copies = {context.primary.key, *(replica.key for replica in replicas_in_service(context.situation))}
+    copies = {context.primary.key, *(replica.key for replica in find_replicas_in_service(context.situation))}
     if not semi_sync.source_enabled or len(copies - leaving) > 1:
         return ()
     warning = f"warning: until {', '.join(map(str, keys))} is back in service, new writes may have only one copy"
-    if enforced(context.situation) is None:
+    if get_enforced_durability(context.situation) is None:
         warning += f"; when it stops, commits wait once for the semi-sync timeout of {value_text(semi_sync.timeout)}"
     return (warning,)
 
@@ -235,9 +235,13 @@ def _choose_successor(
 
 def _why_too_few_acknowledgers(context: JobContext, primary: Instance, leaving: Collection[InstanceKey]) -> str:
     """Return why the present or next primary could not keep the durability without `leaving`, or "" if it could."""
-    situation, semi_sync, durability = context.situation, context.primary.semi_sync, enforced(context.situation)
+    situation, semi_sync, durability = (
+        context.situation,
+        context.primary.semi_sync,
+        get_enforced_durability(context.situation),
+    )
     replicas, needed_count = situation.direct_replicas, semi_sync.wait_for_replica_count or 1
-    acknowledgers = [replica for replica in replicas if acknowledges(replica)]
+    acknowledgers = [replica for replica in replicas if is_acknowledging(replica)]
     if durability is None:
         needed_count = min(needed_count, len(acknowledgers)) if semi_sync.source_enabled else 0
     else:
@@ -268,7 +272,9 @@ def _why_too_few_acknowledgers(context: JobContext, primary: Instance, leaving: 
 def _may_commit_alone(context: JobContext, primary: Instance, leaving: Collection[InstanceKey]) -> bool:
     """Return whether the durability lets a primary commit while its last acknowledging replica is drained."""
     situation = replace(context.situation, cluster=context.cluster.with_drained(leaving))
-    if (durability := enforced(situation)) is None:  # The operator manages semi-sync, so only its timeout helps.
+    if (
+        durability := get_enforced_durability(situation)
+    ) is None:  # The operator manages semi-sync, so only its timeout helps.
         timeout = context.primary.semi_sync.timeout
         return is_only_replica_drained(situation, primary) and timeout is not None and timeout <= STOCK_TIMEOUT
     is_allowed = situation.policy.may_degrade if durability.is_strict else is_only_replica_drained(situation, primary)
@@ -296,8 +302,8 @@ def _wait_until_unused(context: JobContext, drains: Sequence[DrainedServer]) -> 
             if shortage := _why_too_few_acknowledgers(context, primary, situation.cluster.drained):
                 yield Waiting(f"{server.key} is needed: {shortage}")
             is_listed = situation.policy.is_strict and server.key in situation.cluster.acknowledgers
-            is_awaited = (acknowledges(server) or is_listed) and not _is_wait_disabled_on_purpose(context)
-            if enforced(situation) and _is_reconciled(context, server) and is_awaited:
+            is_awaited = (is_acknowledging(server) or is_listed) and not _is_wait_disabled_on_purpose(context)
+            if get_enforced_durability(situation) and _is_reconciled(context, server) and is_awaited:
                 yield Waiting(f"{server.key} still acknowledges commits")
         drain_time = max(entry.begin_time, context.record.publish_time or entry.begin_time)
         discovered = context.discovered.at(server.key)
@@ -307,7 +313,7 @@ def _wait_until_unused(context: JobContext, drains: Sequence[DrainedServer]) -> 
 
 def _is_wait_disabled_on_purpose(context: JobContext) -> bool:
     """Return whether the primary waits for no replica on purpose. Its replicas then keep their settings."""
-    goal = desired(context.situation, context.primary, context.primary)
+    goal = choose_semi_sync(context.situation, context.primary, context.primary)
     is_intended = context.cluster.is_degraded or (goal is not None and goal.source is False)
     return is_intended and not context.primary.semi_sync.source_enabled
 
@@ -469,18 +475,18 @@ def _has_caught_up(context: JobContext, replica: Instance, channel: ReplicationC
 def wait_for_acknowledgers(context: JobContext) -> Waiting | None:
     """Return a wait while a replica in service should acknowledge commits and does not yet, as after its return."""
     for replica in context.situation.direct_replicas:
-        goal = desired(context.situation, context.primary, replica)
+        goal = choose_semi_sync(context.situation, context.primary, replica)
         is_due = goal is not None and goal.replica and replica.key not in context.cluster.drained
         is_running = replica.reading.last_check_valid and replica.replicating
-        if is_due and is_running and _is_reconciled(context, replica) and not acknowledges(replica):
+        if is_due and is_running and _is_reconciled(context, replica) and not is_acknowledging(replica):
             return Waiting(f"{replica.key} does not acknowledge commits yet")
     return _wait_for_durability(context)
 
 
 def _wait_for_durability(context: JobContext) -> Waiting | None:
     """Return a wait until a primary that has committed alone uses semi-sync again, and analysis reports that."""
-    primary, durability = context.primary, enforced(context.situation)
-    if len(replicas_in_service(context.situation)) < (primary.semi_sync.wait_for_replica_count or 1):
+    primary, durability = context.primary, get_enforced_durability(context.situation)
+    if len(find_replicas_in_service(context.situation)) < (primary.semi_sync.wait_for_replica_count or 1):
         return None
     if durability and context.is_reconciled and (context.cluster.is_degraded or not primary.semi_sync.source_enabled):
         return Waiting(f"commits on {primary.key} do not wait for a replica yet")
@@ -503,10 +509,10 @@ def require_source(situation: Situation) -> None:
     if primary.log_bin is False:
         options = {"log_bin": "binlog"}
         if not dialect_of(primary).persists_variables:
-            options = required_options(situation, primary)
+            options = build_required_options(situation, primary)
             if situation.cluster.record is None:  # primacy opens only a primary that it has published.
                 del options["read_only"]
-        raise WorkRefused(f"{primary.key} {option_file_text(options)}")
+        raise WorkRefused(f"{primary.key} {describe_needed_lines(options)}")
     if primary.allows_anonymous:
         raise WorkRefused(
             f"{primary.key} has no GTIDs",
@@ -533,7 +539,11 @@ def predict_prepared_server(context: JobContext, endpoint: InstanceKey, version:
 def list_options_of_blank_server(context: JobContext, endpoint: InstanceKey) -> dict[str, str]:
     """Return the lines for the option file of a blank server that needs a restart anyway, except its binary log."""
     blank = predict_prepared_server(context, endpoint, context.primary.version)
-    return {"read_only": "ON"} if dialect_of(blank).persists_variables else required_options(context.situation, blank)
+    return (
+        {"read_only": "ON"}
+        if dialect_of(blank).persists_variables
+        else build_required_options(context.situation, blank)
+    )
 
 
 def require_single_server(situation: Situation) -> Instance:

@@ -26,7 +26,7 @@ from services.recovery.core.procedures.planned_work.drains import (
     wait_for_acknowledgers,
 )
 from services.recovery.core.procedures.planned_work.moves import JobContext, Move, Store, Waiting
-from services.recovery.core.safety.startup_options import is_ended_by_restart, option_file_of
+from services.recovery.core.safety.startup_options import get_writable_option_file, is_ended_by_restart
 from services.shared.registry.items import moment
 from services.shared.topology.findings import FindingKind
 from services.shared.topology.instance import Instance
@@ -170,7 +170,7 @@ def begin_roll(context: JobContext, options: RollOptions) -> Store:
 
 
 def _has_option_files(context: JobContext) -> bool:
-    return any(option_file_of(context.cluster, replica) for replica in context.situation.direct_replicas)
+    return any(get_writable_option_file(context.cluster, replica) for replica in context.situation.direct_replicas)
 
 
 def _assume_new_binary_logs(context: JobContext, keys: Sequence[InstanceKey]) -> JobContext:
@@ -178,7 +178,7 @@ def _assume_new_binary_logs(context: JobContext, keys: Sequence[InstanceKey]) ->
     restarted = [
         replace(server, log_bin=True, log_replica_updates=True)
         for server in map(context.server, keys)
-        if server.key != context.primary.key and (file := option_file_of(context.cluster, server)) is not None
+        if server.key != context.primary.key and (file := get_writable_option_file(context.cluster, server)) is not None
         if file.awaits_start("log_slave_updates") and (server.log_bin or file.awaits_start("log_bin"))
     ]
     return replace(context, situation=context.situation.with_readings(restarted)) if restarted else context

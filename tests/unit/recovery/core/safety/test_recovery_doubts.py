@@ -21,7 +21,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepS
 from services.recovery.core.procedures.failover import plan_adoption, plan_failover
 from services.recovery.core.procedures.rejoin import plan_rejoin
 from services.recovery.core.procedures.reopen import plan_writable
-from services.recovery.core.safety.loss import actual_loss, corrected, with_actual_loss
+from services.recovery.core.safety.loss import correct_loss, measure_actual_loss, with_actual_loss
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.recovery.core.steps.fence import FenceResult
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto
@@ -102,7 +102,7 @@ def test_late_fence_proves_nothing_about_a_silent_server_that_may_have_been_prom
     cluster = cluster_of(primary(), A, replace(B, reading=UNREADABLE))
     plan = plan_failover(Situation(cluster, P, NOW, maybe_promoted=frozenset({B.key})))
     assert plan.successor == A.key
-    loss = corrected(plan.loss, actual)
+    loss = correct_loss(plan.loss, actual)
     assert (loss.state, loss.gtid_set) == (LossState.UNKNOWN, actual.gtid_set)
     assert "b:3306 may have been writable for a moment" in loss.proof
 
@@ -168,7 +168,7 @@ def test_loss_names_the_rival_that_had_its_transactions() -> None:
     situation = Situation(cluster_of(old, A, rival, record=record), P, NOW, RecoveryKind.FORCED_FAILOVER)
     expected = plan_failover(situation).loss
     adopted = adoption(record, [replace(old, reading=READ, read_only=True), PROMOTED, rival], PROMOTED).loss
-    for loss in (expected, adopted, corrected(expected, Loss(LossState.BOUNDED, LAST))):
+    for loss in (expected, adopted, correct_loss(expected, Loss(LossState.BOUNDED, LAST))):
         read = stored(RecoveryKind.FORCED_FAILOVER, loss).loss
         assert read is not None
         assert read.rivals == (RivalTransactions(B.key, B.server_uuid, own),)
@@ -182,13 +182,13 @@ def test_filtered_member_is_the_last_choice_for_the_primary_of_a_standby() -> No
 
 def test_failover_away_from_a_primary_with_reused_gtids_keeps_an_unknown_loss() -> None:
     failover = failover_to_a(marked(primary(), **REUSED_GTIDS))
-    assert corrected(failover.loss, Loss(LossState.BOUNDED, LAST)).state is LossState.UNKNOWN
+    assert correct_loss(failover.loss, Loss(LossState.BOUNDED, LAST)).state is LossState.UNKNOWN
     assert not lost_nothing(failover, [failover, stored(RecoveryKind.REJOIN, Loss(LossState.PROVEN_NONE))])
 
 
 def comparison(former: Instance, current: Instance, record: ClusterRecord) -> Loss:
     fence = FenceResult(1, StepState.DONE, reading=former)
-    return actual_loss(RECOVERY, fence, current, cluster_of(former, current, record=record))[0]
+    return measure_actual_loss(RECOVERY, fence, current, cluster_of(former, current, record=record))[0]
 
 
 @pytest.mark.parametrize(

@@ -31,8 +31,13 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState, step_on
 from services.recovery.core.procedures.rebuild import plan_rebuild
 from services.recovery.core.procedures.upstream import plan_upstreams, upstream_steps
-from services.recovery.core.safety.durability import FOREVER, awaited_servers, failover_warnings, state_to_remember
-from services.recovery.core.safety.startup_options import required_options
+from services.recovery.core.safety.durability import (
+    FOREVER,
+    build_durability_state,
+    find_awaited_servers,
+    list_failover_warnings,
+)
+from services.recovery.core.safety.startup_options import build_required_options
 from services.recovery.core.servers.record import EffectKind, ServerEffect
 from services.recovery.core.steps.catalogue import get_command_class
 from services.recovery.core.steps.command import Command, StepResult
@@ -278,7 +283,9 @@ def test_server_that_may_import_starts_without_acknowledging() -> None:
     assert [persisted[server]["rpl_semi_sync_replica_enabled"] for server in (P, key("a"))] == ["OFF", "ON"]
 
     servers = snapshot(mariadb_primary(reading=READ, semi_sync=WAITS), mariadb_replica("a", semi_sync=ON))
-    files = [required_options(situation_in(importing(), servers), server) for server in servers.instances.values()]
+    files = [
+        build_required_options(situation_in(importing(), servers), server) for server in servers.instances.values()
+    ]
     assert [options["rpl_semi_sync_slave_enabled"] for options in files] == ["OFF", "OFF"]
     assert not any("gtid_strict_mode" in options for options in files)
 
@@ -371,7 +378,7 @@ def test_dead_replica_leaves_the_list_only_with_evidence(
 ) -> None:
     server = primary(reading=READ, semi_sync=replace(WAITS, clients=clients))
     servers = snapshot(server, live("a", received=received), live("b", reading=LONG_DEAD))
-    state = state_to_remember(situation_in(in_force("a", "b"), servers), NOW, 7)
+    state = build_durability_state(situation_in(in_force("a", "b"), servers), NOW, 7)
     assert (state and [key_from_proto(endpoint).host for endpoint in state.acknowledgers]) == expected
 
 
@@ -427,13 +434,15 @@ def test_replica_acknowledges_only_if_a_failover_could_use_it(facts: dict[str, A
 )
 def test_strict_durability_warns_of_its_worst_case(replicas: list[Instance], warning: str) -> None:
     servers = snapshot(primary(reading=READ, semi_sync=OFF), *replicas)
-    warnings = failover_warnings(situation_in(cluster_of(policy=Policy(durability=Durability.STRICT)), servers))
+    warnings = list_failover_warnings(situation_in(cluster_of(policy=Policy(durability=Durability.STRICT)), servers))
     assert warning in warnings[0] if warning else not warnings
 
 
 def test_semi_sync_warns_of_mysql_5_7() -> None:
     servers = snapshot(primary(reading=READ, semi_sync=OFF), live("a", version="5.7.44"))
-    (warning,) = failover_warnings(situation_in(cluster_of(policy=Policy(durability=Durability.SEMI_SYNC)), servers))
+    (warning,) = list_failover_warnings(
+        situation_in(cluster_of(policy=Policy(durability=Durability.SEMI_SYNC)), servers)
+    )
     assert warning.startswith("a:3306 runs MySQL 5.7.44")
 
 
@@ -474,21 +483,21 @@ def test_wait_count_is_restored_unless_an_operator_lowered_it(
         cluster.remembered.acknowledgers.append(f"{name}:3306")
     servers = primary(reading=READ, semi_sync=replace(WAITS, clients=2), uptime=uptime), live("a"), live("b")
     assert wait_counts(reconciled(cluster, *servers)) == ([2] if is_restored else [])
-    state = state_to_remember(situation_in(cluster, snapshot(*servers)), NOW, 7) or cluster.remembered
+    state = build_durability_state(situation_in(cluster, snapshot(*servers)), NOW, 7) or cluster.remembered
     assert state.wait_count == (2 if is_restored else 1)
 
 
 def test_state_is_not_renewed_while_a_restarted_primary_may_still_be_fenced() -> None:
     restarted = primary(reading=READ, semi_sync=WAITS, uptime=MINUTE / 2, process=primary().process + 60)
     situation = situation_in(in_force("a", durability=None), snapshot(restarted, live("a")))
-    assert state_to_remember(situation, NOW, 7) is None
+    assert build_durability_state(situation, NOW, 7) is None
 
 
 @pytest.mark.parametrize(("clients", "expected"), [(0, ["a"]), (1, [])])
 def test_only_servers_that_would_release_commits_are_awaited(clients: int, expected: list[str]) -> None:
     server = primary(reading=READ, semi_sync=replace(WAITS, clients=clients))
     servers = snapshot(server, live("a", channels=()), live("b", "east", channels=()))
-    awaited = awaited_servers(situation_in(in_force(durability=CROSS_SITE), servers))
+    awaited = find_awaited_servers(situation_in(in_force(durability=CROSS_SITE), servers))
     assert [member.key.host for member in awaited] == expected
 
 
@@ -553,5 +562,5 @@ async def test_no_reconciliation_starts_while_changes_are_forbidden(item: Messag
 def test_only_a_long_backlog_is_predicted_to_refuse_a_failover(lag: timedelta, is_refused: bool) -> None:
     servers = snapshot(primary(reading=READ, semi_sync=OFF), *(live(name, executed=99, lag=lag) for name in "ab"))
     policy = Policy(durability=Durability.STRICT, fail_promotion_if_applier_behind=True)
-    warnings = failover_warnings(situation_in(cluster_of(policy=policy), servers))
+    warnings = list_failover_warnings(situation_in(cluster_of(policy=policy), servers))
     assert any("would be refused" in warning for warning in warnings) is is_refused

@@ -14,15 +14,20 @@ from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.sequences import NOT_YET_KNOWN
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.safety.no_avoidable_loss import (
-    abandoned,
-    donation,
-    is_fed,
+    find_abandoned,
+    find_fetchable,
+    is_connected_to_current_process,
     why_abandons,
     why_not_reconnect,
     why_only_copy,
     why_wait_for_replicas,
 )
-from services.recovery.core.safety.single_writer import Waiver, possible_writers, why_never_writable, why_second_writer
+from services.recovery.core.safety.single_writer import (
+    Waiver,
+    find_possible_writers,
+    why_never_writable,
+    why_second_writer,
+)
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.fence import FenceResult
 from services.shared.registry.policy import Durability, LossRule, Policy
@@ -181,7 +186,9 @@ WRITERS: dict[str, tuple[Instance, dict[str, Any], object]] = {
 
 @pytest.mark.parametrize(("server", "facts", "expected"), WRITERS.values(), ids=WRITERS)
 def test_single_writer(server: Instance, facts: dict[str, Any], expected: object) -> None:
-    writers = [writer for writer in possible_writers(situation(server, **facts), A) if writer.instance == server.key]
+    writers = [
+        writer for writer in find_possible_writers(situation(server, **facts), A) if writer.instance == server.key
+    ]
     assert [writer.waiver for writer in writers] == ([] if expected is NO_WRITER else [expected])
     assert (
         (f"could accept writes, because {server.key}" in why_second_writer(writers))
@@ -198,7 +205,7 @@ def test_single_writer(server: Instance, facts: dict[str, Any], expected: object
     ids=["it has a replica", "the primary has no GTIDs", "the primary runs MariaDB"],
 )
 def test_reinstalled_replica_is_not_known_to_be_unrelated(other: Instance) -> None:
-    writers = possible_writers(situation(REINSTALLED, other, **WAS_REPLICA), A)
+    writers = find_possible_writers(situation(REINSTALLED, other, **WAS_REPLICA), A)
     assert [writer.waiver for writer in writers if writer.instance == B] == [FORBIDS]
 
 
@@ -211,20 +218,20 @@ def test_reinstalled_replica_is_not_known_to_be_unrelated(other: Instance) -> No
     ],
 )
 def test_writer_is_named_with_its_evidence(facts: dict[str, Any], text: str) -> None:
-    assert text in str(possible_writers(situation(**facts), A)[0])
+    assert text in str(find_possible_writers(situation(**facts), A)[0])
 
 
 def test_old_primary_is_not_reopened_beside_a_candidate_that_may_have_been_promoted() -> None:
-    assert why_second_writer(possible_writers(situation(SILENT, **ENDED), P))
+    assert why_second_writer(find_possible_writers(situation(SILENT, **ENDED), P))
 
 
 def test_writable_co_primary_allows_no_other_promotion() -> None:
     pair = situation(CO_PRIMARY, WRITABLE)
-    assert not why_second_writer(possible_writers(pair, None))
-    assert why_second_writer(possible_writers(pair, A))
+    assert not why_second_writer(find_possible_writers(pair, None))
+    assert why_second_writer(find_possible_writers(pair, A))
     demoted = situation(CO_PRIMARY, WRITABLE, steps=[Step(1, StepKind.DEMOTE, P)])
     for no_pair in (situation(WRITABLE), situation(CO_PRIMARY, PROMOTED), demoted):
-        assert why_second_writer(possible_writers(no_pair, None))
+        assert why_second_writer(find_possible_writers(no_pair, None))
 
 
 MORE, THIRD = f"{uuid(1)}:101-110", f"{uuid(9)}:1"
@@ -260,7 +267,7 @@ ABANDONED: dict[str, tuple[list[Instance], str]] = {
 @pytest.mark.parametrize(("servers", "expected"), ABANDONED.values(), ids=ABANDONED)
 def test_abandoned_transactions(servers: list[Instance], expected: str) -> None:
     cluster = situation(*servers)
-    assert list(map(str, abandoned(cluster, cluster.snapshot.instances[A]).values())) == (
+    assert list(map(str, find_abandoned(cluster, cluster.snapshot.instances[A]).values())) == (
         [expected] if expected else []
     )
 
@@ -372,7 +379,9 @@ DONORS: dict[str, tuple[dict[str, Any], dict[str, Any], dict[str, Any], bool]] =
 @pytest.mark.parametrize(("donor", "candidate", "facts", "hands_over"), DONORS.values(), ids=DONORS)
 def test_donor(donor: dict[str, Any], candidate: dict[str, Any], facts: dict[str, Any], hands_over: bool) -> None:
     fleet = situation(replica("b", 110, executed=105, **donor), **facts)
-    assert str(donation(fleet, replica("a", **candidate), B) or "") == (f"{uuid(1)}:101-105" if hands_over else "")
+    assert str(find_fetchable(fleet, replica("a", **candidate), B) or "") == (
+        f"{uuid(1)}:101-105" if hands_over else ""
+    )
 
 
 IMPORTS = recorded(imports=True)
@@ -456,11 +465,11 @@ def test_abandoned_transactions_after_a_restart_or_with_an_import(
     target: InstanceKey, servers: list[Instance], facts: dict[str, Any], expected: str
 ) -> None:
     cluster = situation(*servers, **facts)
-    assert ",".join(map(str, abandoned(cluster, cluster.snapshot.instances[target]).values())) == expected
+    assert ",".join(map(str, find_abandoned(cluster, cluster.snapshot.instances[target]).values())) == expected
 
 
 def test_imported_transactions_count_on_request() -> None:
-    assert str(abandoned(situation(IMPORTING, **IMPORTS), replica("a"), with_imports=True)[P]) == THIRD
+    assert str(find_abandoned(situation(IMPORTING, **IMPORTS), replica("a"), with_imports=True)[P]) == THIRD
 
 
 def at(name: str, read: int | None, applied: int = 4) -> Instance:
@@ -568,7 +577,7 @@ def test_setback_of_a_candidate_is_left_to_the_choice() -> None:
 
 
 def test_connected_replica_is_fed_unless_it_reads_a_file_from_before_a_setback() -> None:
-    assert not is_fed(SEEMS_FED, SET_BACK)
-    assert is_fed(SEEMS_FED, replace(SET_BACK, setback=None))
-    assert is_fed(SEEMS_FED, replace(SET_BACK, binlog_position=None))
-    assert is_fed(replica("a", io_state=ThreadState.ON), SET_BACK)
+    assert not is_connected_to_current_process(SEEMS_FED, SET_BACK)
+    assert is_connected_to_current_process(SEEMS_FED, replace(SET_BACK, setback=None))
+    assert is_connected_to_current_process(SEEMS_FED, replace(SET_BACK, binlog_position=None))
+    assert is_connected_to_current_process(replica("a", io_state=ThreadState.ON), SET_BACK)

@@ -13,7 +13,7 @@ from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.failover import plan_failover
 from services.recovery.core.safety.log_order import may_repeat_gtids
-from services.recovery.core.safety.loss import actual_loss, corrected
+from services.recovery.core.safety.loss import correct_loss, measure_actual_loss
 from services.recovery.core.steps.fence import FenceResult
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import BinlogPosition, ChannelSettings, ReplicationFilters, ThreadState
@@ -166,10 +166,10 @@ def test_former_primary_that_some_accounts_can_still_write_to_proves_nothing() -
     instance = primary(reading=READ)
     fence = FenceResult(1, StepState.DONE, reading=replace(instance, executed_gtid_set=gtids(100)))
     assert Situation(cluster_of(instance), P, NOW, fence=fence).fenced_gtids == MysqlGtidSet.parse(gtids(100))
-    assert actual_loss(RECOVERY, fence, replica("a"), cluster_of())[0].state is LossState.PROVEN_NONE
+    assert measure_actual_loss(RECOVERY, fence, replica("a"), cluster_of())[0].state is LossState.PROVEN_NONE
     leaking = replace(fence, still_written=True)
     assert Situation(cluster_of(instance), P, NOW, fence=leaking).fenced_gtids is None
-    assert actual_loss(RECOVERY, leaking, replica("a"), cluster_of())[0].state is LossState.UNKNOWN
+    assert measure_actual_loss(RECOVERY, leaking, replica("a"), cluster_of())[0].state is LossState.UNKNOWN
 
 
 def test_mariadb_waits_for_one_acknowledgement() -> None:
@@ -290,8 +290,8 @@ def test_nobody_to_promote_is_not_called_no_loss() -> None:
 
 def test_known_loss_stays_although_the_old_primary_returns_without_it() -> None:
     known = Loss(LossState.UNKNOWN, f"{uuid(1)}:101-120")
-    assert corrected(known, Loss(LossState.PROVEN_NONE)) == known
-    assert corrected(known, Loss(LossState.BOUNDED, f"{uuid(1)}:101-105")).gtid_set == known.gtid_set
+    assert correct_loss(known, Loss(LossState.PROVEN_NONE)) == known
+    assert correct_loss(known, Loss(LossState.BOUNDED, f"{uuid(1)}:101-105")).gtid_set == known.gtid_set
 
 
 @pytest.mark.parametrize("mode", ["OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE"])
@@ -303,7 +303,9 @@ class TestPrimaryThatMayHaveTransactionsWithoutGtid:
 
     def test_comparison_after_its_return_states_no_bound(self, mode: str, last: int, known: str) -> None:
         former = primary(reading=READ, gtid_mode=mode, executed_gtid_set=gtids(last))
-        stated, _ = actual_loss(RECOVERY, FenceResult(1, StepState.DONE, reading=former), replica("a"), cluster_of())
+        stated, _ = measure_actual_loss(
+            RECOVERY, FenceResult(1, StepState.DONE, reading=former), replica("a"), cluster_of()
+        )
         assert (stated.state, stated.gtid_set) == (LossState.UNKNOWN, known)
 
 

@@ -8,7 +8,7 @@ from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.step import StepState
-from services.recovery.core.safety.single_writer import Waiver, possible_writers
+from services.recovery.core.safety.single_writer import Waiver, find_possible_writers
 from services.recovery.core.steps.fence import FenceResult
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.server import CommitWait, WaitCause
@@ -30,7 +30,7 @@ def test_waiver_needs_a_complete_lock_out(
     topology = snapshot(replace(STALLED, tx_read_only=tx_read_only), replica("a"))
     fence = FenceResult(1, StepState.FAILED, locked_out=locked_out)
     situation = Situation(Cluster(snapshot=topology, policy=Policy(fence_required=fence_required)), P, NOW, fence=fence)
-    assert [writer.waiver for writer in possible_writers(situation, key("a"))] == [waiver]
+    assert [writer.waiver for writer in find_possible_writers(situation, key("a"))] == [waiver]
 
 
 def test_lock_out_proves_nothing_about_the_loss() -> None:
