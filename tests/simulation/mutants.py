@@ -70,7 +70,7 @@ _OF_THE_JUDGE: Final = (
     ),
     Mutant(
         "failover-never-starts",
-        f"{_CORE}.decision.gates:_actionable",
+        f"{_CORE}.decision.gates:_check_actionable",
         "(finding.actionable and kind is not None)",
         "(finding.actionable and kind not in (None, RecoveryKind.DEAD_PRIMARY))",
     ),
@@ -133,19 +133,19 @@ _OF_A_READER: Final = (
     ),
     Mutant(
         "observers-gate-skips-failovers",
-        f"{_CORE}.decision.registry_gates:observers",
+        f"{_CORE}.decision.registry_gates:check_observers",
         "if not finding.actionable:",
         "if not finding.actionable or finding.procedure is None:",
     ),
     Mutant(
         "any-recovery-counts-as-flapping",
-        f"{_CORE}.decision.earlier_recoveries:flapping",
+        f"{_CORE}.decision.earlier_recoveries:check_cooldown",
         "recovery.starts_cooldown\n",
         "(recovery.starts_cooldown or recovery.successor == finding.instance)\n",
     ),
     Mutant(
         "back-off-blocks-other-procedures",
-        f"{_CORE}.decision.earlier_recoveries:back_off",
+        f"{_CORE}.decision.earlier_recoveries:check_back_off",
         "member.failed_kind is finding.recovery",
         "member.failed_kind is not None",
     ),

@@ -20,7 +20,7 @@ from primacy.consensus.v1 import (
     state_pb2_grpc,
 )
 
-from services.recovery.core.decision.gates import forbidden_by
+from services.recovery.core.decision.gates import parse_consensus_refusal
 from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.errors import (
     AntiFlapping,
@@ -358,7 +358,7 @@ def _raise(subject: Recovery | str, remote: RemoteError) -> NoReturn:
     facts = remote.metadata
     cluster_id = subject.cluster_id if isinstance(subject, Recovery) else ""
     recovery_id = subject.recovery_id if isinstance(subject, Recovery) else subject
-    forbidden = forbidden_by(remote.reason, facts)
+    forbidden = parse_consensus_refusal(remote.reason, facts)
     if forbidden is not None:
         raise forbidden
     match remote.reason:

@@ -17,8 +17,8 @@ from services.recovery.core.advice.problem import Problem
 from services.recovery.core.advice.rejoin import list_rejoining_servers
 from services.recovery.core.cluster.situation import as_read_before_primary, as_read_bottom_up, instance_of
 from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Row, Wait
-from services.recovery.core.decision.directory import with_role
-from services.recovery.core.decision.gates import gate_states, gates_of
+from services.recovery.core.decision.directory import mark_passive_co_primary
+from services.recovery.core.decision.gates import list_gate_states, select_gates
 from services.recovery.core.decision.registry_gates import GateContext
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
@@ -113,7 +113,7 @@ class Decisions:
         findings = self._findings_by_cluster().get(cluster_id, ())
         return DecisionInput(
             cluster,
-            [with_role(finding, cluster.snapshot, cluster.record) for finding in findings],
+            [mark_passive_co_primary(finding, cluster.snapshot, cluster.record) for finding in findings],
             running.recovery if running is not None else None,
             utc_now(),
             state.gate_time(cluster_id),
@@ -238,7 +238,8 @@ class Decisions:
         """Return the blockers, each with the state of the gates (preconditions) of the blocked action."""
         return [
             replace(
-                wait.blocked, gates=gate_states(action.finding, self._gate_context(action.finding), gates_of(action))
+                wait.blocked,
+                gates=list_gate_states(action.finding, self._gate_context(action.finding), select_gates(action)),
             )
             if (action := wait.action) is not None
             else wait.blocked

@@ -18,7 +18,7 @@ from services.recovery.controller.new_recoveries import adoption
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.decision import declarations, standby_declarations
 from services.recovery.core.decision.declarations import Declaration
-from services.recovery.core.decision.standbys import Standby, servers_in, standbys_of, tops_of
+from services.recovery.core.decision.standbys import Standby, describe_standbys, find_roots, list_subcluster_servers
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, LossNotAccepted, RecoveryOpen
@@ -127,7 +127,7 @@ class Declarations:
             record = self._idle(self._record(cluster))
             if not record.is_paused(utc_now()):
                 return Outcome(record.cluster_id, Declaration(("the cluster is not paused",)), record)
-            declaration = declarations.resumption(record, await self._read(record))
+            declaration = declarations.declare_resume(record, await self._read(record))
             _require_acceptance(record, declaration, accepted=accept_loss or dry_run)
             return await self._apply(record, declaration, owner, dry_run=dry_run)
 
@@ -156,7 +156,7 @@ class Declarations:
             if epoch is not None and epoch != record.epoch and server.server_uuid != record.server_uuid:
                 raise EpochChanged(record.epoch, epoch)
             servers = await self._read(record)
-            declaration = declarations.adoption(record, servers, _find(servers, server.key))
+            declaration = declarations.declare_adoption(record, servers, _find(servers, server.key))
             effects = (*(f"{key} is made read-only" for key in stopped), *declaration.effects)
             declaration = replace(declaration, effects=tuple(dict.fromkeys(effects)))
             if declaration.primary is not None:
@@ -193,7 +193,7 @@ class Declarations:
             server = self._instance(endpoint)
             record = self._idle(self._record(server.cluster_id))
             servers = await self._read(record)
-            declaration = declarations.split(record, servers, _find(servers, server.key), alias)
+            declaration = declarations.declare_split(record, servers, _find(servers, server.key), alias)
             self._require_free(alias, cluster_id, subcluster=_subcluster_that_leaves(record, declaration))
             if dry_run:
                 return Outcome("", declaration)
@@ -284,7 +284,7 @@ class Declarations:
             joining = await asyncio.gather(*map(self._node.executor.read, known))
             servers = [server for server in await self._read(record) if server.key not in {new.key for new in joining}]
             alias = self._state.alias_of(record)
-            declaration = standby_declarations.standby(
+            declaration = standby_declarations.declare_standby(
                 record, alias, servers, joining, subcluster, merged and self._idle(merged), rebuild=rebuild, force=force
             )
             replacements = await self._replacements(record, subcluster, declaration.update.notes) if rebuild else []
@@ -314,12 +314,12 @@ class Declarations:
 
         Absent and detached members are included. `notes` are member entries that are not in `record` yet.
         """
-        members, snapshot = standby_declarations.needing_copy(record, standby, notes), self._state.snapshot
+        members, snapshot = standby_declarations.find_members_to_rebuild(record, standby, notes), self._state.snapshot
         endpoints = (record.endpoint, *(member.endpoint for member in members))
         known = (instance_of(snapshot, snapshot.known_as(endpoint)) for endpoint in endpoints)
         primary, *servers = await asyncio.gather(*map(self._node.executor.read, known))
         return [
-            standby_declarations.replacement(member, server, primary, self._state.alias_of(record))
+            standby_declarations.describe_rebuild(member, server, primary, self._state.alias_of(record))
             for member, server in zip(members, servers, strict=True)
         ]
 
@@ -329,7 +329,7 @@ class Declarations:
         Wait up to 15 s until discovery lists that server in the cluster of `record`.
         """
         deadline = utc_now() + _ATTACHMENT
-        while key := standby_declarations.next_to_rebuild(record, self._state.snapshot, standby):
+        while key := standby_declarations.choose_next_to_rebuild(record, self._state.snapshot, standby):
             if instance_of(self._state.snapshot, key).cluster_id == record.cluster_id or utc_now() > deadline:
                 return key
             await asyncio.sleep(_AGAIN_S)
@@ -359,12 +359,12 @@ class Declarations:
         if other_id == record.cluster_id:
             if endpoint is None or snapshot.known_as(endpoint) == snapshot.known_as(record.endpoint):
                 raise DeclarationRefused(f"{named} is the cluster itself: name a replica, or another cluster")
-            return declarations.branch_of(self._instance(endpoint), snapshot.members(other_id)), ""
+            return declarations.list_branch(self._instance(endpoint), snapshot.members(other_id)), ""
         merged = self._state.primaries.get(other_id)
-        top = snapshot.at(merged.endpoint) if merged else next(iter(tops_of(None, snapshot.members(other_id))), None)
+        top = snapshot.at(merged.endpoint) if merged else next(iter(find_roots(None, snapshot.members(other_id))), None)
         if top is None:
             raise DeclarationRefused(f"the primary of {named} is not known")
-        return declarations.branch_of(top, snapshot.members(top.cluster_id)), other_id
+        return declarations.list_branch(top, snapshot.members(top.cluster_id)), other_id
 
     def _name_of(self, named: str, cluster_id: str) -> str:
         record, cluster = self._state.primaries.get(cluster_id), self._state.snapshot.clusters.get(cluster_id)
@@ -413,10 +413,12 @@ class Declarations:
             if record is None:
                 raise DeclarationRefused(f"there is no standby {name}")
             servers = await self._read(self._idle(record))
-            top = standby_declarations.primary_to_release(record, servers, name)
+            top = standby_declarations.find_primary_to_release(record, servers, name)
             self._require_free(alias, self._id_for(alias), subcluster=name)
             detached = replace(top, channels=())
-            planned = declarations.split(record, [detached if old is top else old for old in servers], detached, alias)
+            planned = declarations.declare_split(
+                record, [detached if old is top else old for old in servers], detached, alias
+            )
             if top.channels and not dry_run:
                 await self._change(ChangeRequest(ChangeKind.RESET_REPLICA, top.key, owner=owner))
             effects = (
@@ -440,16 +442,16 @@ class Declarations:
         """
         record, snapshot = self._record(self._state.cluster_or_standby(cluster)), self._node.policies.topology()
         for names in ([record.active_subcluster], record.standbys):  # What a standby lacks then is really missing.
-            servers = (server for name in names for server in servers_in(record, snapshot, name))
+            servers = (server for name in names for server in list_subcluster_servers(record, snapshot, name))
             readings = await asyncio.gather(*map(self._node.executor.read, servers))
             snapshot = snapshot.with_instances(readings)
         primary = instance_of(snapshot, snapshot.known_as(record.endpoint))
-        return record, primary, standbys_of(record, snapshot, counts=True)
+        return record, primary, describe_standbys(record, snapshot, counts=True)
 
     async def set_partner(self, cluster: str, endpoint: InstanceKey | None, *, dry_run: bool) -> Outcome:
         async def attempt() -> Outcome:
             record, partner = self._record(cluster), None if endpoint is None else self._instance(endpoint)
-            declaration = declarations.partnership(record, self._state.snapshot.members(record.cluster_id), partner)
+            declaration = declarations.declare_partner(record, self._state.snapshot.members(record.cluster_id), partner)
             return await self._apply(record, declaration, dry_run=dry_run)
 
         return await self._confirmed(cluster, attempt)
@@ -458,7 +460,9 @@ class Declarations:
         async def attempt() -> Outcome:
             server = await self._node.executor.read(self._instance(endpoint))
             record = self._idle(self._record(server.cluster_id))
-            declaration = declarations.same_data(record, self._state.snapshot.members(record.cluster_id), server)
+            declaration = declarations.declare_same_data(
+                record, self._state.snapshot.members(record.cluster_id), server
+            )
             return await self._apply(record, declaration, dry_run=dry_run)
 
         return await self._confirmed(str(endpoint), attempt)
@@ -475,7 +479,7 @@ class Declarations:
             ]
             if not servers:
                 raise DeclarationRefused(f"no server of {cluster} is known: discover {record.endpoint} first")
-            declaration = declarations.acceptance(
+            declaration = declarations.declare_upstream_accepted(
                 record, servers, channel, password_name, skip_login_check=skip_login_check
             )
             return await self._apply(record, declaration, dry_run=dry_run)
@@ -489,7 +493,7 @@ class Declarations:
             record = self._idle(self._record(cluster))
             primary = self._state.snapshot.at(record.endpoint)
             primary = primary and await self._node.executor.read(primary)
-            declaration = declarations.removal(record, primary, channel, accept_loss=accept_loss)
+            declaration = declarations.declare_upstream_removed(record, primary, channel, accept_loss=accept_loss)
             return await self._apply(record, declaration, dry_run=dry_run)
 
         outcome = await self._confirmed(cluster, attempt)
@@ -521,7 +525,9 @@ class Declarations:
                 server = await self._node.executor.read(server)
             if record is not None:
                 others = [other for other in self._state.snapshot.members(cluster_id) if other.key != key]
-                declaration = declarations.forgetting(self._idle(record), [*others, server] if server else others, key)
+                declaration = declarations.declare_server_forgotten(
+                    self._idle(record), [*others, server] if server else others, key
+                )
             released = released or await self.release({key: bool(server and server.sources)}, terms, dry_run=dry_run)
             if record is None:
                 if not (monitored is not None if dry_run else await self._monitoring.forget(key)):
@@ -550,7 +556,7 @@ class Declarations:
                 await self._until_unmonitored(set(keys))
             if record is None:
                 return Outcome("", Declaration(tuple(f"{key} is no longer monitored" for key in keys)))
-            return await self._apply(record, declarations.dissolution(record), dry_run=dry_run)
+            return await self._apply(record, declarations.declare_cluster_forgotten(record), dry_run=dry_run)
 
         return released.added_to(await self._repeating(attempt))
 

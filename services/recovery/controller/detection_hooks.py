@@ -13,7 +13,7 @@ from datetime import timedelta
 from typing import Final, NoReturn
 
 from services.recovery.controller.node import RecoveryNode, await_valid_lease
-from services.recovery.core.decision.detections import Detections, detection_call
+from services.recovery.core.decision.detections import Detections, build_detection_call
 from services.recovery.core.model.errors import LeaseLost
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.hooks import Hook, HookOutcome, HookPoint
@@ -48,7 +48,7 @@ class DetectionHooks:
 
     def refusal(self, finding: Finding) -> str:
         """Return why hooks block the recovery of a finding; empty if they do not."""
-        return self._detections.refusal(finding) if self._may_veto else ""
+        return self._detections.why_hooks_block(finding) if self._may_veto else ""
 
     async def run(self) -> NoReturn:
         async with asyncio.TaskGroup() as tasks:
@@ -59,12 +59,12 @@ class DetectionHooks:
     async def _call_hooks(self, finding: Finding, tasks: asyncio.TaskGroup) -> None:
         try:
             problem = await self._called(finding, tasks)
-            self._detections.ended(finding, problem, utc_now() if self._may_veto else None)
+            self._detections.record_hooks_ended(finding, problem, utc_now() if self._may_veto else None)
         except LeaseLost as lost:
             log.info(
                 "recovery.detection_hooks_interrupted", extra={"instance": str(finding.instance), "problem": str(lost)}
             )
-            self._detections.interrupted(finding)
+            self._detections.record_hooks_interrupted(finding)
         self._ended()
 
     async def _called(self, finding: Finding, tasks: asyncio.TaskGroup) -> str:
@@ -94,7 +94,7 @@ class DetectionHooks:
             if guard is None:
                 raise LeaseLost("the lease expired before the hook was called")
             await await_valid_lease(guard)
-            call = detection_call(hook, finding, self._node.state.snapshot, self._node.name, guard.token, attempt)
+            call = build_detection_call(hook, finding, self._node.state.snapshot, self._node.name, guard.token, attempt)
             outcome = await self._node.side_effects.call(call)
             facts = {"hook": hook.subject, "instance": str(finding.instance), "cluster": finding.cluster_id}
             detail = {"attempt": attempt, "succeeded": outcome.succeeded, "outcome": outcome.text}

@@ -8,7 +8,7 @@ from typing import Final, NoReturn
 
 from services.recovery.controller.healthy_time import healthy_since
 from services.recovery.controller.node import RecoveryNode
-from services.recovery.core.decision.healing import HEALED_REASON, healed_promotions
+from services.recovery.core.decision.healing import HEALED_REASON, find_healed_promotions
 from services.recovery.core.model.recovery import RecoverySelection
 from services.shared.runtime.clock import utc_now
 from services.shared.runtime.errors import DomainError
@@ -34,7 +34,7 @@ async def lift_blocks(node: RecoveryNode) -> NoReturn:
             records = [record for record in about if record.recovery.cluster_id == cluster_id]
             period = node.policies.policy(cluster_id).block_period
             since = healthy_since(cluster, state.conditions.get(cluster_id, ()), state.problem_times.get(cluster_id))
-            for recovery in healed_promotions(cluster, records, since, period, utc_now()):
+            for recovery in find_healed_promotions(cluster, records, since, period, utc_now()):
                 try:
                     await node.consensus.acknowledge("primacy", HEALED_REASON, RecoverySelection(recovery.recovery_id))
                 except DomainError:  # The next round tries again.

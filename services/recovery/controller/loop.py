@@ -32,13 +32,13 @@ from services.recovery.core.decision.attempts import Attempt, Attempts
 from services.recovery.core.decision.decision import Decision, Row, Wait
 from services.recovery.core.decision.directory import (
     UnpublishedNotes,
-    why_unpublished,
+    count_unpublished_by_reason,
 )
 from services.recovery.core.decision.earlier_recoveries import (
-    promotes,
+    would_promote,
 )
-from services.recovery.core.decision.gates import closed_gates, gates_of, passed_gates
-from services.recovery.core.decision.notes import notes_of_publication
+from services.recovery.core.decision.gates import list_closed_gates, list_passed_gates, select_gates
+from services.recovery.core.decision.notes import build_publication_notes
 from services.recovery.core.decision.registry_gates import Closed, GateContext
 from services.recovery.core.model.finding import BlockedFinding, Finding, GateState
 from services.recovery.core.model.recovery import PREEMPTED_BY
@@ -316,9 +316,9 @@ class RecoveryApp:
             return self._start_recording(cluster_id, partial(self.publish, cluster_id, record, decision.publish))
         if (action := decision.procedure) is not None:
             finding, context = action.finding, self._gate_context(action.finding)
-            recovery = recovery_of_action(self.node, action, passed_gates(finding, context, gates_of(action)))
+            recovery = recovery_of_action(self.node, action, list_passed_gates(finding, context, select_gates(action)))
             # Consensus counts promotions only, so it refuses only recoveries that promote; the gates check the others.
-            is_limited = promotes(finding, context) and action.row is not Row.FAILOVER_BY_SQL
+            is_limited = would_promote(finding, context) and action.row is not Row.FAILOVER_BY_SQL
             period = self._block_period(cluster_id) if is_limited else NO_BLOCK
             work = partial(self._recoveries.run, recovery, period, notes=decision.notes)
             return self._begin(cluster_id, work) if action.is_reported else self._recoveries.start(cluster_id, work)
@@ -412,8 +412,10 @@ class RecoveryApp:
 
     def _note_unpublished(self) -> None:
         """Log why clusters have no primary in the directory, where applications look it up."""
-        reasons = why_unpublished(self._state.snapshot, self._state.primaries, may_publish=self.node.may_act)
-        if self._unpublished.due(reasons, utc_now()):
+        reasons = count_unpublished_by_reason(
+            self._state.snapshot, self._state.primaries, may_publish=self.node.may_act
+        )
+        if self._unpublished.is_due(reasons, utc_now()):
             log.info("recovery.not_published", extra={"clusters": sum(reasons.values()), "reasons": dict(reasons)})
 
     @property
@@ -457,7 +459,7 @@ class RecoveryApp:
             epoch = record.epoch if record is not None else 0
             primary = ClusterRecord(cluster_id, alias, writer.key, writer.server_uuid, epoch)
             restored = self._policies.cluster(cluster_id, snapshot).restored_members
-            notes = notes_of_publication(record, snapshot.members(cluster_id), writer, restored=restored)
+            notes = build_publication_notes(record, snapshot.members(cluster_id), writer, restored=restored)
             if record is None:
                 notes = self.decisions.first_members(replace(primary, members=tuple(notes)))
             # The epoch makes a repetition harmless, and a cluster that was forgotten may be published again.
@@ -502,7 +504,7 @@ class RecoveryApp:
         return [attempt for attempt in self.attempts.all() if not cluster or attempt.cluster in names]
 
     def _passed_gates(self, finding: Finding) -> tuple[GateState, ...]:
-        return passed_gates(finding, self._gate_context(finding))
+        return list_passed_gates(finding, self._gate_context(finding))
 
     def _gate_context(self, finding: Finding, *, with_circuit_breaker: bool = True) -> GateContext:
         records = self._state.records_about(finding.cluster_id, finding.instance)
@@ -529,11 +531,11 @@ class RecoveryApp:
         """
         dead = Finding(primary.cluster_id, "", primary.key, FindingKind.DEAD_PRIMARY, True, primary.server_uuid)
         dead = replace(dead, detect_time=utc_now(), observation=observation)
-        return closed_gates(
+        return list_closed_gates(
             dead, replace(self._gate_context(dead, with_circuit_breaker=False), hook_refusal="")
         )  # No hook has run.
 
     def _paused_until(self) -> datetime | None:
         recovering = (cluster_id for cluster_id in self._recoveries.clusters if cluster_id not in self._recording)
         begun = sum(self._state.open_record(cluster_id) is None for cluster_id in recovering)
-        return self._policies.circuit_breaker.until(self._state.records.values(), utc_now(), begun)
+        return self._policies.circuit_breaker.compute_reset_time(self._state.records.values(), utc_now(), begun)

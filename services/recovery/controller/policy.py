@@ -19,9 +19,9 @@ from services.recovery.controller.state import NodeState
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.decision.registry_gates import (
     CircuitBreaker,
-    allowing_changes,
-    circuit_breaker_of,
-    mode_allows,
+    advise_allowing_changes,
+    is_allowed_by_mode,
+    parse_circuit_breaker,
 )
 from services.recovery.core.model.errors import ObserveOnly
 from services.recovery.core.model.plan import Plan
@@ -85,7 +85,7 @@ class Policies:
 
     @property
     def circuit_breaker(self) -> CircuitBreaker:
-        return circuit_breaker_of(self._node_state.registry.settings, len(self._node_state.primaries))
+        return parse_circuit_breaker(self._node_state.registry.settings, len(self._node_state.primaries))
 
     def topology(self) -> TopologySnapshot:
         """Return the discovered topology, with operators' settings such as downtimes applied to its servers."""
@@ -125,8 +125,8 @@ class Policies:
     def require(self, cluster_id: str, instance: InstanceKey | None = None, kind: RecoveryKind | None = None) -> None:
         """Raise `ObserveOnly` unless the effective policy lets primacy change this cluster, or this server of it."""
         policy = self.policy(cluster_id, instance)
-        if not mode_allows(policy, kind):
-            advice = allowing_changes(policy, self._node_state.registry)
+        if not is_allowed_by_mode(policy, kind):
+            advice = advise_allowing_changes(policy, self._node_state.registry)
             raise ObserveOnly(policy.mode.value, policy.source_of("mode"), advice)
 
     def allows_changes(self, cluster_id: str, instance: InstanceKey) -> bool:
@@ -163,7 +163,7 @@ class Policies:
         if step.kind in HARMLESS or instance is None:
             return ""
         policy = self.policy(cluster_id, instance.key)
-        if not mode_allows(policy, kind):
+        if not is_allowed_by_mode(policy, kind):
             return f"the mode is `{policy.mode.value}`, from {policy.source_of('mode')}"
         switch = self._node_state.registry.recoveries_off
         if automatic and switch is not None and step.kind not in _FINISHING:
@@ -235,7 +235,7 @@ class OperatorActions:
             self._policies.policy(self._cluster_of(scope), instance),
             self._node_state.registry.recoveries_off,
             circuit_breaker,
-            circuit_breaker.until(self._node_state.records.values(), utc_now()),
+            circuit_breaker.compute_reset_time(self._node_state.records.values(), utc_now()),
         )
 
     def _cluster_of(self, scope: Scope) -> str:

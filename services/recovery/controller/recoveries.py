@@ -18,7 +18,7 @@ from typing import Any, Final, Self
 
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.runner import RecoveryRunner
-from services.recovery.core.decision.registry_gates import policy_lines
+from services.recovery.core.decision.registry_gates import describe_policy
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.change import ChangeKind
@@ -353,7 +353,7 @@ class Recoveries:
         if record and recovery.kind.begins_with_freeze and self._node.policies.policy(record.cluster_id).may_degrade:
             # A requested failover must not rely on an outdated record either: the cluster may be degraded by now.
             recovery = replace(recovery, expected_version=recovery.expected_version or record.version)
-        policy = policy_lines(self._node.policies.policy(recovery.cluster_id))
+        policy = describe_policy(self._node.policies.policy(recovery.cluster_id))
         runner = self._runner(replace(recovery, fencing_token=guard.token, policy=policy), guard)
         registry = self._node.state.registry
         self._registering[recovery.cluster_id] = recovery.kind

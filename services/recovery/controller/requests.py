@@ -33,8 +33,8 @@ from services.recovery.controller.new_recoveries import (
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.controller.recoveries import HOUSEKEEPING_S, Recoveries
 from services.recovery.core.cluster.situation import Situation, find_dead_intermediates, find_descendants
-from services.recovery.core.decision.directory import primary_to_replace, why_superseded, with_role
-from services.recovery.core.decision.standbys import successor_in
+from services.recovery.core.decision.directory import find_primary_to_replace, mark_passive_co_primary, why_superseded
+from services.recovery.core.decision.standbys import choose_standby_successor
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import (
@@ -195,7 +195,7 @@ class Requests:
             catch_up_timeout=options.catch_up_timeout or self._node.apply_timeout,
         )
         if options.standby:
-            situation = replace(situation, target=successor_in(situation, options.standby))
+            situation = replace(situation, target=choose_standby_successor(situation, options.standby))
         clients = await self._node.executor.privileged_clients(primary) if kind is RecoveryKind.SWITCHOVER else ()
         situation, planned = await self._confirmed_dry_run(situation, options)
         if kind is RecoveryKind.SWITCHOVER and planned.refusal is None and planned.successor is not None:
@@ -411,7 +411,7 @@ class Requests:
         cluster = topology.clusters.get(cluster_id)
         if cluster is None:
             raise ClusterUnknown(name)
-        return primary_to_replace(name, cluster, topology, self._state.primaries.get(cluster_id)), cluster
+        return find_primary_to_replace(name, cluster, topology, self._state.primaries.get(cluster_id)), cluster
 
     async def cancel(self, recovery_id: str, owner: str, reason: str) -> Recovery:
         """Roll back a recovery; return it once the rollback has begun."""
@@ -433,7 +433,9 @@ class Requests:
     async def _recoverable(self, failed: InstanceKey) -> Finding:
         finding = self._state.findings.get(failed)
         if finding is not None:
-            finding = with_role(finding, self._state.snapshot, self._state.primaries.get(finding.cluster_id))
+            finding = mark_passive_co_primary(
+                finding, self._state.snapshot, self._state.primaries.get(finding.cluster_id)
+            )
             self._policies.require(finding.cluster_id, failed, finding.recovery)
         if finding is None or not finding.actionable or finding.recovery is None:
             raise NoActionableFinding(str(failed), self._why_not(failed, finding))

@@ -21,7 +21,12 @@ from services.recovery.controller.current_readings import CurrentReadings
 from services.recovery.controller.node import RecoveryNode, await_valid_lease
 from services.recovery.controller.rebuild_hook import why_hook_would_fail
 from services.recovery.controller.with_agents import WITH_AGENT, complete_fence, write_option_file
-from services.recovery.core.decision.notes import notes_of_end, notes_of_publication, notes_of_steps, with_back_off
+from services.recovery.core.decision.notes import (
+    build_final_notes,
+    build_publication_notes,
+    build_step_notes,
+    with_back_off,
+)
 from services.recovery.core.engine.lease import LeaseGuard, add_clock_drift_ns, to_nanoseconds
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
 from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCancel
@@ -311,7 +316,7 @@ class RecoveryRunner:
         write.
         """
         recovery = self._machine.recovery
-        notes = notes_of_end(self._record_of_cluster, self._machine.run)
+        notes = build_final_notes(self._record_of_cluster, self._machine.run)
         record = await self._repeat(lambda: self._node.consensus.close(recovery, notes))
         state = self._node.state
         if state.member_at(recovery.cluster_id, recovery.failed) is None:
@@ -583,7 +588,7 @@ class RecoveryRunner:
         token, publish, run = self._guard.token, self._node.publish, self._machine.run
         servers = run.situation().servers
         downtime = self._node.downtime_ended_by_promotion(recovery.cluster_id, successor)
-        notes = notes_of_publication(
+        notes = build_publication_notes(
             self._record_of_cluster, servers, run.successor, recovery, run.cluster, run.cluster.restored_members
         )
         published = await self._repeat(lambda: publish(request_id, token, primary, recovery_id, notes))
@@ -625,7 +630,7 @@ class RecoveryRunner:
         return self._node.state.primaries.get(self.recovery.cluster_id)
 
     def _notes_of(self, steps: Sequence[Step]) -> list[MemberRecord]:
-        return notes_of_steps(self._machine.run, steps)
+        return build_step_notes(self._machine.run, steps)
 
     def _propose(self, actions: Actions) -> None:
         self._pending.propose(actions.record, boottime_ns())

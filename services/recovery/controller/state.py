@@ -23,7 +23,7 @@ from services.recovery.controller.stored_times import (
     with_stable_registry_times,
 )
 from services.recovery.core.cluster.errant import ErrantContent
-from services.recovery.core.decision.attempts import EVERY, RecoveryFilter
+from services.recovery.core.decision.attempts import MATCH_ALL, RecoveryFilter
 from services.recovery.core.model.binary_logs import LogUsage
 from services.recovery.core.model.errors import RecoveryUnknown
 from services.recovery.core.model.finding import ConsensusLeader, Finding
@@ -645,12 +645,12 @@ class RecoveryQueries:
         self._changed.set()
         self._changed = asyncio.Event()
 
-    def recoveries(self, wanted: RecoveryFilter = EVERY) -> list[Recovery]:
+    def recoveries(self, wanted: RecoveryFilter = MATCH_ALL) -> list[Recovery]:
         """Return the matching recoveries, newest first."""
         cluster_id = self._node_state.cluster_of(wanted.cluster)
         records = sorted(self._node_state.records.values(), key=_age, reverse=True)
         recoveries = (record.recovery for record in records if cluster_id in ("", record.recovery.cluster_id))
-        return [self._corrected(recovery) for recovery in recoveries if wanted.has(recovery)]
+        return [self._corrected(recovery) for recovery in recoveries if wanted.matches(recovery)]
 
     def recovery(self, recovery_id: str) -> Recovery:
         return self._corrected(self._record(recovery_id).recovery)

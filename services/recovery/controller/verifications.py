@@ -111,7 +111,9 @@ class Verifier:
         poll = self._polls.get(request)
         progress = await self.follow(target, owner, poll.begin_time, 0) if poll else None
         if progress is None or {verification.tables for verification in progress.verifications} != {tables}:
-            progress = await self._change(target, partial(rules.requested, tables=tables, owner=owner, now=now))
+            progress = await self._change(
+                target, partial(rules.request_verifications, tables=tables, owner=owner, now=now)
+            )
             progress = replace(progress, started=any(new.begin_time == now for new in progress.verifications))
         if progress.is_running:
             begin_time = min(verification.begin_time for verification in progress.verifications)
@@ -121,7 +123,9 @@ class Verifier:
     async def cancel(self, target: str, owner: str) -> VerifyProgress:
         def cancelled(_: Cluster, known: Verifications, replicas: Sequence[Member]) -> Iterable[Verification]:
             running = (verification for verification in _of(replicas, known) if verification.is_running)
-            return [rules.ended(verification, utc_now(), f"{owner} has cancelled it") for verification in running]
+            return [
+                rules.end_verification(verification, utc_now(), f"{owner} has cancelled it") for verification in running
+            ]
 
         self._end_polls(target, owner)
         return await self._change(target, cancelled)
@@ -176,7 +180,11 @@ class Verifier:
 
     def _known(self, cluster: Cluster) -> Verifications:
         run = self._runs.get(cluster.cluster_id)
-        return run.known(cluster) if run else rules.still_valid(cluster, rules.recorded(cluster))
+        return (
+            run.known(cluster)
+            if run
+            else rules.revalidate_verifications(cluster, rules.get_recorded_verifications(cluster))
+        )
 
     async def run(self) -> NoReturn:
         node = self._node
@@ -203,18 +211,18 @@ class Verifier:
         node, now = self._node, utc_now()
         record = node.state.primaries.get(cluster_id)
         policy_of = partial(node.policies.policy, cluster_id)
-        if record is None or not rules.needs_attention(record, node.state.snapshot, policy_of, now):
+        if record is None or not rules.may_have_verification_work(record, node.state.snapshot, policy_of, now):
             return False
         cluster = _cluster(node, cluster_id)
         primary = cluster.primary.reading if cluster.primary is not None else None
         if primary is None or node.state.open_record(cluster_id) is not None:
             return any(verification.is_running for verification in record.planned_work.verifications)
-        stored = rules.recorded(cluster)
-        known = rules.still_valid(cluster, stored)
+        stored = rules.get_recorded_verifications(cluster)
+        known = rules.revalidate_verifications(cluster, stored)
         has_room = sum(not run.waits_for for run in self._runs.values()) < _MAX_AUTOMATIC
         for member in cluster.others if has_room and not node.policies.why_not_reconciled(primary) else ():
-            if rules.is_due(cluster, member, policy_of(member.key), now):
-                known[member.record.endpoint] = rules.begun(cluster, member, now)
+            if rules.is_verification_due(cluster, member, policy_of(member.key), now):
+                known[member.record.endpoint] = rules.begin_verification(cluster, member, now)
         if known != stored:
             await _write(node, self._store, cluster, known)
         return any(verification.is_running for verification in known.values())
@@ -239,8 +247,10 @@ class _Run:
         self.waits_for = ""
 
     def known(self, cluster: Cluster) -> Verifications:
-        latest = {key: self._progress.get(stored, stored) for key, stored in rules.recorded(cluster).items()}
-        return rules.still_valid(cluster, latest)
+        latest = {
+            key: self._progress.get(stored, stored) for key, stored in rules.get_recorded_verifications(cluster).items()
+        }
+        return rules.revalidate_verifications(cluster, latest)
 
     async def run(self) -> None:
         with closing(self._comparer):
@@ -285,7 +295,7 @@ class _Run:
         now_s = monotonic_s()
         self._absent_since_s = {key: self._absent_since_s.get(key, now_s) for key in obstacles}
         if overdue := [key for key, since_s in self._absent_since_s.items() if now_s - since_s > _MAX_WAIT_S]:
-            return {key: rules.ended(running[key], utc_now(), obstacles[key]) for key in overdue}
+            return {key: rules.end_verification(running[key], utc_now(), obstacles[key]) for key in overdue}
         self._waited_s = {verification: self._waited_s.get(verification, 0) for verification in running.values()}
         turns = {key: self._waited_s[running[key]] // _SHARED_WAIT_S for key in running if key not in obstacles}
         if not turns:
@@ -300,16 +310,16 @@ class _Run:
             chunks = await self._compare(cluster, primary, [members[key] for key in group], cursor)
         except ComparisonFailed as failure:
             failed = [key for key in group if members[key].key == failure.server] or group
-            return {key: rules.ended(running[key], utc_now(), str(failure)) for key in failed}
+            return {key: rules.end_verification(running[key], utc_now(), str(failure)) for key in failed}
         except ComparisonWaits as wait:
             for key in (key for key in group if members[key].key == wait.server):
                 self._waited_s[running[key]] += monotonic_s() - now_s + _RETRY_S
                 if self._waited_s[running[key]] > _MAX_WAIT_S:
-                    return {key: rules.ended(running[key], utc_now(), str(wait))}
+                    return {key: rules.end_verification(running[key], utc_now(), str(wait))}
             raise
         following = {key: _following(self._tables[key, running[key].begin_time], cursor) for key in group}
         return {
-            key: rules.after_chunk(running[key], chunks[members[key].key], following[key], utc_now()) for key in group
+            key: rules.record_chunk(running[key], chunks[members[key].key], following[key], utc_now()) for key in group
         }
 
     async def _listed(self, verification: Verification, primary: Instance, member: Member) -> Verification:
@@ -317,7 +327,7 @@ class _Run:
             await self._comparer.tables(member.instance, self._require_quiet)
         row_counts = await self._comparer.tables(primary, self._require_quiet)
         policy = self._node.policies.policy(self._cluster_id, member.key)
-        listed, tables = rules.with_tables(verification, row_counts, policy, utc_now())
+        listed, tables = rules.select_tables(verification, row_counts, policy, utc_now())
         self._tables[listed.replica, listed.begin_time] = tables
         return listed
 
@@ -325,7 +335,9 @@ class _Run:
         self, cluster: Cluster, primary: Instance, replicas: Sequence[Member], cursor: TableCursor
     ) -> Mapping[InstanceKey, Chunk]:
         table = Table(cursor.database, cursor.table)
-        chunks = {member.key: chunk for member in replicas if (chunk := rules.excluded(cluster, member, table))}
+        chunks = {
+            member.key: chunk for member in replicas if (chunk := rules.skip_filtered_table(cluster, member, table))
+        }
         if servers := [member.instance for member in replicas if member.instance and member.key not in chunks]:
             chunks |= await self._comparer.compare(primary, servers, cursor, self._require_quiet)
         return chunks
@@ -339,7 +351,7 @@ class _Run:
         """
         cluster = _cluster(self._node, self._cluster_id)
         self._primary(cluster)
-        known, stored = dict(self.known(cluster)), rules.recorded(cluster)
+        known, stored = dict(self.known(cluster)), rules.get_recorded_verifications(cluster)
         known |= {key: verification for key, verification in advanced.items() if known.get(key) == before[key]}
         if _outcomes(known) == _outcomes(stored) and monotonic_s() < self._checkpoint_s + _CHECKPOINT_S:
             self._progress = {stored[key]: verification for key, verification in known.items()}
@@ -376,11 +388,11 @@ async def _write(node: RecoveryNode, store: ClusterStore, cluster: Cluster, know
     The write also updates which replicas are marked as having different rows. Return False if this node may not act,
     the record is missing or has changed, or the journal is unavailable.
     """
-    token, before = node.token, rules.recorded(cluster)
+    token, before = node.token, rules.get_recorded_verifications(cluster)
     if token is None or cluster.record is None:
         return False
     try:
-        record = await store.update_cluster(token, cluster.record, rules.record_update(cluster, known))
+        record = await store.update_cluster(token, cluster.record, rules.build_record_update(cluster, known))
     except (RecordChanged, JournalUnavailable, StaleFencingToken):
         return False
     except JournalRefused as error:

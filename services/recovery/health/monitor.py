@@ -32,7 +32,7 @@ from services.recovery.core.advice.problem import Problem
 from services.recovery.core.cluster.errant import has_only_harmless_errant
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.decision.decision import Wait
-from services.recovery.core.decision.standbys import standbys_of
+from services.recovery.core.decision.standbys import describe_standbys
 from services.recovery.core.model.finding import BlockedFinding
 from services.recovery.core.model.hooks import HookPoint, hooks_after, parallel_hooks
 from services.recovery.core.model.step import RecoveryKind
@@ -409,7 +409,7 @@ class HealthMonitor:
     def _assess_group(self, topology: TopologySnapshot) -> Sequence[Condition]:
         """Return the conditions of the group, and update the inputs that the assessments of clusters share."""
         state, view, now = self._state, mark_cut_off_sites(self._view(), topology.instances.values()), self._now()
-        paused_until = self._app.node.policies.circuit_breaker.until(state.records.values(), now)
+        paused_until = self._app.node.policies.circuit_breaker.compute_reset_time(state.records.values(), now)
         conditions = assess_group(view, state.leadership.leader, topology.clusters, state.registry, paused_until)
         refusals = [cause for cause in conditions if cause.type == Condition.TYPE_FAILOVER_READY and cause.reason]
         if (blindness := view.blindness) is not None:
@@ -542,7 +542,7 @@ class HealthMonitor:
             health.primary, health.partner = str(published.endpoint), published.partner
             health.members.extend(roles_to_proto(published.members))
             health.upstreams.extend(map(upstream_to_proto, published.upstreams))
-            health.standbys.extend(map(standby_to_proto, standbys_of(published, topology)))
+            health.standbys.extend(map(standby_to_proto, describe_standbys(published, topology)))
             if (planned_work := planned_work_to_proto(published.planned_work)).ByteSize():
                 health.planned_work.CopyFrom(planned_work)
             if published.closure is not None:

@@ -25,7 +25,7 @@ from primacy.recovery.v1 import recovery_pb2
 
 from services.recovery.core.advice.rejoin import needs_account
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.decision.healing import HEALTHY_FOR, healable_promotions, is_back, lost_nothing
+from services.recovery.core.decision.healing import HEALTHY_FOR, find_healable_promotions, has_lost_nothing, is_back
 from services.recovery.core.model.finding import RECOVERABLE, BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.model.plan import Loss, LossState
@@ -498,7 +498,7 @@ def _would_be_cloned(endpoint: str, facts: ClusterFacts) -> bool:
 def _describe_cooldown(cause: Condition, facts: ClusterFacts) -> _Problem:
     """Describe the failover cooldown. An operator must act only if it is the last problem, and does not end soon."""
     ended = [(facts.now - recovery.end_time, recovery) for recovery in facts.history if recovery.end_time]
-    healable = healable_promotions(ended, facts.history, facts.policy.block_period)
+    healable = find_healable_promotions(ended, facts.history, facts.policy.block_period)
     is_whole = all(
         is_back(member.record) and (member.role is not Role.REPLICA or member.replicates)
         for member in facts.cluster.others
@@ -703,7 +703,7 @@ def _phrase_loss(promotion: Recovery, facts: ClusterFacts) -> LossPhrase:
         return LossPhrase.LATER_WRITES
     if loss.state is LossState.PROVEN_NONE:
         return LossPhrase.NOTHING
-    if lost_nothing(promotion, facts.history):
+    if has_lost_nothing(promotion, facts.history):
         return LossPhrase.NONE_FOUND
     if loss.state is LossState.BOUNDED and loss.transaction_count:
         return LossPhrase.ONE if loss.transaction_count == 1 else LossPhrase.BOUNDED

@@ -9,7 +9,7 @@ from functools import partial
 from lab import Fleet, LabInstance
 from lab.accounts import Account
 from lab.eventually import eventually
-from services.recovery.core.decision.verification import after_chunk
+from services.recovery.core.decision.verification import record_chunk
 from services.recovery.core.model.verification import TableCursor, Verification
 from services.recovery.ports import ComparisonWaits, TableComparer
 from services.recovery.verify.comparer import MysqlComparer
@@ -36,5 +36,5 @@ async def compare_table(
     while verification.cursor is not None:
         step = partial(comparer.compare, primary, [replica], verification.cursor, lambda: None)
         chunks = await eventually(step, within=120, retry_on=ComparisonWaits)
-        verification = after_chunk(verification, chunks[replica.key], None, utc_now())
+        verification = record_chunk(verification, chunks[replica.key], None, utc_now())
     return verification

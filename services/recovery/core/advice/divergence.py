@@ -113,7 +113,7 @@ def advise_drift(_: Problem, replica: Instance, inputs: DecisionInput) -> Advice
     confirmation = Advice.of(advised.confirm_data(replica.key), when="its rows are known to equal the primary's")
     if check := advise_verification(cluster, member):
         return check | rebuild
-    last_verification = verification.recorded(cluster).get(member.record.endpoint)
+    last_verification = verification.get_recorded_verifications(cluster).get(member.record.endpoint)
     if (
         last_verification is not None
         and last_verification.differs
@@ -131,7 +131,7 @@ def advise_verification(cluster: Cluster, member: Member) -> Advice:
         return NO_ADVICE
     if why_drift_returns(cluster.record, cluster.servers, member.instance):
         return NO_ADVICE
-    last = verification.recorded(cluster).get(member.record.endpoint)
+    last = verification.get_recorded_verifications(cluster).get(member.record.endpoint)
     if last is not None and last.is_running:
         return Advice.of(WaitUntil(f"primacy has compared the rows of {member.key} with those of the primary"))
     if last is not None and (different := [result for result in last.results if result.differs]):
@@ -147,7 +147,7 @@ def advise_verification(cluster: Cluster, member: Member) -> Advice:
 
 def _advise_uncompared_tables(cluster: Cluster, member: Member) -> Advice:
     """Advise a manual check if drift remains only because some tables could not be compared."""
-    if not (tables := verification.drift_tables(cluster, member)):
+    if not (tables := verification.find_drift_tables(cluster, member)):
         return NO_ADVICE
     check = f"compare {listed(tables)} on {member.key} with the primary by other means; all other tables are equal"
     again = Advice.of(_build_verify_request(cluster, member), when="these tables can be compared now")
@@ -155,7 +155,7 @@ def _advise_uncompared_tables(cluster: Cluster, member: Member) -> Advice:
 
 
 def _build_verify_request(cluster: Cluster, member: Member) -> Request:
-    last = verification.recorded(cluster).get(member.record.endpoint)
+    last = verification.get_recorded_verifications(cluster).get(member.record.endpoint)
     has_failed = last is not None and last.tables and last.problem  # One of them may be dropped or ignored by now.
-    request = advised.verify(member.key, () if has_failed else verification.drift_tables(cluster, member) or ())
+    request = advised.verify(member.key, () if has_failed else verification.find_drift_tables(cluster, member) or ())
     return request.that("compares its rows with the primary, and clears the drift if they match")

@@ -14,8 +14,8 @@ from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.decision import declarations
 from services.recovery.core.decision.decision import DecisionInput, Row
-from services.recovery.core.decision.gates import closed_gates
-from services.recovery.core.decision.registry_gates import allowing_changes
+from services.recovery.core.decision.gates import list_closed_gates
+from services.recovery.core.decision.registry_gates import advise_allowing_changes
 from services.recovery.core.model import advised
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
 from services.recovery.core.model.errors import DeclarationRefused
@@ -117,17 +117,17 @@ def prepend_mode_change(inputs: DecisionInput, server: InstanceKey, advice: Advi
     if policy.mode is Mode.ACT:
         return advice
     finding = Finding(inputs.cluster.cluster_id, "", server, FindingKind.UNKNOWN, actionable=False)
-    (option,) = allowing_changes(policy, inputs.gate_context(finding).registry).options
+    (option,) = advise_allowing_changes(policy, inputs.gate_context(finding).registry).options
     return advice.after(*option.steps)
 
 
 def advise_opening_gate(inputs: DecisionInput, kind: RecoveryKind, server: InstanceKey) -> Advice:
     """Advise how to open the first gate that blocks an automatic procedure and does not open by itself."""
-    context = inputs.gate_context(finding := inputs.action(Row.OTHER_FINDING, kind, server, "").finding)
+    context = inputs.gate_context(finding := inputs.build_action(Row.OTHER_FINDING, kind, server, "").finding)
     if context.registry.recoveries_off is not None:
         return Advice.of(advised.enable_recoveries())
     long_term = (BlockerKind.POLICY, BlockerKind.PAUSED, BlockerKind.DOWNTIME, BlockerKind.LAST_ATTEMPT_FAILED)
-    return next((gate.advice for gate in closed_gates(finding, context) if gate.blocker in long_term), NO_ADVICE)
+    return next((gate.advice for gate in list_closed_gates(finding, context) if gate.blocker in long_term), NO_ADVICE)
 
 
 # Topology changes.
@@ -242,7 +242,7 @@ def advise_adoption(inputs: DecisionInput, member: Member) -> Advice:
 def _may_adopt(inputs: DecisionInput, server: Instance) -> bool:
     assert inputs.cluster.record is not None
     try:
-        declarations.adoption(inputs.cluster.record, inputs.cluster.servers, server)
+        declarations.declare_adoption(inputs.cluster.record, inputs.cluster.servers, server)
     except DeclarationRefused:
         return False
     return True

@@ -15,8 +15,8 @@ from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import Action, DecisionInput, Row
-from services.recovery.core.decision.earlier_recoveries import last_attempt
-from services.recovery.core.decision.gates import request_for
+from services.recovery.core.decision.earlier_recoveries import find_last_attempt
+from services.recovery.core.decision.gates import build_request
 from services.recovery.core.decision.registry_gates import Closed
 from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
@@ -66,7 +66,7 @@ def explain_refusal(inputs: DecisionInput, action: Action, plan: Plan) -> Closed
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, attach(inputs, action.server))
     if plan.refusal is PlanRefusal.PRIMARY_NOT_UNIQUE:
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, split_brain.advise_other_writer(inputs, action))
-    if reopens and (holders := evidence.ahead_of_primary(inputs)):
+    if reopens and (holders := evidence.find_members_ahead_of_primary(inputs)):
         return Closed(BlockerKind.NOT_ACTIONABLE, reason, _advise_refused_reopening(inputs, holders))
     start = outage.advise_primary_restart(inputs, action.server) if plan.kind.counts_as_promotion else NO_ADVICE
     advice = _advise_failed_applier(inputs, plan) | start | _advise_no_candidate(action.server)
@@ -80,7 +80,7 @@ def advise_failed_attempt(inputs: DecisionInput, action: Action, blocked: Blocke
 
     For a failover, the advice depends on whether its fence failed, and on a dry run of the next attempt.
     """
-    attempt = last_attempt(action.finding, inputs.gate_context(action.finding))
+    attempt = find_last_attempt(action.finding, inputs.gate_context(action.finding))
     if attempt is None or blocked.until_time is None or not attempt.kind.counts_as_promotion:
         return blocked.advice
     fence, alternatives = attempt.last_step(StepKind.FENCE, attempt.failed), Advice(blocked.advice.options[1:])
@@ -107,7 +107,7 @@ def drop_refused_bypass(inputs: DecisionInput, action: Action, advice: Advice) -
 
     Opening the gate would not help such a failover either, so restarting the primary is then recommended first.
     """
-    bypass = request_for(action.finding)
+    bypass = build_request(action.finding)
     if bypass is None or action.kind is None or inputs.dry_run(action.kind, action.server, action.target).successor:
         return advice
 
@@ -283,7 +283,9 @@ def _would_commits_wait(inputs: DecisionInput, failed: InstanceKey, successor: I
 def _advise_former_primaries_ahead(inputs: DecisionInput, action: Action) -> Advice:
     """Advise on a failover if only a former primary has some of the failed primary's transactions."""
     primary, is_failover = inputs.cluster.primary, action.kind is not None and action.kind.counts_as_promotion
-    holders = evidence.ahead_of_replicas(inputs) if is_failover and primary and primary.key == action.server else []
+    holders = (
+        evidence.find_former_primaries_ahead(inputs) if is_failover and primary and primary.key == action.server else []
+    )
     return outage.explain_no_complete_replica(inputs, holders)[1] if holders else NO_ADVICE
 
 

@@ -102,7 +102,7 @@ def _is_ahead_of_read_only_primary(source: Instance, replica: Instance, inputs: 
     primary = inputs.cluster.primary
     if primary is None or primary.key != source.key or not primary.is_read_only:
         return False
-    return any(member.key == replica.key for member in evidence.ahead_of_primary(inputs))
+    return any(member.key == replica.key for member in evidence.find_members_ahead_of_primary(inputs))
 
 
 def _is_useless_source(source: Instance, replica: Instance, channel: ReplicationChannel, inputs: DecisionInput) -> bool:

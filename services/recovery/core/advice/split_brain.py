@@ -88,7 +88,7 @@ def _may_be_new_cluster(server: Instance, inputs: DecisionInput) -> bool:
     if server.writable and cluster.is_led and not inputs.primary.has_restarted:
         return role in (Role.CLAIMED, Role.RIVAL, None)
     is_followed = any(server.key in member.sources for member in cluster.others if member.replicates)
-    return role in (Role.RIVAL, None) and not server.sources and is_followed and bool(evidence.witnesses(inputs))
+    return role in (Role.RIVAL, None) and not server.sources and is_followed and bool(evidence.find_witnesses(inputs))
 
 
 def _advise_split(top: Instance, inputs: DecisionInput) -> Advice:
@@ -190,7 +190,7 @@ def advise_refused_adoption(inputs: DecisionInput, server: InstanceKey) -> Advic
     if promoted is None:
         return _advise_demotion(server)
     adoption = dry_runs.advise_adoption(inputs, promoted)
-    if any(promoted.compare_with(member) == Same() for member in evidence.ahead_of(promoted, inputs)):
+    if any(promoted.compare_with(member) == Same() for member in evidence.find_members_ahead_of(promoted, inputs)):
         demote = advised.read_only(server, on=True).that("undoes its promotion, which loses nothing")
         return Advice.of(demote) | adoption | Advice.of(advised.split(server))
     return adoption | _advise_demotion(server)

@@ -8,7 +8,7 @@ from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.cluster.situation import list_sources_above
 from services.recovery.core.decision.decision import DecisionInput
-from services.recovery.core.decision.notes import unread_identity
+from services.recovery.core.decision.notes import make_placeholder_uuid
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.shared.group_version import GroupVersion
 from services.shared.topology.identity import mariadb_server_uuid
@@ -17,28 +17,30 @@ from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
 
-def with_admissions(known: DecisionInput) -> DecisionInput:
-    """Return `known` with newly discovered replicas as members, and without members whose address another has taken."""
-    record = known.cluster.record
+def with_admissions(inputs: DecisionInput) -> DecisionInput:
+    """Return `inputs` with newly discovered replicas as members, and without members whose address another has taken."""
+    record = inputs.cluster.record
     assert record is not None
     recorded = {member.server_uuid for member in record.members}
-    unrecorded = (server for server in known.cluster.servers if server.server_uuid not in recorded)
-    proposed = {server.server_uuid: server for server in unrecorded if not _is_known_otherwise(server, known.cluster)}
+    unrecorded = (server for server in inputs.cluster.servers if server.server_uuid not in recorded)
+    proposed = {server.server_uuid: server for server in unrecorded if not _is_known_otherwise(server, inputs.cluster)}
     admitted = (
-        MemberRecord(uuid, server.key, role, drift=other.drift if (other := known.other_record(uuid)) else ())
+        MemberRecord(
+            uuid, server.key, role, drift=other_record.drift if (other_record := inputs.other_record(uuid)) else ()
+        )
         for uuid, server in proposed.items()
-        if uuid and (role := _role_of_new(server, record, known)) is not None
+        if uuid and (role := _choose_role_of_new(server, record, inputs)) is not None
     )
-    known = known.with_members((*record.members, *admitted))
+    inputs = inputs.with_members((*record.members, *admitted))
 
-    cluster = known.cluster
+    cluster = inputs.cluster
     present = {member.key for member in cluster.members if member.instance is not None}
     staying = (
         member
         for member in cluster.members
         if member.role is Role.PRIMARY or member.instance is not None or member.key not in present
     )
-    return known.with_members([_placed(member, cluster) for member in staying])
+    return inputs.with_members([_update_location(member, cluster) for member in staying])
 
 
 def _is_known_otherwise(server: Instance, cluster: Cluster) -> bool:
@@ -46,16 +48,17 @@ def _is_known_otherwise(server: Instance, cluster: Cluster) -> bool:
     return member is not None and member.is_known_otherwise(server)
 
 
-def _role_of_new(server: Instance, record: ClusterRecord, known: DecisionInput) -> Role | None:
-    if (unread := record.member(unread_identity(server.key))) is not None:
+def _choose_role_of_new(server: Instance, record: ClusterRecord, inputs: DecisionInput) -> Role | None:
+    """Return the role with which a discovered server joins the cluster, or None if it does not join."""
+    if (unread := record.member(make_placeholder_uuid(server.key))) is not None:
         return unread.role
-    other = known.other_record(server.server_uuid)
-    if other is not None and other.role is Role.PRIMARY:
+    other_record = inputs.other_record(server.server_uuid)
+    if other_record is not None and other_record.role is Role.PRIMARY:
         return None
-    if other is None and server.server_uuid in record.forgotten and _leads_members(server, known.cluster):
+    if other_record is None and server.server_uuid in record.forgotten and _leads_members(server, inputs.cluster):
         return Role.RIVAL  # Only an operator can tell a new cluster from a split brain.
-    if other is not None or server.server_uuid in record.forgotten:
-        return Role.REPLICA if known.cluster.is_current(server) and server.replicating else None
+    if other_record is not None or server.server_uuid in record.forgotten:
+        return Role.REPLICA if inputs.cluster.is_current(server) and server.replicating else None
     return Role.REPLICA if server.sources or server.group is not None else None
 
 
@@ -65,14 +68,11 @@ def _leads_members(server: Instance, cluster: Cluster) -> bool:
     return is_writer and cluster.is_led and any(server.key in member.sources for member in cluster.others)
 
 
-def _placed(member: Member, cluster: Cluster) -> MemberRecord:
-    """Return a member's record with its present address, and with a subcluster if it needs one.
-
-    A cluster with disaster-recovery replicas is divided into named groups of servers, the subclusters.
-    """
+def _update_location(member: Member, cluster: Cluster) -> MemberRecord:
+    """Return a member's record with its present address, and with a subcluster if the cluster has standbys."""
     record = member.record
     if cluster.subclusters and not record.subcluster:
-        record = replace(record, subcluster=_subcluster_of_new(member, cluster))
+        record = replace(record, subcluster=_choose_subcluster(member, cluster))
     server = member.instance
     if server is None:
         return record
@@ -86,8 +86,8 @@ def _placed(member: Member, cluster: Cluster) -> MemberRecord:
     return replace(record, endpoint=member.key) if is_elsewhere and member.role is not Role.PRIMARY else record
 
 
-def _subcluster_of_new(member: Member, cluster: Cluster) -> str:
-    """Return the subcluster (the primary's group of servers, or a disaster-recovery group) for a new member.
+def _choose_subcluster(member: Member, cluster: Cluster) -> str:
+    """Return the subcluster for a new member.
 
     Try the members at the same address, then the replicas above the new member, then the members in its data center.
     The first of these sets that lies in exactly one subcluster decides. The default is the primary's subcluster.

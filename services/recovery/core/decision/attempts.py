@@ -19,7 +19,7 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState
 from services.shared.topology.findings import code_for
 from services.shared.topology.key import InstanceKey
 
-KEPT: Final = 1_000
+MAX_ATTEMPTS: Final = 1_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,20 +40,20 @@ class Attempts:
     """This node's in-memory list of the most recent recoveries that were blocked or refused before they started."""
 
     def __init__(self) -> None:
-        self._ended: deque[Attempt] = deque(maxlen=KEPT)
+        self._ended: deque[Attempt] = deque(maxlen=MAX_ATTEMPTS)
         self._ongoing: dict[tuple[InstanceKey, BlockerKind], Attempt] = {}
 
     def note_blocked(self, blocked: Iterable[BlockedFinding], now: datetime) -> None:
-        """Record which findings (detected problems) have a blocked recovery now, and end the entries of all others.
+        """Record which findings have a blocked recovery now, and end the entries of all other findings.
 
         A finding that is blocked only because this node is not the Raft leader is ignored.
         """
-        before, self._ongoing = self._ongoing, {}
+        previous, self._ongoing = self._ongoing, {}
         for finding in blocked:
             if finding.blocker is BlockerKind.NOT_LEADER:
                 continue
             key = finding.instance, finding.blocker
-            began = before.pop(key).begin_time if key in before else finding.since_time or now
+            begin_time = previous.pop(key).begin_time if key in previous else finding.since_time or now
             self._ongoing[key] = Attempt(
                 finding.cluster_id,
                 finding.instance,
@@ -61,9 +61,9 @@ class Attempts:
                 AUTOMATIC,
                 finding.blocker.name,
                 finding.reason,
-                began,
+                begin_time,
             )
-        self._ended.extend(replace(attempt, end_time=now) for attempt in before.values())
+        self._ended.extend(replace(attempt, end_time=now) for attempt in previous.values())
 
     def note_refused(self, attempt: Attempt) -> None:
         self._ended.append(attempt)
@@ -85,18 +85,18 @@ class RecoveryFilter:
     automatic: bool | None = None
     unacknowledged: bool = False
 
-    def has(self, recovery: Recovery) -> bool:
+    def matches(self, recovery: Recovery) -> bool:
         """Return whether a recovery meets all criteria of this filter except `cluster`, which the caller checks."""
-        began = recovery.start_time
+        start_time = recovery.start_time
         return (
             self.instance in (None, recovery.failed, recovery.successor)
             and (not self.states or recovery.state in self.states)
             and (not self.kinds or recovery.kind in self.kinds)
-            and (self.since is None or (began is not None and began >= self.since))
-            and (self.until is None or (began is not None and began < self.until))
+            and (self.since is None or (start_time is not None and start_time >= self.since))
+            and (self.until is None or (start_time is not None and start_time < self.until))
             and self.automatic in (None, recovery.started_by == AUTOMATIC)
             and not (self.unacknowledged and recovery.acknowledgement is not None)
         )
 
 
-EVERY: Final = RecoveryFilter()
+MATCH_ALL: Final = RecoveryFilter()

@@ -1,4 +1,8 @@
-"""The input and result types of `decide`, which chooses the automatic actions for a cluster, and the rule names."""
+"""The input and result types of `decide`, which chooses the automatic actions for a cluster, and the rule names.
+
+A *finding* is a detected problem of one server. A rule turns it into an `Action`, which is a recovery to start, or into
+a `Wait`, which reports why no recovery starts. A *note* is the new stored record of one member.
+"""
 
 from __future__ import annotations
 
@@ -129,9 +133,9 @@ class Action:
     Attributes:
         finding: The problem that the recovery is to solve, with the server and the kind of recovery.
         target: The server to make the primary, or the primary that the server is compared with or attached to.
-        is_reported: The analysis service has reported the finding; otherwise it follows from the record.
+        is_reported: True if the analysis service reported the finding, False if a rule derived it from the record.
         is_requested: The action is only a dry run, planned as if an operator had requested it.
-        accept_loss: That request accepts a loss that the policy forbids.
+        accept_loss: The assumed request accepts a loss that the policy forbids.
     """
 
     row: Row
@@ -165,7 +169,7 @@ class Wait:
 
     Attributes:
         on_leader: What blocks the recovery on the Raft leader, as far as this node can tell.
-        action: The procedure that is held back; None: only an operator can decide.
+        action: The recovery that is blocked; None: only an operator can decide.
         is_obsolete: The finding mistakes a replaced server or a passive co-primary for the primary, so no recovery is
             needed.
     """
@@ -208,7 +212,7 @@ class DecisionInput:
 
     Attributes:
         findings: The findings about the cluster's servers, the most urgent first.
-        open: The procedure that is running.
+        open: The recovery that is running in the cluster; None if there is none.
         gate_time: When a precondition of recoveries, such as a downtime, last changed, or a server returned; evidence
             of a failure must be newer.
         durability_differs: The semi-sync settings of the servers differ from the cluster's durability.
@@ -247,7 +251,7 @@ class DecisionInput:
         cluster = self.cluster.with_members(records)
         return self if cluster is self.cluster else replace(self, cluster=cluster)
 
-    def action(
+    def build_action(
         self, row: Row, kind: RecoveryKind, server: InstanceKey, reason: str, target: InstanceKey | None = None
     ) -> Action:
         """Return a recovery of `server` that the rule `row` calls for, without a report from the analysis service.
@@ -266,7 +270,7 @@ class DecisionInput:
         finding = Finding(self.cluster.cluster_id, "", server, FindingKind.UNKNOWN, actionable=True, procedure=kind)
         return self.plan(Action(Row.OTHER_FINDING, finding, target, is_requested=True, accept_loss=accept_loss))
 
-    def wait(self, row: Row, kind: RecoveryKind | None, server: InstanceKey, reason: str, advice: Advice) -> Wait:
+    def build_wait(self, row: Row, kind: RecoveryKind | None, server: InstanceKey, reason: str, advice: Advice) -> Wait:
         """Return the report that `server` needs an operator, according to the rule `row`.
 
         `kind` is the recovery that primacy does not start; None: the operator must choose between several primaries.

@@ -38,11 +38,11 @@ _KINDS: Final = (
 )
 """The recovery kind that hooks get for a detected problem without a recovery, by a substring of the problem's name."""
 
-Key = tuple[InstanceKey, bool]
+DetectionKey = tuple[InstanceKey, bool]
 
 
 class HookProgress(enum.Enum):
-    """How far the operator's hooks (scripts) for one detected failure have run; `SEEN` = not called yet."""
+    """How far the hooks for one detected failure have run; `SEEN` = not called yet."""
 
     SEEN = "seen"
     RUNNING = "running"
@@ -52,7 +52,7 @@ class HookProgress(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Detection:
-    """One detected failure, with the progress of the operator's hooks (scripts) that are called for it.
+    """One detected failure, with the progress of its hooks.
 
     `since` is when this node first saw the failure. After a hook has failed, `problem` names the hook and its error,
     and `again_at` is the time of the next call, if any.
@@ -70,7 +70,7 @@ class Detections:
 
     def __init__(self, period: timedelta) -> None:
         self._period = period
-        self._known: dict[Key, Detection] = {}
+        self._detections: dict[DetectionKey, Detection] = {}
 
     def update(
         self, findings: Iterable[Finding], records: Iterable[JournalRecord], now: datetime, *, leads: bool, led: bool
@@ -79,25 +79,25 @@ class Detections:
 
         Args:
             leads: This node is the leader, and its lease is valid.
-            led: There is a leader.
+            led: Some node is the Raft leader.
         """
-        concerning = [finding for finding in findings if finding.calls_for_recovery]
-        self._forget({(finding.instance, finding.actionable) for finding in concerning}, records, now)
-        begun = []
-        for finding in concerning:
+        relevant_findings = [finding for finding in findings if finding.calls_for_recovery]
+        self._forget({(finding.instance, finding.actionable) for finding in relevant_findings}, records, now)
+        due_findings = []
+        for finding in relevant_findings:
             key = finding.instance, finding.actionable
-            known = self._known.setdefault(key, Detection(now))
-            again = known.again_at is not None and now >= known.again_at
-            if known.progress is not HookProgress.SEEN and not again:
+            detection = self._detections.setdefault(key, Detection(now))
+            is_retry_due = detection.again_at is not None and now >= detection.again_at
+            if detection.progress is not HookProgress.SEEN and not is_retry_due:
                 continue
             if leads:
-                self._known[key] = replace(known, progress=HookProgress.RUNNING, again_at=None)
-                begun.append(finding)
-            elif led and now - known.since >= _CALLED_BY_LEADER:
-                self._known[key] = replace(known, progress=HookProgress.ENDED, problem="", again_at=None)
-        return tuple(begun)
+                self._detections[key] = replace(detection, progress=HookProgress.RUNNING, again_at=None)
+                due_findings.append(finding)
+            elif led and now - detection.since >= _CALLED_BY_LEADER:
+                self._detections[key] = replace(detection, progress=HookProgress.ENDED, problem="", again_at=None)
+        return tuple(due_findings)
 
-    def ended(self, finding: Finding, problem: str = "", refused_at: datetime | None = None) -> None:
+    def record_hooks_ended(self, finding: Finding, problem: str = "", refused_at: datetime | None = None) -> None:
         """Record that the operator's detection hooks for a failure (`finding`) have ended, and schedule any retry.
 
         Args:
@@ -105,41 +105,45 @@ class Detections:
             refused_at: The current time, if the hook's error blocks the recovery; None = it does not.
         """
         key = finding.instance, finding.actionable
-        known = self._known.get(key)
-        if known is None:
+        detection = self._detections.get(key)
+        if detection is None:
             return
         if not problem:
-            self._known[key] = replace(known, progress=HookProgress.ENDED, problem="")
+            self._detections[key] = replace(detection, progress=HookProgress.ENDED, problem="")
             return
-        failures = known.failures + 1
+        failures = detection.failures + 1
         again_at = (
             None if refused_at is None else refused_at + min(_MAX_PAUSE, _FIRST_PAUSE * 2 ** min(failures - 1, 10))
         )
         failed = HookProgress.FAILED
-        self._known[key] = replace(known, progress=failed, problem=problem, failures=failures, again_at=again_at)
+        self._detections[key] = replace(
+            detection, progress=failed, problem=problem, failures=failures, again_at=again_at
+        )
 
-    def interrupted(self, finding: Finding) -> None:
+    def record_hooks_interrupted(self, finding: Finding) -> None:
         """Mark a failure's detection hooks as not called, because this node lost its leader lease while they ran."""
         key = finding.instance, finding.actionable
-        if key in self._known:
-            self._known[key] = replace(self._known[key], progress=HookProgress.SEEN)
+        if key in self._detections:
+            self._detections[key] = replace(self._detections[key], progress=HookProgress.SEEN)
 
-    def refusal(self, finding: Finding) -> str:
+    def why_hooks_block(self, finding: Finding) -> str:
         """Return why the hooks block the recovery of a finding; empty if they do not."""
-        known = self._known.get((finding.instance, finding.actionable))
-        if known is None or known.progress in (HookProgress.SEEN, HookProgress.RUNNING):
+        detection = self._detections.get((finding.instance, finding.actionable))
+        if detection is None or detection.progress in (HookProgress.SEEN, HookProgress.RUNNING):
             return "its detection hooks are still running"
-        return known.problem
+        return detection.problem
 
-    def _forget(self, present: Collection[Key], records: Iterable[JournalRecord], now: datetime) -> None:
-        ended = [record for record in records if record.close_time is not None]
-        for key, known in tuple(self._known.items()):
-            over = now - known.since >= self._period
-            if over or any(_ends(record, key, known.since, present) for record in ended):
-                del self._known[key]
+    def _forget(self, present: Collection[DetectionKey], records: Iterable[JournalRecord], now: datetime) -> None:
+        closed_records = [record for record in records if record.close_time is not None]
+        for key, detection in tuple(self._detections.items()):
+            has_expired = now - detection.since >= self._period
+            if has_expired or any(_ends_detection(record, key, detection.since, present) for record in closed_records):
+                del self._detections[key]
 
 
-def _ends(record: JournalRecord, key: Key, since: datetime, present: Collection[Key]) -> bool:
+def _ends_detection(
+    record: JournalRecord, key: DetectionKey, since: datetime, present: Collection[DetectionKey]
+) -> bool:
     """Return whether the finished recovery in `record` ends the failure `key`, which was first detected at `since`.
 
     It does if, after that time, an operator acknowledged the recovery, or the recovery succeeded and `key` is not among
@@ -151,7 +155,7 @@ def _ends(record: JournalRecord, key: Key, since: datetime, present: Collection[
     return acknowledged or (record.recovery.state.succeeded and record.close_time > since and key not in present)
 
 
-def detection_call(
+def build_detection_call(
     hook: Hook, finding: Finding, snapshot: TopologySnapshot, node: str, token: int, attempt: int = 1
 ) -> HookCall:
     """Return the arguments and the idempotency key for calling an operator's hook about a detected failure.
@@ -161,9 +165,9 @@ def detection_call(
     """
     cluster, failed = snapshot.clusters.get(finding.cluster_id), snapshot.instances.get(finding.instance)
     primary = cluster.primary if cluster is not None else None
-    made_up = Recovery(
+    placeholder = Recovery(
         recovery_id="",
-        kind=_kind_of(finding),
+        kind=_guess_recovery_kind(finding),
         cluster_id=finding.cluster_id,
         failed=finding.instance,
         cluster_alias=finding.cluster_alias,
@@ -174,7 +178,7 @@ def detection_call(
         fencing_token=token,
     )
     facts = HookFacts(
-        made_up,
+        placeholder,
         cluster_name=str(primary or finding.instance),
         cluster_domain=cluster.domain if cluster is not None else "",
         description=finding.description,
@@ -182,12 +186,12 @@ def detection_call(
         downtimed=finding.downtimed or (failed is not None and failed.downtime is not None),
         automatic=finding.actionable,
     )
-    began = finding.detect_time.isoformat() if finding.detect_time is not None else ""
-    text = f"{finding.cluster_id} {finding.instance} {finding.kind.orchestrator_code} {began} {hook.subject}"
+    detect_time = finding.detect_time.isoformat() if finding.detect_time is not None else ""
+    text = f"{finding.cluster_id} {finding.instance} {finding.kind.orchestrator_code} {detect_time} {hook.subject}"
     return HookCall(hook, facts, str(uuid.uuid5(_NAMESPACE, text)), attempt)
 
 
-def _kind_of(finding: Finding) -> RecoveryKind:
-    known = finding.recovery
+def _guess_recovery_kind(finding: Finding) -> RecoveryKind:
+    recovery_kind = finding.recovery
     guessed = (kind for part, kind in _KINDS if part in finding.kind.name)
-    return known or next(guessed, RecoveryKind.DEAD_PRIMARY)
+    return recovery_kind or next(guessed, RecoveryKind.DEAD_PRIMARY)

@@ -27,7 +27,7 @@ _SILENT_INTERMEDIATE: Final = (
 )
 
 
-def sole_writer(snapshot: TopologySnapshot, cluster_id: str) -> Instance | None:
+def find_sole_writer(snapshot: TopologySnapshot, cluster_id: str) -> Instance | None:
     """Return the only server that acts as a cluster's primary, if it has a replica or replication group; else None."""
     leaders = [member for member in snapshot.members(cluster_id) if member.leads]
     if in_one_galera_cluster(leaders):  # Any member is sufficient.
@@ -37,7 +37,7 @@ def sole_writer(snapshot: TopologySnapshot, cluster_id: str) -> Instance | None:
     return None
 
 
-def importing_writer(snapshot: TopologySnapshot, cluster_id: str) -> Instance | None:
+def find_importing_writer(snapshot: TopologySnapshot, cluster_id: str) -> Instance | None:
     """Return the only writable server of a new cluster, if it has a replica and replicates only from external sources.
 
     A source is external if it is excluded from discovery, or has always denied primacy's login. A server of the same
@@ -71,7 +71,7 @@ def keeps_primary(finding: Finding, snapshot: TopologySnapshot, record: ClusterR
     return finding.instance != primary.key and finding.instance in primary.sources and primary.leads
 
 
-def with_role(finding: Finding, snapshot: TopologySnapshot, record: ClusterRecord | None) -> Finding:
+def mark_passive_co_primary(finding: Finding, snapshot: TopologySnapshot, record: ClusterRecord | None) -> Finding:
     """Return a finding, marked if it is about a passive co-primary that has replicas besides the primary.
 
     Such a server has taken no writes, so its death loses none, and is recovered like that of an intermediate primary.
@@ -80,7 +80,9 @@ def with_role(finding: Finding, snapshot: TopologySnapshot, record: ClusterRecor
         return finding
     assert record is not None
     primary = snapshot.known_as(record.endpoint)
-    return replace(finding, is_passive=any(one.key != primary for one in snapshot.direct_replicas(finding.instance)))
+    return replace(
+        finding, is_passive=any(replica.key != primary for replica in snapshot.direct_replicas(finding.instance))
+    )
 
 
 def why_superseded(finding: Finding, snapshot: TopologySnapshot, record: ClusterRecord | None) -> str:
@@ -106,50 +108,51 @@ def why_superseded(finding: Finding, snapshot: TopologySnapshot, record: Cluster
     return f"{primary} is the primary of this cluster"
 
 
-def primary_to_replace(
-    name: str, cluster: Cluster, snapshot: TopologySnapshot, listed: ClusterRecord | None
+def find_primary_to_replace(
+    name: str, cluster: Cluster, snapshot: TopologySnapshot, record: ClusterRecord | None
 ) -> Instance:
     """Return the primary that a requested failover or switchover of a cluster would replace.
 
-    That is the recorded primary (`listed`), else the one that discovery reports, else the dead source of the replicas.
+    That is the recorded primary (`record`), else the primary that discovery reports, else the dead source of the
+    replicas.
 
     Args:
         name: The cluster as named in the request: its ID, its alias, or a member.
 
     Raises:
-        PlanRefused: The primary is not known; or a dead or replaced one was named that is no longer the primary.
+        PlanRefused: The primary is not known; or the request names a dead or replaced server that is not the primary.
     """
     endpoint = endpoint_in(name)
     named = None if endpoint is None else snapshot.known_as(endpoint)
-    known = (listed.endpoint if listed is not None else None, cluster.primary)
-    servers = (snapshot.at(key) for key in known if key is not None)
+    primary_keys = (record.endpoint if record is not None else None, cluster.primary)
+    servers = (snapshot.at(key) for key in primary_keys if key is not None)
     primary = next((server for server in servers if server is not None), None)
-    dead = _dead_sources(cluster.cluster_id, snapshot)
-    formers = (snapshot.at(former.endpoint) for former in (listed.former if listed is not None else ()))
+    dead_sources = _find_dead_sources(cluster.cluster_id, snapshot)
+    formers = (snapshot.at(former.endpoint) for former in (record.former if record is not None else ()))
     replaced = [former.key for former in formers if former is not None and not former.sources]
-    if primary is not None and named in (*dead, *replaced) and named != primary.key:
+    if primary is not None and named in (*dead_sources, *replaced) and named != primary.key:
         reason = f"{named} is not the primary of its cluster: {primary.key} is; name {primary.key} to replace it"
         raise PlanRefused(name, PlanRefusal.PRIMARY_NOT_FOUND, reason)
     if primary is not None:
         return primary
-    roots = [key for key in dead if not instance_of(snapshot, key).sources]
+    roots = [key for key in dead_sources if not instance_of(snapshot, key).sources]
     if named in roots or len(roots) == 1:
         return replace(instance_of(snapshot, named if named in roots else roots[0]), cluster_id=cluster.cluster_id)
-    which = f"name one of {', '.join(map(str, roots))}" if roots else "no server of it is without a source"
-    raise PlanRefused(name, PlanRefusal.PRIMARY_NOT_FOUND, f"the primary of {name} is not known; {which}")
+    hint = f"name one of {', '.join(map(str, roots))}" if roots else "no server of it is without a source"
+    raise PlanRefused(name, PlanRefusal.PRIMARY_NOT_FOUND, f"the primary of {name} is not known; {hint}")
 
 
-def _dead_sources(cluster_id: str, snapshot: TopologySnapshot) -> list[InstanceKey]:
+def _find_dead_sources(cluster_id: str, snapshot: TopologySnapshot) -> list[InstanceKey]:
     sources = sorted({source for member in snapshot.members(cluster_id) for source in member.sources})
     return [key for key in sources if not instance_of(snapshot, key).reading.last_check_valid]
 
 
 _LOG_DELAY: Final = timedelta(seconds=10)
 """How long a cluster may have no recorded primary before that is logged; a newly discovered one has none yet."""
-_AGAIN: Final = timedelta(minutes=5)
+_LOG_INTERVAL: Final = timedelta(minutes=5)
 
 
-def why_unpublished(
+def count_unpublished_by_reason(
     snapshot: TopologySnapshot, primaries: Mapping[str, ClusterRecord], *, may_publish: bool
 ) -> Mapping[str, int]:
     """Return how many discovered clusters have no recorded primary in `primaries`, by reason.
@@ -158,11 +161,12 @@ def why_unpublished(
     """
     missing = sorted(snapshot.clusters.keys() - primaries.keys())
     return Counter(
-        _reason(snapshot, cluster_id) if may_publish else "this node does not hold the lease" for cluster_id in missing
+        _why_no_primary(snapshot, cluster_id) if may_publish else "this node does not hold the lease"
+        for cluster_id in missing
     )
 
 
-def _reason(snapshot: TopologySnapshot, cluster_id: str) -> str:
+def _why_no_primary(snapshot: TopologySnapshot, cluster_id: str) -> str:
     leading = [member for member in snapshot.members(cluster_id) if member.leads]
     if not leading:
         return "no server is writable"
@@ -176,13 +180,15 @@ class UnpublishedNotes:
         self._since: datetime | None = None
         self._last_logged: datetime | None = None
 
-    def due(self, reasons: Mapping[str, int], now: datetime) -> bool:
+    def is_due(self, reasons: Mapping[str, int], now: datetime) -> bool:
         """Return whether to log now why some clusters have no recorded primary; `reasons` is empty if all have one."""
         if not reasons:
             self._since = self._last_logged = None
             return False
         self._since = self._since or now
-        if now < self._since + _LOG_DELAY or (self._last_logged is not None and now < self._last_logged + _AGAIN):
+        if now < self._since + _LOG_DELAY or (
+            self._last_logged is not None and now < self._last_logged + _LOG_INTERVAL
+        ):
             return False
         self._last_logged = now
         return True

@@ -7,7 +7,7 @@ Only a completed automatic failover starts the cooldown (anti-flapping). A reque
 re-pointed replica or a failed attempt does not.
 
 When a cooldown or a backoff expires, a failover still waits for the next probe, because the primary may have returned
-since the last one.
+since its last probe.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ CIRCUIT_BREAKER_RESET: Final = by_hand("review the recent recoveries").then(
 )
 
 
-def flapping(finding: Finding, context: GateContext) -> Closed | None:
-    """Block a failover during the cooldown after an automatic one in this cluster, or one that promoted this server."""
-    if not promotes(finding, context):
+def check_cooldown(finding: Finding, context: GateContext) -> Closed | None:
+    """Block a failover during the cooldown after an automatic failover in this cluster, or to this server."""
+    if not would_promote(finding, context):
         return None
-    return _too_recent(
+    return _check_block_period(
         finding,
         context,
         lambda recovery: (
@@ -48,17 +48,17 @@ def flapping(finding: Finding, context: GateContext) -> Closed | None:
     )
 
 
-def repetition(finding: Finding, context: GateContext) -> Closed | None:
-    """Block a recovery without a promotion during the cooldown after the same one has succeeded on this instance.
+def check_repetition(finding: Finding, context: GateContext) -> Closed | None:
+    """Block a recovery without a promotion during the cooldown after the same kind has succeeded on this server.
 
     For example, another tool may keep making the primary read-only.
     """
     kind = finding.recovery
     if kind is RecoveryKind.RECONNECT:
         return None  # It has a separate limit.
-    if promotes(finding, context):
+    if would_promote(finding, context):
         return None  # The server was not the primary yet when an earlier recovery moved its replicas.
-    return _too_recent(
+    return _check_block_period(
         finding,
         context,
         lambda recovery: (
@@ -71,38 +71,38 @@ def repetition(finding: Finding, context: GateContext) -> Closed | None:
     )
 
 
-def _too_recent(
-    finding: Finding, context: GateContext, concerns: Callable[[Recovery], bool], reason: str
+def _check_block_period(
+    finding: Finding, context: GateContext, starts_cooldown: Callable[[Recovery], bool], reason: str
 ) -> Closed | None:
     """Return why a recovery is blocked by the cooldown (`block_period`) after an earlier one; None = it is not.
 
-    `concerns` selects the earlier recoveries that start a cooldown; those that an operator has acknowledged are
-    ignored. `reason` is a message template with the field `remaining`.
+    `starts_cooldown` selects the earlier recoveries that start a cooldown. Acknowledged recoveries are ignored.
+    `reason` is a message template with the field `remaining`.
     """
     for record in context.records:
-        recovery, closed = record.recovery, record.close_time
-        if closed is None or record.acknowledgement is not None:
+        recovery, close_time = record.recovery, record.close_time
+        if close_time is None or record.acknowledgement is not None:
             continue
-        until = closed + context.policy.block_period
-        if concerns(recovery) and _evidence_time(finding, context) < until:
+        until = close_time + context.policy.block_period
+        if starts_cooldown(recovery) and _get_evidence_time(finding, context) < until:
             return Closed(
                 BlockerKind.ANTI_FLAPPING,
-                reason.format(remaining=_remaining(until - context.now)),
+                reason.format(remaining=_describe_remaining(until - context.now)),
                 Advice.of(advised.acknowledge(recovery.recovery_id).that("ends the cooldown")),
                 until,
             )
     return None
 
 
-def _evidence_time(finding: Finding, context: GateContext) -> datetime:
+def _get_evidence_time(finding: Finding, context: GateContext) -> datetime:
     """Return when a finding was last known to be true: now, or at the last probe of an unreachable primary."""
     failed = context.cluster.snapshot.instances.get(finding.instance)
-    if failed is None or not failed.reading.has_failed or not promotes(finding, context):
+    if failed is None or not failed.reading.has_failed or not would_promote(finding, context):
         return context.now
     return min(context.now, failed.reading.last_probe_time or context.now)
 
 
-def _remaining(span: timedelta) -> str:
+def _describe_remaining(span: timedelta) -> str:
     """Return a remaining time as text such as "5 more minutes"; it is coarse because clients are sent each change."""
     minutes = math.ceil(span.total_seconds() / 60)
     if minutes <= 1:
@@ -110,9 +110,10 @@ def _remaining(span: timedelta) -> str:
     return f"{minutes} more minutes" if minutes < 120 else f"{minutes // 60} more hours"
 
 
-def circuit_breaker(finding: Finding, context: GateContext) -> Closed | None:
+def check_circuit_breaker(finding: Finding, context: GateContext) -> Closed | None:
+    """Block a failover while the fleet-wide circuit breaker has tripped."""
     limit, until = context.circuit_breaker, context.paused_until
-    if until is None or not promotes(finding, context):
+    if until is None or not would_promote(finding, context):
         return None
     return Closed(
         BlockerKind.BRAKE,
@@ -123,7 +124,7 @@ def circuit_breaker(finding: Finding, context: GateContext) -> Closed | None:
     )
 
 
-def promotes(finding: Finding, context: GateContext) -> bool:
+def would_promote(finding: Finding, context: GateContext) -> bool:
     """Return whether the recovery of a finding would promote a server in place of a failed primary."""
     kind, cluster = finding.recovery, context.cluster
     return (
@@ -148,13 +149,13 @@ so that the starts do not fill the journal.
 START_PERIOD: Final = timedelta(hours=1)
 
 
-def throttle(finding: Finding, context: GateContext) -> Closed | None:
+def check_throttle(finding: Finding, context: GateContext) -> Closed | None:
     """Block a start of replication threads if the same threads were started recently."""
     is_start = finding.recovery is RecoveryKind.STOPPED_REPLICA
-    return _after_starts(finding, context) if is_start else _after_connection_tests(finding, context)
+    return _throttle_starts(finding, context) if is_start else _throttle_connection_tests(finding, context)
 
 
-def _after_starts(finding: Finding, context: GateContext) -> Closed | None:
+def _throttle_starts(finding: Finding, context: GateContext) -> Closed | None:
     """Delay another start of a replica's stopped threads, the longer the more often primacy has started them.
 
     Each start within `START_PERIOD` adds to the delay until an operator acknowledges it. That includes successful
@@ -179,13 +180,13 @@ def _after_starts(finding: Finding, context: GateContext) -> Closed | None:
     return Closed(BlockerKind.ANTI_FLAPPING, reason, start | Advice.of(WaitUntil("the next start", until)), until)
 
 
-def _after_connection_tests(finding: Finding, context: GateContext) -> Closed | None:
+def _throttle_connection_tests(finding: Finding, context: GateContext) -> Closed | None:
     """Delay a restart of IO threads by `PAUSE` for each restart that involved this server during the same failure."""
     if finding.connection_test_time is None:
         return None
     times = [
         time
-        for recovery, time in _restarts(context)
+        for recovery, time in _list_io_thread_restarts(context)
         if time >= finding.connection_test_time
         if finding.instance in (recovery.failed, *(step.instance for step in recovery.steps))
     ]
@@ -200,36 +201,40 @@ def _after_connection_tests(finding: Finding, context: GateContext) -> Closed | 
     return Closed(BlockerKind.ANTI_FLAPPING, reason, Advice.of(WaitUntil("then", until)), until)
 
 
-def _restarts(context: GateContext) -> Iterator[tuple[Recovery, datetime]]:
+def _list_io_thread_restarts(context: GateContext) -> Iterator[tuple[Recovery, datetime]]:
     for record in context.records:
         time = record.close_time or record.register_time or record.recovery.start_time
         if record.recovery.kind is RecoveryKind.RECONNECT and time is not None:
             yield record.recovery, time
 
 
-def back_off(finding: Finding, context: GateContext) -> Closed | None:
+def check_back_off(finding: Finding, context: GateContext) -> Closed | None:
     """Block a recovery after a failed attempt of the same kind, until the retry time recorded for the server."""
     member = context.cluster.record_at(finding.instance) or context.unrecorded
     until = member.next_try_time if member is not None and member.failed_kind is finding.recovery else None
-    if member is None or until is None or _evidence_time(finding, context) >= until:
+    if member is None or until is None or _get_evidence_time(finding, context) >= until:
         return None
     outcome, acknowledge = "the last attempt did not succeed", advised.acknowledge(finding.instance)
-    if (last := last_attempt(finding, context)) is not None:
-        acknowledge = advised.acknowledge(last.recovery_id)
-        state = "partly succeeded" if last.state is RecoveryState.SUCCEEDED_WITH_LOSSES else last.state.value
-        outcome = f"recovery {last.recovery_id} {state} ({last.error or 'it has not lasted'})"
+    if (last_recovery := find_last_attempt(finding, context)) is not None:
+        acknowledge = advised.acknowledge(last_recovery.recovery_id)
+        state = (
+            "partly succeeded"
+            if last_recovery.state is RecoveryState.SUCCEEDED_WITH_LOSSES
+            else last_recovery.state.value
+        )
+        outcome = f"recovery {last_recovery.recovery_id} {state} ({last_recovery.error or 'it has not lasted'})"
     if until == UNTIL_ACKNOWLEDGED:
         return Closed(BlockerKind.LAST_ATTEMPT_FAILED, outcome, Advice.of(acknowledge.that("allows the next attempt")))
-    cure = by_hand("correct the error of the last attempt").then(WaitUntil("the next attempt", until))
+    repair = by_hand("correct the error of the last attempt").then(WaitUntil("the next attempt", until))
     return Closed(
         BlockerKind.LAST_ATTEMPT_FAILED,
         f"{outcome}, and the next attempt is at {moment(until)} ({member.failures} failed in a row)",
-        cure | Advice.of(acknowledge.that("allows it now")),
+        repair | Advice.of(acknowledge.that("allows it now")),
         until,
     )
 
 
-def last_attempt(finding: Finding, context: GateContext) -> Recovery | None:
+def find_last_attempt(finding: Finding, context: GateContext) -> Recovery | None:
     """Return the last finished recovery of the same kind and server as `finding`; None: the journal has none."""
     ended = (record for record in context.records if not record.open and record.recovery.failed == finding.instance)
     attempts = (record for record in ended if record.recovery.kind is finding.recovery)

@@ -1,10 +1,12 @@
 """The preconditions (gates) that must hold before a detected problem gets an automatic recovery. Pure.
 
-They are checked in order, and the first that fails (is closed) is reported with a remedy. An operator's request
-bypasses those that only guard against mistakes of automation: the global switch, a pause, a downtime, confirmation by
-other nodes, the cooldown, the circuit breaker and the backoff. It never bypasses those that prevent two writable
-servers: the leader lease, the policy, and one recovery at a time. The consensus service checks some gates again when it
-stores the new recovery.
+A gate is *open* if its precondition is met, and *closed* otherwise. The gates are checked in order, and the first
+closed gate is reported with a remedy. Each `check_…` function returns `Closed`, or None if its gate is open.
+
+An operator's request bypasses the gates that only guard against mistakes of automation: the global switch, a pause, a
+downtime, confirmation by other nodes, the cooldown, the circuit breaker and the backoff. A request never bypasses the
+gates that prevent two writable servers: the leader lease, the policy, and one recovery at a time. The consensus service
+checks some gates again when it stores the new recovery.
 """
 
 from __future__ import annotations
@@ -15,17 +17,23 @@ from typing import Final
 
 from services.recovery.core.decision.decision import Action, Row
 from services.recovery.core.decision.directory import why_superseded
-from services.recovery.core.decision.earlier_recoveries import back_off, circuit_breaker, flapping, repetition, throttle
+from services.recovery.core.decision.earlier_recoveries import (
+    check_back_off,
+    check_circuit_breaker,
+    check_cooldown,
+    check_repetition,
+    check_throttle,
+)
 from services.recovery.core.decision.registry_gates import (
     Check,
     Closed,
     GateContext,
-    downtime,
-    observers,
-    pause,
-    policy,
-    seen_by,
-    switch,
+    check_downtime,
+    check_global_switch,
+    check_mode,
+    check_observers,
+    check_pause,
+    describe_observers,
 )
 from services.recovery.core.model import advised
 from services.recovery.core.model.errors import RecoveryForbidden
@@ -39,7 +47,7 @@ from services.shared.topology.key import InstanceKey
 
 @dataclass(frozen=True, slots=True)
 class Gate:
-    """One precondition of an automatic recovery, such as "not in downtime". The gate is open if it is met.
+    """One precondition of an automatic recovery, such as "not in downtime".
 
     Attributes:
         passed: The text that an open gate adds to the recovery's record.
@@ -51,13 +59,13 @@ class Gate:
     passed: str | Callable[[Finding, GateContext], str]
     is_bypassed: bool = False
 
-    def holds(self, finding: Finding, context: GateContext) -> Closed | None:
+    def why_closed(self, finding: Finding, context: GateContext) -> Closed | None:
         """Return why this precondition blocks a recovery; None = it is met.
 
         If an operator's request would bypass the precondition, the advice in the result includes that command.
         """
         closed = self.check(finding, context)
-        if closed is None or not self.is_bypassed or (request := request_for(finding)) is None:
+        if closed is None or not self.is_bypassed or (request := build_request(finding)) is None:
             return closed
         gives_up = "its data, which a copy replaces" if finding.procedure is RecoveryKind.REBUILD else ""
         bypass = request.that("starts it now", gives_up=gives_up)
@@ -66,7 +74,7 @@ class Gate:
         return replace(closed, advice=closed.advice | Advice.of(replace(bypass, cost=cost)))
 
 
-def request_for(finding: Finding) -> Request | None:
+def build_request(finding: Finding) -> Request | None:
     """Return the command with which an operator can start the recovery for a detected problem; None = there is none."""
     match finding.procedure:
         case None if finding.actionable:
@@ -81,7 +89,7 @@ def request_for(finding: Finding) -> Request | None:
             return None
 
 
-def _lease(_: Finding, context: GateContext) -> Closed | None:
+def _check_lease(_: Finding, context: GateContext) -> Closed | None:
     leader = context.leadership
     if context.lease_live and leader.local:
         return None
@@ -105,7 +113,7 @@ def _lease(_: Finding, context: GateContext) -> Closed | None:
     )
 
 
-def _actionable(finding: Finding, context: GateContext) -> Closed | None:
+def _check_actionable(finding: Finding, context: GateContext) -> Closed | None:
     kind = finding.recovery
     # Recoveries that only improve the next analysis also run for findings that need no promotion.
     if kind is RecoveryKind.RECONNECT or (finding.actionable and kind is not None):
@@ -122,7 +130,7 @@ def _actionable(finding: Finding, context: GateContext) -> Closed | None:
     return Closed(BlockerKind.NOT_ACTIONABLE, reason, finding.advice or by_hand("repair it by hand"))
 
 
-def _open_recovery(finding: Finding, context: GateContext) -> Closed | None:
+def _check_open_recovery(finding: Finding, context: GateContext) -> Closed | None:
     record = context.open_record(finding.cluster_id)
     if record is None:
         return None
@@ -130,13 +138,13 @@ def _open_recovery(finding: Finding, context: GateContext) -> Closed | None:
     return Closed(BlockerKind.RECOVERY_OPEN, reason, Advice.of(WaitUntil("it ends")), by=record.recovery.started_by)
 
 
-def _hooks(_: Finding, context: GateContext) -> Closed | None:
+def _check_hooks(_: Finding, context: GateContext) -> Closed | None:
     if not context.hook_refusal:
         return None
     return Closed(BlockerKind.DETECTION_HOOK, context.hook_refusal, Advice.of(WaitUntil("the hook is called again")))
 
 
-def _forbidden(_: Finding, context: GateContext) -> Closed | None:
+def _check_consensus_refusal(_: Finding, context: GateContext) -> Closed | None:
     forbidden = context.forbidden
     return (
         None
@@ -147,33 +155,33 @@ def _forbidden(_: Finding, context: GateContext) -> Closed | None:
     )
 
 
-def _mode_text(_: Finding, context: GateContext) -> str:
+def _describe_mode(_: Finding, context: GateContext) -> str:
     if context.policy.mode is Mode.ACT:
         return f"act, by {context.policy.source_of('mode')}"
     return f"repair-intermediates, by {context.policy.source_of('repair_intermediates')}"
 
 
 GATES: Final = (  # The first closed gate is reported.
-    Gate("lease", _lease, lambda _, context: f"{context.leadership.leader} is the leader and holds the lease"),
-    Gate("policy", policy, _mode_text),
-    Gate("switch", switch, "automatic recoveries are enabled", is_bypassed=True),
-    Gate("pause", pause, "the cluster is not paused", is_bypassed=True),
-    Gate("downtime", downtime, "it is not in downtime", is_bypassed=True),
-    Gate("actionable", _actionable, lambda finding, _: f"a recovery exists for {finding.kind.code}"),
-    Gate("open_recovery", _open_recovery, "no recovery of the cluster was running"),
-    Gate("observers", observers, seen_by, is_bypassed=True),
-    Gate("throttle", throttle, "no replication thread was started there recently"),
-    Gate("flapping", flapping, "no promotion within the block period", is_bypassed=True),
-    Gate("repetition", repetition, "not repeated within the block period", is_bypassed=True),
-    Gate("brake", circuit_breaker, lambda _, context: f"fewer than {context.circuit_breaker}", is_bypassed=True),
-    Gate("last_attempt", back_off, "no attempt had failed, or the next one was due", is_bypassed=True),
-    Gate("hooks", _hooks, "no detection hook objected", is_bypassed=True),
-    Gate("log", _forbidden, "no downtime, setting or policy forbade it"),
+    Gate("lease", _check_lease, lambda _, context: f"{context.leadership.leader} is the leader and holds the lease"),
+    Gate("policy", check_mode, _describe_mode),
+    Gate("switch", check_global_switch, "automatic recoveries are enabled", is_bypassed=True),
+    Gate("pause", check_pause, "the cluster is not paused", is_bypassed=True),
+    Gate("downtime", check_downtime, "it is not in downtime", is_bypassed=True),
+    Gate("actionable", _check_actionable, lambda finding, _: f"a recovery exists for {finding.kind.code}"),
+    Gate("open_recovery", _check_open_recovery, "no recovery of the cluster was running"),
+    Gate("observers", check_observers, describe_observers, is_bypassed=True),
+    Gate("throttle", check_throttle, "no replication thread was started there recently"),
+    Gate("flapping", check_cooldown, "no promotion within the block period", is_bypassed=True),
+    Gate("repetition", check_repetition, "not repeated within the block period", is_bypassed=True),
+    Gate("brake", check_circuit_breaker, lambda _, context: f"fewer than {context.circuit_breaker}", is_bypassed=True),
+    Gate("last_attempt", check_back_off, "no attempt had failed, or the next one was due", is_bypassed=True),
+    Gate("hooks", _check_hooks, "no detection hook objected", is_bypassed=True),
+    Gate("log", _check_consensus_refusal, "no downtime, setting or policy forbade it"),
 )
 
 
-def gates_of(action: Action) -> list[Gate]:
-    """Return the gates (preconditions) that must hold before an action starts.
+def select_gates(action: Action) -> list[Gate]:
+    """Return the gates that must hold before an action starts.
 
     Confirmation by other nodes, the limit on repetitions and the detection hooks apply only to problems that the
     analysis service reports. Completing a manual promotion skips the failover cooldown and the circuit breaker.
@@ -183,18 +191,20 @@ def gates_of(action: Action) -> list[Gate]:
     return [gate for gate in GATES if gate.name not in exempt]
 
 
-def first_blocker(finding: Finding, context: GateContext, gates: Sequence[Gate] = GATES) -> BlockedFinding | None:
-    closed = next((result for result in (gate.holds(finding, context) for gate in gates) if result is not None), None)
-    return None if closed is None else blocked_by(finding, closed)
+def find_first_blocker(finding: Finding, context: GateContext, gates: Sequence[Gate] = GATES) -> BlockedFinding | None:
+    closed = next(
+        (result for result in (gate.why_closed(finding, context) for gate in gates) if result is not None), None
+    )
+    return None if closed is None else build_blocked_finding(finding, closed)
 
 
-def closed_gates(finding: Finding, context: GateContext) -> list[Closed]:
-    """Return the failed preconditions of a finding's recovery, except those that block all clusters at once."""
-    own = (gate for gate in GATES if gate.name not in ("lease", "switch", "brake"))
-    return [closed for gate in own if (closed := gate.check(finding, context)) is not None]
+def list_closed_gates(finding: Finding, context: GateContext) -> list[Closed]:
+    """Return the closed gates of a finding's recovery, except the gates that block all clusters at once."""
+    cluster_gates = (gate for gate in GATES if gate.name not in ("lease", "switch", "brake"))
+    return [closed for gate in cluster_gates if (closed := gate.check(finding, context)) is not None]
 
 
-def blocked_by(finding: Finding, closed: Closed) -> BlockedFinding:
+def build_blocked_finding(finding: Finding, closed: Closed) -> BlockedFinding:
     return BlockedFinding(
         finding.cluster_id,
         finding.instance,
@@ -207,28 +217,28 @@ def blocked_by(finding: Finding, closed: Closed) -> BlockedFinding:
     )
 
 
-def passed_gates(finding: Finding, context: GateContext, gates: Sequence[Gate] = GATES) -> tuple[GateState, ...]:
-    """Return the state of each gate (precondition) of a starting recovery; failed ones are marked as bypassed."""
-    states = gate_states(finding, context, gates)
+def list_passed_gates(finding: Finding, context: GateContext, gates: Sequence[Gate] = GATES) -> tuple[GateState, ...]:
+    """Return the state of each gate of a starting recovery, with closed gates marked as bypassed."""
+    states = list_gate_states(finding, context, gates)
     return tuple(
         state if state.open else replace(state, description=f"bypassed by request: {state.description}")
         for state in states
     )
 
 
-def gate_states(finding: Finding, context: GateContext, gates: Sequence[Gate] = GATES) -> tuple[GateState, ...]:
-    return tuple(_state(gate, finding, context) for gate in gates)
+def list_gate_states(finding: Finding, context: GateContext, gates: Sequence[Gate] = GATES) -> tuple[GateState, ...]:
+    return tuple(_build_gate_state(gate, finding, context) for gate in gates)
 
 
-def _state(gate: Gate, finding: Finding, context: GateContext) -> GateState:
-    closed = gate.holds(finding, context)
+def _build_gate_state(gate: Gate, finding: Finding, context: GateContext) -> GateState:
+    closed = gate.why_closed(finding, context)
     if closed is None:
         text = gate.passed if isinstance(gate.passed, str) else gate.passed(finding, context)
         return GateState(gate.name, open=True, description=text)
     return GateState(gate.name, open=False, description=closed.reason, advice=closed.advice)
 
 
-def forbidden_by(reason: str, facts: Mapping[str, str]) -> RecoveryForbidden | None:
+def parse_consensus_refusal(reason: str, facts: Mapping[str, str]) -> RecoveryForbidden | None:
     """Return the blocker and advice for the error code `reason`, with which the Raft group refused a new recovery.
 
     `facts` has the details of the error. Return None if the code stands for no known blocker.
@@ -238,14 +248,19 @@ def forbidden_by(reason: str, facts: Mapping[str, str]) -> RecoveryForbidden | N
             scope = facts.get("scope", "")
             target = scope.partition(":")[2] or scope
             blocker = BlockerKind.DOWNTIME
-            sentence = f"{target} is in downtime until {facts.get('until', 'it is ended')}, set by {_by(facts)}"
+            sentence = (
+                f"{target} is in downtime until {facts.get('until', 'it is ended')}, set by {_describe_owner(facts)}"
+            )
             subject = Scope(instance=InstanceKey.parse(target)) if scope.startswith("instance:") else Scope(target)
             advice = Advice.of(advised.end_downtime(subject, target)) if target else NO_ADVICE
         case "PAUSED":
-            blocker, sentence = BlockerKind.PAUSED, f"the cluster was paused by {_by(facts)}"
+            blocker, sentence = BlockerKind.PAUSED, f"the cluster was paused by {_describe_owner(facts)}"
             advice = Advice.of(advised.resume(facts.get("cluster_id", "CLUSTER")))
         case "RECOVERIES_DISABLED":
-            blocker, sentence = BlockerKind.RECOVERIES_DISABLED, f"automatic recoveries are disabled by {_by(facts)}"
+            blocker, sentence = (
+                BlockerKind.RECOVERIES_DISABLED,
+                f"automatic recoveries are disabled by {_describe_owner(facts)}",
+            )
             advice = Advice.of(advised.enable_recoveries())
         case "POLICY_CHANGED":
             blocker = BlockerKind.POLICY
@@ -256,6 +271,6 @@ def forbidden_by(reason: str, facts: Mapping[str, str]) -> RecoveryForbidden | N
     return RecoveryForbidden(blocker, sentence, advice)
 
 
-def _by(facts: Mapping[str, str]) -> str:
+def _describe_owner(facts: Mapping[str, str]) -> str:
     owner = facts.get("owner") or "an unknown user"
     return f"{owner} ({facts['reason']})" if facts.get("reason") else owner

@@ -30,10 +30,10 @@ def is_back(member: MemberRecord) -> bool:
     return member.role in (Role.PRIMARY, Role.REPLICA) or member.has_unacknowledged_surplus
 
 
-def healed_promotions(
+def find_healed_promotions(
     cluster: ClusterRecord,
     records: Sequence[JournalRecord],
-    since: datetime | None,
+    healthy_since: datetime | None,
     block_period: timedelta,
     now: datetime,
 ) -> list[Recovery]:
@@ -43,19 +43,19 @@ def healed_promotions(
 
     Args:
         records: The records of the cluster in the journal.
-        since: Since when analysis has reported no problem, except the absence of a former primary that needs a rebuild
-            only for unacknowledged commits; None = it reports one.
+        healthy_since: Since when analysis has reported no problem, except the absence of a former primary that needs a
+            rebuild only for unacknowledged commits; None = it reports one.
     """
     ended = [(now - record.close_time, record.recovery) for record in records if record.close_time is not None]
-    is_whole = all(map(is_back, cluster.members))
+    are_all_back = all(map(is_back, cluster.members))
     is_settled = all(age >= HEALTHY_FOR for age, recovery in ended if recovery.starts_cooldown)
-    if not is_whole or not is_settled or since is None or now - since < HEALTHY_FOR:
+    if not are_all_back or not is_settled or healthy_since is None or now - healthy_since < HEALTHY_FOR:
         return []
     history = [record.recovery for record in sorted(records, key=lambda record: record.register_time or now)]
-    return healable_promotions(ended, history, block_period)
+    return find_healable_promotions(ended, history, block_period)
 
 
-def healable_promotions(
+def find_healable_promotions(
     ended: Sequence[tuple[timedelta, Recovery]], history: Sequence[Recovery], block_period: timedelta
 ) -> list[Recovery]:
     """Return the failovers whose anti-flapping cooldown will end early once the cluster is healthy again.
@@ -68,12 +68,14 @@ def healable_promotions(
     """
     promotions = [(age, recovery) for age, recovery in ended if recovery.starts_cooldown]
     blocking = [recovery for age, recovery in promotions if age < block_period and recovery.acknowledgement is None]
-    automatic = sum(age < timedelta(hours=1) for age, _ in promotions)
-    is_harmless = automatic < MAX_PER_HOUR and all(lost_nothing(recovery, history) for recovery in blocking)
+    count_in_last_hour = sum(age < timedelta(hours=1) for age, _ in promotions)
+    is_harmless = count_in_last_hour < MAX_PER_HOUR and all(
+        has_lost_nothing(recovery, history) for recovery in blocking
+    )
     return blocking if is_harmless else []
 
 
-def lost_nothing(promotion: Recovery, history: Sequence[Recovery]) -> bool:
+def has_lost_nothing(promotion: Recovery, history: Sequence[Recovery]) -> bool:
     """Return whether a failover lost no acknowledged transaction: by proof, or by comparison with the old primary."""
     corrected = with_actual_loss(promotion, history)
     if (loss := corrected.loss) is None or loss.doubt:
@@ -82,7 +84,7 @@ def lost_nothing(promotion: Recovery, history: Sequence[Recovery]) -> bool:
         return True
     later = (recovery for recovery in history[history.index(promotion) + 1 :] if recovery.state.succeeded)
     returns = (recovery for recovery in later if recovery.kind.attaches and recovery.failed == promotion.failed)
-    first = next(returns, None)
-    if first is None or loss.gtid_set:
+    first_return = next(returns, None)
+    if first_return is None or loss.gtid_set:
         return False
-    return first.kind is RecoveryKind.REJOIN and first.failed_server_uuid == promotion.failed_server_uuid
+    return first_return.kind is RecoveryKind.REJOIN and first_return.failed_server_uuid == promotion.failed_server_uuid

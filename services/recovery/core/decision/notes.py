@@ -2,6 +2,8 @@
 
 A note is the new record of one server. It is written in the same Raft log entry as the step that causes it. So a new
 role is stored before the SQL statement that relies on it is sent, and outlives the recovery's entry in the journal.
+
+Data drift is explained in `cluster/drift.py`.
 """
 
 from __future__ import annotations
@@ -79,45 +81,47 @@ _ONLY_REQUESTED: Final = (
 )
 
 
-def unread_identity(endpoint: InstanceKey) -> str:
+def make_placeholder_uuid(endpoint: InstanceKey) -> str:
     """Return a placeholder for the server UUID of a primary that was replaced without ever being read."""
     return str(uuid.uuid5(uuid.NAMESPACE_DNS, str(endpoint)))
 
 
-def _member(record: ClusterRecord | None, server: Instance) -> MemberRecord:
-    known = record.member(server.server_uuid) if record is not None else None
-    return known or MemberRecord(server.server_uuid, server.key, Role.REPLICA)
+def _get_member_record(record: ClusterRecord | None, server: Instance) -> MemberRecord:
+    member = record.member(server.server_uuid) if record is not None else None
+    return member or MemberRecord(server.server_uuid, server.key, Role.REPLICA)
 
 
 def as_primary(record: ClusterRecord | None, server: Instance) -> MemberRecord:
     """Return the member record for `server` as the new primary, with its mysqld process and executed GTID set."""
-    return replace(renewed(record, server, Role.PRIMARY), process=server.process, position=server.executed_gtid_set)
+    return replace(
+        renew_record(record, server, Role.PRIMARY), process=server.process, position=server.executed_gtid_set
+    )
 
 
-def renewed(record: ClusterRecord | None, server: Instance, role: Role) -> MemberRecord:
+def renew_record(record: ClusterRecord | None, server: Instance, role: Role) -> MemberRecord:
     """Return a fresh member record for `server` with `role`, keeping only the facts that outlast a change of role.
 
-    These are why its rows may differ (drift), the last sign of a skipped transaction, the flush settings to restore,
+    These facts are its data drift, its last skip trace, the flush settings to restore,
     and whether clients write there despite `read_only`.
     """
-    known = _member(record, server)
-    drift = () if record is None else drift_of(known, replace(server, channels=()))  # Without filters of imports.
+    old_record = _get_member_record(record, server)
+    drift = () if record is None else drift_of(old_record, replace(server, channels=()))  # Without filters of imports.
     return MemberRecord(
         server.server_uuid,
         server.key,
         role,
         drift=drift,
-        has_privileged_clients=known.has_privileged_clients,
-        saved_flushing=known.saved_flushing,
-        skip_trace=known.skip_trace,
-        server_id=known.server_id,
+        has_privileged_clients=old_record.has_privileged_clients,
+        saved_flushing=old_record.saved_flushing,
+        skip_trace=old_record.skip_trace,
+        server_id=old_record.server_id,
     )
 
 
 def _with_changed_data(subject: MemberRecord, recovery: Recovery) -> MemberRecord:
     """Return `subject`, the record of the recovered server, with the data drift that the recovery caused or cleared.
 
-    Drift means that rows may differ despite equal GTIDs, as after a skipped transaction. A step causes drift as soon as
+    A step causes drift as soon as
     it has begun, because its statement may have run even without a recorded result.
     """
     change = recovery.change and recovery.change.kind
@@ -139,17 +143,17 @@ def _with_changed_data(subject: MemberRecord, recovery: Recovery) -> MemberRecor
     return subject
 
 
-def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
+def build_step_notes(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
     """Return the member records that these recovery steps change, such as by giving a server a new role.
 
     The changes are based on the cluster's record as it was when this Raft leader began the recovery.
     """
-    before, notes = run.cluster.record, list[MemberRecord]()
-    for step in steps if before is not None else ():
+    record, notes = run.cluster.record, list[MemberRecord]()
+    for step in steps if record is not None else ():
         key = run.recovery.failed if step.operations_of(InjectEmpty) else step.instance
         if key is None:
             continue
-        member = _member(before, run.server(key))
+        member = _get_member_record(record, run.server(key))
         changes_flushing = any(isinstance(operation, RelaxFlushing | RestoreFlushing) for operation in step.operations)
         if run.recovery.change is not None and step.operations_of(PurgeBinaryLogs):
             given_up = filter(None, map(run.cluster.record_at, run.recovery.change.given_up))
@@ -165,12 +169,12 @@ def notes_of_steps(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
     return notes
 
 
-def notes_of_publication(
+def build_publication_notes(
     record: ClusterRecord | None,
     servers: Sequence[Instance],
     primary: Instance,
     recovery: Recovery | None = None,
-    before: Cluster | None = None,
+    old_cluster: Cluster | None = None,
     restored: Sequence[MemberRecord] = (),
 ) -> list[MemberRecord]:
     """Return the records of a cluster's servers to store when `primary` is recorded as the new primary.
@@ -181,37 +185,38 @@ def notes_of_publication(
     Args:
         servers: The servers of the cluster, as last read.
         primary: The new primary; in a recovery, as it was read before its promotion.
-        before: The cluster with its old primary, to detect drift that the record may not have yet.
+        old_cluster: The cluster with its old primary, to detect drift that the record may not have yet.
         restored: Member records from a backup of primacy's state, whose facts the result keeps.
     """
     moved = {candidate.instance for candidate in recovery.candidates} if recovery is not None else set()
-    doubtful = recovery.maybe_promoted if recovery is not None else frozenset()
-    drift = (lambda _: ()) if before is None else before.drift_of
-    notes = [as_primary(record, primary).with_drift(*drift(primary))]
+    maybe_promoted = recovery.maybe_promoted if recovery is not None else frozenset()
+    get_drift = (lambda _: ()) if old_cluster is None else old_cluster.drift_of
+    notes = [as_primary(record, primary).with_drift(*get_drift(primary))]
     for server in servers:
-        member = _member(record, server)
+        member = _get_member_record(record, server)
         is_new = record is None or record.member(server.server_uuid) is None
         is_primary = server.key == primary.key or server.server_uuid == primary.server_uuid
         if is_primary or not server.server_uuid or (recovery and server.key == recovery.failed):
             continue
-        if server.key in doubtful:
+        if server.key in maybe_promoted:
             notes.append(replace(member, role=Role.DEPOSED))
         elif member.role is Role.PRIMARY and server.read_only and server.replicating and primary.key in server.sources:
             notes.append(replace(member, role=Role.REPLICA, process=server.process, position=""))  # Demoted by hand.
         elif member.role is Role.REPLICA and (not is_new or server.sources or server.group is not None):
             role = Role.LEFT if server.key in moved else Role.REPLICA
-            notes.append(replace(member, role=role).with_drift(*drift(server)))
+            notes.append(replace(member, role=role).with_drift(*get_drift(server)))
     replaced = record.member(record.server_uuid) if record is not None and recovery is not None else None
     if replaced is not None and replaced.server_uuid != primary.server_uuid:
-        inherited = _inherited(primary, replaced)
+        inherited = _get_inherited_gtids(primary, replaced)
         notes.append(replace(replaced.without_back_off(), role=Role.DEPOSED, position=inherited, owes_writes=False))
     if recovery is not None and (record is None or not record.members):
-        identity = recovery.failed_server_uuid or unread_identity(recovery.failed)
+        identity = recovery.failed_server_uuid or make_placeholder_uuid(recovery.failed)
         notes.append(MemberRecord(identity, recovery.failed, Role.DEPOSED))
-    kept = {member.server_uuid: member for member in restored}
+    restored_by_uuid = {member.server_uuid: member for member in restored}
     replicating = {server.server_uuid for server in servers if server.replicating}
     return [
-        _with_restored(note, kept.get(note.server_uuid), replicates=note.server_uuid in replicating) for note in notes
+        _with_restored(note, restored_by_uuid.get(note.server_uuid), replicates=note.server_uuid in replicating)
+        for note in notes
     ]
 
 
@@ -228,18 +233,18 @@ def _with_restored(note: MemberRecord, restored: MemberRecord | None, *, replica
     return replace(restored, endpoint=note.endpoint, role=role).with_drift(*note.drift)
 
 
-def _inherited(successor: Instance, replaced: MemberRecord) -> str:
+def _get_inherited_gtids(successor: Instance, replaced: MemberRecord) -> str:
     """Return the GTIDs that a new primary has from the primary that it replaces; empty = not known.
 
     On MariaDB, this is the whole `gtid_binlog_state` of the new primary.
     """
     if successor.mariadb_gtid_state is not None:
         return successor.mariadb_gtid_state.binlog_state
-    has = executed(successor)
-    return str(has.only_uuids([replaced.server_uuid])) if isinstance(has, MysqlGtidSet) else ""
+    executed_gtids = executed(successor)
+    return str(executed_gtids.only_uuids([replaced.server_uuid])) if isinstance(executed_gtids, MysqlGtidSet) else ""
 
 
-def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
+def build_final_notes(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
     """Return the updated records of the servers that a finished recovery has affected, for the caller to store.
 
     For example, a rejoined server gets the role `replica`, a fenced former primary gets the list of its errant
@@ -250,9 +255,9 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
     """
     if record is None:
         return []
-    of_steps = notes_of_steps(run, run.recovery.steps) if run.recovery.kind.attaches else []
-    at_end = *_roles_at_end(record, run), *_pending_after_suspension(record, run)
-    notes = {member.server_uuid: member for member in (*of_steps, *at_end) if member.server_uuid}
+    step_notes = build_step_notes(run, run.recovery.steps) if run.recovery.kind.attaches else []
+    final_notes = *_assign_final_roles(record, run), *_mark_suspended_primary(record, run)
+    notes = {member.server_uuid: member for member in (*step_notes, *final_notes) if member.server_uuid}
     if (former := record.member(run.recovery.failed_server_uuid)) is not None and former.role is not Role.PRIMARY:
         former = notes.get(former.server_uuid, former)
         if (classified := _with_errant(former, run.recovery)) != former:
@@ -260,10 +265,10 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
     subject = record.member_at(run.snapshot, run.recovery.failed)
     if subject is not None:
         subject = notes.get(subject.server_uuid, subject)
-        is_importer = subject.role is Role.PRIMARY and not run.subject.co_primary  # No member has what it skips.
+        is_importer = subject.role is Role.PRIMARY and not run.subject.co_primary  # It skips only imported events.
         changed = subject if is_importer else _with_changed_data(subject, run.recovery)
-        changed = changed.with_drift(*_drift_of_copy(record, run))
-        changed = with_back_off(_with_clients(changed, run), run.recovery, run.now)
+        changed = changed.with_drift(*_get_drift_from_copy(record, run))
+        changed = with_back_off(_with_privileged_clients(changed, run), run.recovery, run.now)
         if changed != subject:
             notes[subject.server_uuid] = changed
     started = {step.instance for step in run.recovery.steps if step.operations_of(StartReplica)}
@@ -276,9 +281,9 @@ def notes_of_end(record: ClusterRecord | None, run: Run) -> list[MemberRecord]:
         member = notes.get(recorded.server_uuid, recorded)
         if member.server_uuid in matched:
             member = notes[member.server_uuid] = member.with_drift(Drift(Cause.MATCHED_POSITION))
-        if member.endpoint in started and (expectant := with_start_expected(member)) != member:
-            member = notes[member.server_uuid] = expectant
-        if errant := _found_waiting(member, recorded.errant, run):
+        if member.endpoint in started and (expecting := with_start_expected(member)) != member:
+            member = notes[member.server_uuid] = expecting
+        if errant := _find_waiting_commits(member, recorded.errant, run):
             notes[member.server_uuid] = replace(member, errant=errant)
     return list(notes.values())
 
@@ -294,7 +299,9 @@ def _may_have_matched(step: Step) -> bool:
     return any(sql not in unsent for sql in sql_of(step.operations_of(ChangeSourceByCommitTimes), step.dialect))
 
 
-def _found_waiting(member: MemberRecord, earlier: ExtraTransactions | None, run: Run) -> ExtraTransactions | None:
+def _find_waiting_commits(
+    member: MemberRecord, earlier: ExtraTransactions | None, run: Run
+) -> ExtraTransactions | None:
     """Return the commits that still awaited a semi-sync acknowledgement when `run` fenced a former primary.
 
     If the fence found none, return `earlier`, the result of a previous fence. The record keeps these commits until the
@@ -307,14 +314,14 @@ def _found_waiting(member: MemberRecord, earlier: ExtraTransactions | None, run:
     return find_unacknowledged_at_fence(fence, member.acknowledged) or earlier
 
 
-def _drift_of_copy(record: ClusterRecord, run: Run) -> Drifts:
-    """Return the data drift (reasons why rows may differ) that a rebuilt server inherits from the replica it copied."""
+def _get_drift_from_copy(record: ClusterRecord, run: Run) -> Drifts:
+    """Return the data drift that a rebuilt server inherits from the replica it copied."""
     copy = run.recovery.begun_copy
     donor = None if copy is None or copy.source is None else record.member_at(run.snapshot, copy.source)
     return () if donor is None or donor.role is Role.PRIMARY else select_spreading_drift(donor.drift)
 
 
-def _with_clients(member: MemberRecord, run: Run) -> MemberRecord:
+def _with_privileged_clients(member: MemberRecord, run: Run) -> MemberRecord:
     """Return a member's record, noting whether clients wrote there despite `read_only` when the recovery began.
 
     The fact must be stored, because fencing disconnects those clients. A successful rebuild clears it.
@@ -339,24 +346,25 @@ def _with_errant(member: MemberRecord, recovery: Recovery) -> MemberRecord:
     return replace(member, errant=recovery.extra or member.errant)
 
 
-def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
+def _assign_final_roles(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
     recovery, server = run.recovery, run.old_primary
-    subject = _member(record, server)
+    subject = _get_member_record(record, server)
     if recovery.epoch:
-        yield from _roles_after_promotion(record, run)
+        yield from _assign_roles_after_promotion(record, run)
     elif subject.role is Role.PRIMARY:
         if recovery.state.succeeded and run.is_done(StepKind.MAKE_WRITABLE):
             yield replace(subject, process=server.process, position=server.executed_gtid_set, owes_writes=False)
         elif run.is_done(StepKind.MAKE_WRITABLE) and recovery.last_step(StepKind.VERIFY) and server.writable:
-            yield replace(subject, owes_writes=False)  # A repetition would cancel the repair that its commits wait for.
+            yield replace(subject, owes_writes=False)  # A retry would cancel the repair that unblocks commits.
         elif recovery.kind.begins_with_freeze or recovery.kind is RecoveryKind.SWITCHOVER:
-            yield from _pending_after_rollback(record, run)
+            yield from _mark_incomplete_rollback(record, run)
         elif recovery.change and recovery.change.kind is ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE):
             yield replace(subject, owes_writes=False)
     elif recovery.kind.attaches and recovery.state.succeeded:
         yield replace(subject.without_drift(Cause.REWOUND), role=Role.REPLICA, process=server.process, stop_cause=None)
     elif run.is_done(StepKind.COMPARE):
-        # A donor can return what the copy was to remove. As `left`, the server would then be taken for a rival.
+        # A donor can send back the transactions that the rebuild was to remove.
+        # As `left`, the server would then be taken for a rival.
         if not server.channels_in_use and own_transactions(server, run.successor) != Same():
             yield replace(subject, role=Role.DIVERGED)
     elif recovery.change is not None and recovery.change.kind is not ChangeKind.PURGE_BINARY_LOGS:
@@ -365,10 +373,10 @@ def _roles_at_end(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
             subject = replace(subject, role=Role.REPLICA)
         if is_moved and recovery.change.kind in _STOPS and subject.stop_cause is not StopCause.CONFLICT:
             subject = replace(subject, stop_cause=_STOPS[recovery.change.kind])  # It may restart before its next probe.
-        if subject != _member(record, server) and record.member(subject.server_uuid) is not None:
+        if subject != _get_member_record(record, server) and record.member(subject.server_uuid) is not None:
             yield subject
     elif _has_fenced(run) and subject in record.members and not recovery.last_step(StepKind.COPY):
-        role = _role_after_fence(subject.role, run)
+        role = _choose_role_after_fence(subject.role, run)
         is_rolled_back = run.is_done(StepKind.CHECK_ROWS) or role is Role.FENCED
         subject = subject.without_drift(Cause.REWOUND) if is_rolled_back else subject
         yield replace(subject, role=role, fenced_process=server.process)
@@ -382,7 +390,7 @@ def _has_fenced(run: Run) -> bool:
     return run.fence is not None and run.is_done(StepKind.FENCE, run.recovery.failed)
 
 
-def _pending_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
+def _mark_incomplete_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
     """Yield the records of members that a recovery has changed and not restored, marked for a later repair."""
     for restore in restore_steps(run.recovery.steps):
         assert restore.instance is not None
@@ -395,7 +403,7 @@ def _pending_after_rollback(record: ClusterRecord, run: Run) -> Iterator[MemberR
             yield replace(member.with_drift(*run.cluster.drift_of(run.server(restore.instance))), role=Role.LEFT)
 
 
-def _pending_after_suspension(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
+def _mark_suspended_primary(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
     """Yield the primary's record, marked to be made writable again, if a rejoin or a rebuild has left it read-only."""
     primary = run.recovery.suspended
     member = None if primary is None else record.member_at(run.snapshot, primary)
@@ -403,7 +411,7 @@ def _pending_after_suspension(record: ClusterRecord, run: Run) -> Iterator[Membe
         yield replace(member, owes_writes=True)
 
 
-def _role_after_fence(role: Role, run: Run) -> Role:
+def _choose_role_after_fence(role: Role, run: Run) -> Role:
     recovery = run.recovery
     is_compared = recovery.last_step(StepKind.VERIFY) is not None and run.successor.reading.last_check_valid
     if not is_compared or recovery.loss is None or role in (Role.REPLICA, Role.COPYING):
@@ -423,25 +431,25 @@ def _role_after_fence(role: Role, run: Run) -> Role:
     return Role.FENCED if role is Role.DEPOSED else role
 
 
-def _roles_after_promotion(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
+def _assign_roles_after_promotion(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
     recovery = run.recovery
     repointed = {step.instance for step in recovery.steps if step.kind is StepKind.REPOINT and step.instance}
     repointed = {key for key in repointed if run.is_done(StepKind.REPOINT, key)}
     if recovery.kind is RecoveryKind.SWITCHOVER and not run.options.start_replication:
         repointed.add(recovery.failed)
     for server in map(run.server, sorted(repointed - set(recovery.lost_replicas))):
-        member = _member(record, server)
+        member = _get_member_record(record, server)
         if server.key == recovery.failed:
             yield replace(member, role=Role.REPLICA, process=server.process)
         elif member.role not in REPLACED:
-            yield replace(_with_stop(member, server, run), role=Role.REPLICA)
+            yield replace(_with_stop_cause(member, server, run), role=Role.REPLICA)
     for server in run.servers(key for key in recovery.lost_replicas if key != recovery.failed):
-        member = _member(record, server)
-        if member.role in (Role.REPLICA, Role.LEFT) and (stopped := _with_stop(member, server, run)) != member:
+        member = _get_member_record(record, server)
+        if member.role in (Role.REPLICA, Role.LEFT) and (stopped := _with_stop_cause(member, server, run)) != member:
             yield replace(stopped, role=Role.LEFT)
 
 
-def _with_stop(member: MemberRecord, replica: Instance, run: Run) -> MemberRecord:
+def _with_stop_cause(member: MemberRecord, replica: Instance, run: Run) -> MemberRecord:
     """Return a replica's record with its stop cause, if this recovery has found its SQL thread stopped by hand."""
     situation = run.situation()
     if member.stop_cause is StopCause.CONFLICT or Threads.SQL not in situation.get_threads_to_keep_stopped(replica):
@@ -463,7 +471,7 @@ def with_back_off(member: MemberRecord, recovery: Recovery, now: datetime) -> Me
     if recovery.state.succeeded and not is_fence:
         return member.without_back_off() if member.failed_kind is kind else member
     failures = member.failures + 1 if member.failed_kind is kind else 1
-    first, longest = _PAUSES.get(kind, _PAUSE_OF_FINDINGS)
-    pause = min(longest, first * 2 ** min(failures - 1, 20))
+    first_pause, max_pause = _PAUSES.get(kind, _PAUSE_OF_FINDINGS)
+    pause = min(max_pause, first_pause * 2 ** min(failures - 1, 20))
     next_try_time = UNTIL_ACKNOWLEDGED if recovery.cancelled_by else now + pause
     return replace(member, failed_kind=kind, failures=failures, next_try_time=next_try_time)

@@ -20,7 +20,7 @@ from typing import Final
 from primacy.consensus.v1 import registry_pb2 as pb
 
 from services.recovery.core.cluster.cluster import Cluster
-from services.recovery.core.decision.declarations import resumption
+from services.recovery.core.decision.declarations import declare_resume
 from services.recovery.core.model import advised
 from services.recovery.core.model.errors import DeclarationRefused, RecoveryForbidden
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
@@ -37,9 +37,9 @@ COUNT_SETTING: Final = "brake.recoveries"
 """The name of the setting that limits automatic failovers: a count, a share of the clusters (`40%`), or `0` = off."""
 PERIOD_SETTING: Final = "brake.period"
 """Setting: the period in which the circuit breaker counts recoveries, with a unit, such as `10m`."""
-LEAST: Final = 10
+MIN_BREAKER_COUNT: Final = 10
 """The circuit breaker allows at least this many failovers per period if its limit is a percentage of the clusters."""
-_SHARE: Final = "40%"
+_DEFAULT_SHARE: Final = "40%"
 _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
@@ -47,83 +47,89 @@ _UNITS: Final = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 class CircuitBreaker:
     """The fleet-wide limit on automatic failovers in a period; a count of 0 disables the circuit breaker."""
 
-    count: int = LEAST
+    count: int = MIN_BREAKER_COUNT
     period: timedelta = timedelta(minutes=10)
 
     def __str__(self) -> str:
         return f"{self.count} recoveries within {value_text(self.period)}"
 
-    def until(self, records: Iterable[JournalRecord], now: datetime, begun: int = 0) -> datetime | None:
+    def compute_reset_time(
+        self, records: Iterable[JournalRecord], now: datetime, unrecorded_count: int = 0
+    ) -> datetime | None:
         """Return until when automatic recoveries are paused; None if they are not.
 
         Args:
-            begun: Number of started recoveries that have no record yet.
+            unrecorded_count: Number of started recoveries that have no record yet.
         """
         if not self.count:
             return None
-        times = sorted(time for time in _counted(records) if time > now - self.period)
-        if len(times) + begun < self.count:
+        times = sorted(time for time in _list_counted_start_times(records) if time > now - self.period)
+        if len(times) + unrecorded_count < self.count:
             return None
         # If there were more than allowed, several must age out before the next one may start.
-        over = len(times) + begun - self.count
-        return times[over] + self.period if over < len(times) else now + self.period
+        excess_count = len(times) + unrecorded_count - self.count
+        return times[excess_count] + self.period if excess_count < len(times) else now + self.period
 
 
-def _counted(records: Iterable[JournalRecord]) -> Iterator[datetime]:
+def _list_counted_start_times(records: Iterable[JournalRecord]) -> Iterator[datetime]:
     """Yield the start times of the automatic failovers that count towards the fleet-wide limit (circuit breaker).
 
     Failovers that an operator has acknowledged are left out. Of a cluster's failed failovers, only the newest is
     included. Otherwise one compromised server could report ever new dead sources, cause a failed failover for each, and
     so exhaust the limit for all clusters.
     """
-    failed: dict[str, datetime] = {}
+    last_failed_times: dict[str, datetime] = {}
     for record in records:
         recovery = record.recovery
-        began = record.register_time or recovery.start_time
-        counts = recovery.started_by == AUTOMATIC and recovery.counts_as_promotion and record.acknowledgement is None
-        if not counts or began is None:
+        start_time = record.register_time or recovery.start_time
+        is_counted = (
+            recovery.started_by == AUTOMATIC and recovery.counts_as_promotion and record.acknowledgement is None
+        )
+        if not is_counted or start_time is None:
             continue
         if recovery.state is RecoveryState.FAILED:
-            failed[recovery.cluster_id] = max(began, failed.get(recovery.cluster_id, began))
+            last_failed_times[recovery.cluster_id] = max(
+                start_time, last_failed_times.get(recovery.cluster_id, start_time)
+            )
         else:
-            yield began
-    yield from failed.values()
+            yield start_time
+    yield from last_failed_times.values()
 
 
-def circuit_breaker_of(settings: Mapping[str, pb.Setting], clusters: int) -> CircuitBreaker:
+def parse_circuit_breaker(settings: Mapping[str, pb.Setting], cluster_count: int) -> CircuitBreaker:
     """Return the fleet-wide limit on automatic failovers from the settings; an invalid value gets the default.
 
     Args:
-        clusters: How many clusters have a recorded primary.
+        cluster_count: How many clusters have a recorded primary.
     """
     count, period = settings.get(COUNT_SETTING), settings.get(PERIOD_SETTING)
-    span = None if period is None else _span(period.value)
-    set_count = None if count is None else _count(count.value, clusters)
-    default = _count(_SHARE, clusters)
+    span = None if period is None else _parse_duration(period.value)
+    set_count = None if count is None else _parse_count(count.value, cluster_count)
+    default = _parse_count(_DEFAULT_SHARE, cluster_count)
     assert default is not None
     return CircuitBreaker(default if set_count is None else set_count, span or CircuitBreaker().period)
 
 
-def _count(text: str, clusters: int) -> int | None:
+def _parse_count(text: str, cluster_count: int) -> int | None:
     match = re.fullmatch(r"(\d{1,4})(%?)", text)
     if match is None:
         return None
     number = int(match[1])
-    return max(LEAST, clusters * number // 100) if match[2] and number else number
+    return max(MIN_BREAKER_COUNT, cluster_count * number // 100) if match[2] and number else number
 
 
-def _span(text: str) -> timedelta | None:
+def _parse_duration(text: str) -> timedelta | None:
     match = re.fullmatch(r"(\d{1,9})([smhd])", text)
     return None if match is None else timedelta(seconds=int(match[1]) * _UNITS[match[2]])
 
 
 @dataclass(frozen=True, slots=True)
 class GateContext:
-    """The state against which the preconditions (gates) of an automatic recovery are checked.
+    """The state against which the gates of an automatic recovery are checked.
 
     Attributes:
         policy: The policy of the instance, which may differ from the policy of its cluster.
-        records: The recoveries of the cluster, and those that name the instance.
+        records: The recoveries of the cluster, and other recoveries that name the instance.
         now: The time, by the clock that also timestamps the records.
         forbidden: Why the consensus service refused to store the last new recovery, as long as the reason has not
             changed.
@@ -153,7 +159,7 @@ class GateContext:
 
 @dataclass(frozen=True, slots=True)
 class Closed:
-    """Why a precondition (gate) blocks an automatic recovery, with advice for the operator.
+    """Why a gate blocks an automatic recovery, with advice for the operator.
 
     Attributes:
         until: When the block ends by itself; None = never, or not known.
@@ -170,34 +176,34 @@ class Closed:
 Check = Callable[[Finding, GateContext], Closed | None]
 
 
-def allowing_changes(policy: Policy, registry: Registry) -> Advice:
+def advise_allowing_changes(policy: Policy, registry: Registry) -> Advice:
     """Return advice on setting the policy's mode to `act`, which allows primacy to change servers."""
     if policy.is_shared_backend:
         return by_hand("move the shared backend to a database that primacy does not manage")
     if (scope := policy.scope_of("mode")) is None:
         return by_hand("recovery.policy = act allows recoveries by this node")
-    request = advised.set_policy(scope, _name(scope, registry) or "fleet", mode=Mode.ACT)
+    request = advised.set_policy(scope, _get_scope_name(scope, registry) or "fleet", mode=Mode.ACT)
     return Advice.of(request.that("allows recoveries"))
 
 
-def mode_allows(policy: Policy, kind: RecoveryKind | None) -> bool:
+def is_allowed_by_mode(policy: Policy, kind: RecoveryKind | None) -> bool:
     """Return whether the mode of a policy lets a recovery of this kind change servers; None = any other change."""
     is_repair = kind is not None and kind.about_replica and policy.repair_intermediates
     return policy.mode is Mode.ACT or (policy.mode is Mode.ADVISE and is_repair)
 
 
-def policy(finding: Finding, context: GateContext) -> Closed | None:
+def check_mode(finding: Finding, context: GateContext) -> Closed | None:
     mode, source = context.policy.mode, context.policy.source_of("mode")
-    if mode_allows(context.policy, finding.recovery):
+    if is_allowed_by_mode(context.policy, finding.recovery):
         return None
     reason = f"the mode is `{mode.value}`, from {source}, so no server is changed, not even on request"
     stored = context.policy.sources.get("mode", pb.Policy())
     until = stored.expire_time.ToDatetime(UTC) if stored.HasField("expire_time") else None
-    advice = allowing_changes(context.policy, context.registry)
+    advice = advise_allowing_changes(context.policy, context.registry)
     return Closed(BlockerKind.POLICY, reason, advice, until, stored.written.owner)
 
 
-def switch(_: Finding, context: GateContext) -> Closed | None:
+def check_global_switch(_: Finding, context: GateContext) -> Closed | None:
     setting = context.registry.recoveries_off
     if setting is None:
         return None
@@ -209,23 +215,23 @@ def switch(_: Finding, context: GateContext) -> Closed | None:
     )
 
 
-def pause(finding: Finding, context: GateContext) -> Closed | None:
+def check_pause(finding: Finding, context: GateContext) -> Closed | None:
     record = context.cluster.record
     if record is None or (paused := record.pause) is None or not paused.is_active(context.now):
         return None
     until = "" if paused.end_time is None else f" until {moment(paused.end_time)}"
     reason = f"the cluster is paused{until}, by {paused.owner} ({paused.reason})"
-    advice = _end_of_pause(finding.cluster_alias or finding.cluster_id, record, context.cluster.servers)
+    advice = _advise_resume(finding.cluster_alias or finding.cluster_id, record, context.cluster.servers)
     return Closed(BlockerKind.PAUSED, reason, advice, paused.end_time, paused.owner)
 
 
-def _end_of_pause(name: str, record: ClusterRecord, servers: Sequence[Instance]) -> Advice:
+def _advise_resume(name: str, record: ClusterRecord, servers: Sequence[Instance]) -> Advice:
     """Return advice on how to resume automatic recovery of the paused cluster `name`.
 
     The advice comes from a dry run of resuming, because an operator may have promoted another server during the pause.
     """
     try:
-        declaration = resumption(record, servers)
+        declaration = declare_resume(record, servers)
     except DeclarationRefused:
         return by_hand("leave only the intended primary writable, without a source").then(advised.resume(name))
     if declaration.primary is not None and declaration.abandoned:
@@ -233,42 +239,44 @@ def _end_of_pause(name: str, record: ClusterRecord, servers: Sequence[Instance])
     return Advice.of(advised.resume(name))
 
 
-def downtime(finding: Finding, context: GateContext) -> Closed | None:
-    item = context.registry.downtime_of(finding.cluster_id, finding.instance, context.now)
-    if item is not None:
-        scope, end_time = Scope.of(item), end_of(item)
-        reason = f"{scope} is in downtime until {moment(end_time)}, by {author(item.written)}"
-        end = advised.end_downtime(scope, _name(scope, context.registry))
+def check_downtime(finding: Finding, context: GateContext) -> Closed | None:
+    entry = context.registry.downtime_of(finding.cluster_id, finding.instance, context.now)
+    if entry is not None:
+        scope, end_time = Scope.of(entry), end_of(entry)
+        reason = f"{scope} is in downtime until {moment(end_time)}, by {author(entry.written)}"
+        end = advised.end_downtime(scope, _get_scope_name(scope, context.registry))
         advice = Advice.of(end) | Advice.of(WaitUntil("it ends", end_time))
-        return Closed(BlockerKind.DOWNTIME, reason, advice, end_time, item.written.owner)
+        return Closed(BlockerKind.DOWNTIME, reason, advice, end_time, entry.written.owner)
     if not finding.downtimed:
         return None
     return Closed(BlockerKind.DOWNTIME, f"{finding.instance} is in downtime", Advice.of(WaitUntil("it ends")))
 
 
-def _name(scope: Scope, registry: Registry) -> str:
+def _get_scope_name(scope: Scope, registry: Registry) -> str:
     if scope.instance is not None:
         return str(scope.instance)
     named = registry.names.get(scope.cluster_id)
     return scope_argument(scope.cluster_id, named.alias if named is not None else "")
 
 
-def observers(finding: Finding, context: GateContext) -> Closed | None:
+def check_observers(finding: Finding, context: GateContext) -> Closed | None:
     if not finding.actionable:
         return None  # No server is promoted for this finding.
     reason = finding.observation.reason_to_wait(context.policy.min_observers, context.policy.without_observers)
     if not reason:
         return None
     scope = Scope(finding.cluster_id)
-    alone = advised.set_policy(
-        scope, _name(scope, context.registry), min_observers=1, without_observers=WithoutObservers.ACT
+    single_observer = advised.set_policy(
+        scope, _get_scope_name(scope, context.registry), min_observers=1, without_observers=WithoutObservers.ACT
     )
-    advice = Advice.of(WaitUntil("enough nodes have the same result")) | Advice.of(alone.that("lets one node decide"))
+    advice = Advice.of(WaitUntil("enough nodes have the same result")) | Advice.of(
+        single_observer.that("lets one node decide")
+    )
     stored = context.policy.sources.get("min_observers", pb.Policy())
     return Closed(BlockerKind.OBSERVERS, reason, advice, by=stored.written.owner)
 
 
-def seen_by(finding: Finding, _: GateContext) -> str:
+def describe_observers(finding: Finding, _: GateContext) -> str:
     """Return which nodes have observed a failure, as the text that the gate `observers` adds to a recovery's record."""
     return f"seen by {finding.observation}" if finding.observation.observers else "no other node was asked"
 
@@ -276,7 +284,7 @@ def seen_by(finding: Finding, _: GateContext) -> str:
 _ALWAYS_RECORDED: Final = ("mode", "loss_rule", "fence_required", "block_period")
 
 
-def policy_lines(policy: Policy) -> tuple[str, ...]:
+def describe_policy(policy: Policy) -> tuple[str, ...]:
     """Return the policy as lines of text for a recovery's record: each option, its value, and where it was set.
 
     Options with their default value are omitted, except those in `_ALWAYS_RECORDED`.

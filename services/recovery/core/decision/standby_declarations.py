@@ -11,9 +11,9 @@ from dataclasses import replace
 from services.recovery.core.candidates.eligibility import why_no_gtid, why_no_source
 from services.recovery.core.cluster.drift import drift_of
 from services.recovery.core.cluster.situation import describe_unreachable
-from services.recovery.core.decision.declarations import Declaration, branch_of
-from services.recovery.core.decision.notes import renewed
-from services.recovery.core.decision.standbys import tops_of
+from services.recovery.core.decision.declarations import Declaration, list_branch
+from services.recovery.core.decision.notes import renew_record
+from services.recovery.core.decision.standbys import find_roots
 from services.recovery.core.model import advised
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.procedures.rebuild import get_rebuild_sort_key
@@ -36,7 +36,7 @@ from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
 
 
-def standby(
+def declare_standby(
     record: ClusterRecord,
     alias: str,
     servers: Sequence[Instance],
@@ -47,7 +47,7 @@ def standby(
     rebuild: bool = False,
     force: bool = False,
 ) -> Declaration:
-    """Return the record change that makes `joining` the disaster-recovery group (standby) `name` of a cluster.
+    """Return the record change that makes `joining` the standby `name` of a cluster.
 
     If it is the cluster's first standby, the existing members become a group named `alias`, so that a later switchover
     can return to them by name.
@@ -74,7 +74,7 @@ def standby(
     if record.partner or (merged is not None and (merged.partner or merged.subclusters)):
         raise DeclarationRefused("a cluster with a co-primary has no standby, and a standby has neither of them")
     _require_reversible(record, primary, top, (*servers, *joining))
-    diverged = set() if is_attached(top, servers) else _diverged(primary, joining, alias, rebuild=rebuild)
+    diverged = set() if is_attached(top, servers) else _find_diverged(primary, joining, alias, rebuild=rebuild)
     if diverged and primary.flavor is Flavor.MARIADB and record.member(top.server_uuid) is None and not force:
         raise DeclarationRefused(
             f"MariaDB's GTIDs do not prove that {top.key} has been a copy of {alias}, because unrelated clusters may"
@@ -88,9 +88,9 @@ def standby(
         origin = record if merged is None or record.member(server.server_uuid) else merged
         member = origin.member(server.server_uuid) or MemberRecord(server.server_uuid, server.key, Role.REPLICA)
         if server.key in diverged:
-            member = renewed(origin, server, Role.DIVERGED)
+            member = renew_record(origin, server, Role.DIVERGED)
         elif member.role is Role.PRIMARY or (server is top and member.role is Role.REPLICA):
-            member = renewed(origin, server, Role.REPLICA if is_attached(top, servers) else Role.LEFT)
+            member = renew_record(origin, server, Role.REPLICA if is_attached(top, servers) else Role.LEFT)
         notes[server.server_uuid] = replace(member, subcluster=name)
     for member in merged.members if merged is not None else ():  # These are absent or detached.
         if member.role is Role.PRIMARY and member.server_uuid not in notes:
@@ -118,24 +118,26 @@ def is_attached(top: Instance, servers: Sequence[Instance]) -> bool:
 def _require_reversible(record: ClusterRecord, primary: Instance, top: Instance, servers: Sequence[Instance]) -> None:
     """Raise `DeclarationRefused` unless a switchover from `primary` to `top`, and back, would be possible.
 
-    `top` heads a proposed group of disaster-recovery replicas. All responding `servers` must be able to use GTIDs.
+    `top` is the root of the proposed standby. All responding `servers` must be able to use GTIDs.
     """
-    if silent := describe_unreachable(top):
-        raise DeclarationRefused(f"{top.key} {silent}")
+    if unreachable := describe_unreachable(top):
+        raise DeclarationRefused(f"{top.key} {unreachable}")
     for server in servers:
         if server.group is not None:
             raise DeclarationRefused(f"{server.key} belongs to a Galera cluster or a replication group")
         if server.reading.last_check_valid and (refusal := _why_no_gtid(server, primary)):
             raise DeclarationRefused(f"a standby needs GTIDs on all servers; {server.key}: {refusal}")
     for source in (primary, top):
-        # Drift that is an alarm is reported, and travels with the member.
-        intended = (one for one in drift_of(record.member(source.server_uuid), source) if not one.handling.is_alarm)
+        # Only intended drift, such as a filter, is refused. Other drift is reported, and stays in the member's record.
+        intended = (
+            drift for drift in drift_of(record.member(source.server_uuid), source) if not drift.handling.is_alarm
+        )
         if refusal := no_source[1] if (no_source := why_no_source(source)) else drift_text(intended):
             raise DeclarationRefused(f"{source.key} cannot pass on all transactions: {refusal}")
     if refusal := why_not_replicate_from(top, primary):
         raise DeclarationRefused(f"{top.key} cannot replicate from {primary.key}: {refusal}")
-    own = {server.key for server in servers}
-    if len(top.channels) + len(top.upstreams) > 1 or any(channel.source not in own for channel in top.upstreams):
+    keys = {server.key for server in servers}
+    if len(top.channels) + len(top.upstreams) > 1 or any(channel.source not in keys for channel in top.upstreams):
         raise DeclarationRefused(
             f"{top.key} has a channel from outside", Advice.of(advised.remove_upstream(str(top.key), ""))
         )
@@ -147,7 +149,7 @@ def _why_no_gtid(server: Instance, primary: Instance) -> str:
     return why_no_gtid(server, next(iter(server.sources), primary.key), primary.flavor or Flavor.MYSQL)
 
 
-def _diverged(primary: Instance, joining: Sequence[Instance], alias: str, *, rebuild: bool) -> set[InstanceKey]:
+def _find_diverged(primary: Instance, joining: Sequence[Instance], alias: str, *, rebuild: bool) -> set[InstanceKey]:
     """Return the servers that need a rebuild to join the cluster `alias` as disaster-recovery replicas.
 
     `joining` is a replication tree, its root first. Raise `DeclarationRefused` if the root cannot replicate from
@@ -179,8 +181,8 @@ def _why_other_data(server: Instance, primary: Instance) -> str:
             return why_cannot_catch_up(server, primary)
 
 
-def needing_copy(record: ClusterRecord, name: str, notes: Iterable[MemberRecord] = ()) -> list[MemberRecord]:
-    """Return the members of the standby (disaster-recovery group) `name` that need a rebuild or are being rebuilt.
+def find_members_to_rebuild(record: ClusterRecord, name: str, notes: Iterable[MemberRecord] = ()) -> list[MemberRecord]:
+    """Return the members of the standby `name` that need a rebuild or are being rebuilt.
 
     `notes` are member records that are not stored yet, and take precedence over those in `record`.
     """
@@ -188,8 +190,8 @@ def needing_copy(record: ClusterRecord, name: str, notes: Iterable[MemberRecord]
     return [member for member in members if member.subcluster == name and member.role in (Role.DIVERGED, Role.COPYING)]
 
 
-def replacement(member: MemberRecord, server: Instance, primary: Instance, alias: str) -> str:
-    """Return a sentence that tells the operator what rebuilding `server` from the cluster `alias` would discard.
+def describe_rebuild(member: MemberRecord, server: Instance, primary: Instance, alias: str) -> str:
+    """Return a sentence for the operator on what rebuilding `server` from the cluster `alias` would discard.
 
     Raise `DeclarationRefused` if the server has diverged, and has data without any GTID history in common with
     `primary`.
@@ -201,11 +203,11 @@ def replacement(member: MemberRecord, server: Instance, primary: Instance, alias
             f"{server.key} has never been a copy of {alias}",
             Advice.of(advised.forget(server.key).that("leaves it out")),
         )
-    discarded = _discarded(server, primary) if are_read else "what it would lose could not be read"
+    discarded = _describe_discarded(server, primary) if are_read else "what it would lose could not be read"
     return f"all data of {server.key} is replaced with a copy of {alias}; {discarded}"
 
 
-def _discarded(server: Instance, primary: Instance) -> str:
+def _describe_discarded(server: Instance, primary: Instance) -> str:
     match compare(server, primary):
         case Unknown():
             return f"what it wrote since it last followed, up to {server.executed_gtid_set}, is exported and discarded"
@@ -218,39 +220,46 @@ def _discarded(server: Instance, primary: Instance) -> str:
 def _have_common_history(server: Instance, primary: Instance) -> bool:
     """Return whether two servers have GTIDs of a common origin. MariaDB's server IDs can match by coincidence."""
 
-    def writers(instance: Instance) -> Set[object]:
+    def get_origins(instance: Instance) -> Set[object]:
         if (state := instance.mariadb_gtid_state) is not None:
             return newest_by_server(f"{state.binlog_state},{state.replica_position}").keys()
         return {part.partition(":")[0] for part in instance.executed_gtid_set.split(",") if part}
 
-    return not writers(server).isdisjoint(writers(primary))
+    return not get_origins(server).isdisjoint(get_origins(primary))
 
 
-def next_to_rebuild(record: ClusterRecord, snapshot: TopologySnapshot, name: str) -> InstanceKey | None:
-    """Return the next member to rebuild in the standby (disaster-recovery group) `name`; None: there is none.
+def choose_next_to_rebuild(record: ClusterRecord, snapshot: TopologySnapshot, name: str) -> InstanceKey | None:
+    """Return the next member to rebuild in the standby `name`; None: there is none.
 
     Replicas come before their sources.
     """
-    keys = [snapshot.known_as(member.endpoint) for member in needing_copy(record, name)]
+    keys = [snapshot.known_as(member.endpoint) for member in find_members_to_rebuild(record, name)]
     return min(keys, key=lambda key: (*get_rebuild_sort_key(snapshot, key), key), default=None)
 
 
-def primary_to_release(record: ClusterRecord, servers: Sequence[Instance], name: str) -> Instance:
-    """Return the server that becomes the primary if the standby (disaster-recovery group) `name` is made independent.
+def find_primary_to_release(record: ClusterRecord, servers: Sequence[Instance], name: str) -> Instance:
+    """Return the server that becomes the primary if the standby `name` is made independent.
 
     Raise `DeclarationRefused` unless that server works, and its replication tree has exactly the standby's members.
     """
     if name == record.active_subcluster:
         raise DeclarationRefused(f"{name} has the primary: switch over to {record.standbys[0]} first")
-    own = {member.server_uuid: member for member in record.members if member.subcluster == name}
-    top = next(iter(tops_of(record, [server for server in servers if server.server_uuid in own])), None)
-    if top is None or not top.reading.last_check_valid or own[top.server_uuid].role not in (Role.REPLICA, Role.LEFT):
+    standby_members = {member.server_uuid: member for member in record.members if member.subcluster == name}
+    top = next(iter(find_roots(record, [server for server in servers if server.server_uuid in standby_members])), None)
+    if (
+        top is None
+        or not top.reading.last_check_valid
+        or standby_members[top.server_uuid].role not in (Role.REPLICA, Role.LEFT)
+    ):
         raise DeclarationRefused(f"{name} has no working primary", by_hand("forget the servers that are gone"))
-    below = {server.server_uuid: server for server in branch_of(top, servers)}
-    if apart := next((member.endpoint for uuid, member in own.items() if uuid not in below), None):
+    branch = {server.server_uuid: server for server in list_branch(top, servers)}
+    if outside_branch := next(
+        (member.endpoint for uuid, member in standby_members.items() if uuid not in branch), None
+    ):
         raise DeclarationRefused(
-            f"{apart} is not below {top.key}", by_hand("let it return first") | Advice.of(advised.forget(apart))
+            f"{outside_branch} is not below {top.key}",
+            by_hand("let it return first") | Advice.of(advised.forget(outside_branch)),
         )
-    if foreign := next((server.key for uuid, server in below.items() if uuid not in own), None):
+    if foreign := next((server.key for uuid, server in branch.items() if uuid not in standby_members), None):
         raise DeclarationRefused(f"{foreign} replicates from {name}, and is no member of it: relocate it first")
     return top

@@ -42,13 +42,13 @@ class Standby:
     problem: str = ""
 
 
-def servers_in(record: ClusterRecord, snapshot: TopologySnapshot, subcluster: str) -> list[Instance]:
-    """Return the last probe results of a subcluster (a named group of a cluster's servers), ordered by endpoint."""
+def list_subcluster_servers(record: ClusterRecord, snapshot: TopologySnapshot, subcluster: str) -> list[Instance]:
+    """Return the last probe results of a subcluster's servers, ordered by endpoint."""
     by_key = {snapshot.known_as(member.endpoint): member.subcluster for member in record.members if member.subcluster}
     return [instance_of(snapshot, key) for key in sorted(by_key) if by_key[key] == subcluster]
 
 
-def tops_of(record: ClusterRecord | None, servers: Sequence[Instance]) -> list[Instance]:
+def find_roots(record: ClusterRecord | None, servers: Sequence[Instance]) -> list[Instance]:
     """Return the roots of the replication trees among `servers`, the one best suited as the source of all first.
 
     A root replicates from none of the other `servers`. primacy re-points the other roots to the first one. Gaining
@@ -65,7 +65,7 @@ def tops_of(record: ClusterRecord | None, servers: Sequence[Instance]) -> list[I
 
 
 def _can_lead(record: ClusterRecord | None, server: Instance) -> bool:
-    """Return whether a replica can be the source for a group of disaster-recovery replicas.
+    """Return whether a replica can be the source for the rest of its standby.
 
     It must be read-only, log all that it replicates, and have no delay, errant transactions or data drift.
     """
@@ -74,23 +74,23 @@ def _can_lead(record: ClusterRecord | None, server: Instance) -> bool:
     return is_clean and not (why_no_source(server) or configured_delay(server) or drift_of(member, server))
 
 
-# The shape.
+# The topology.
 
 
-def standby_calls(known: DecisionInput) -> Iterator[Action]:
-    """Yield an action that re-points each replica with the wrong source, in a cluster with disaster-recovery groups.
+def request_standby_moves(inputs: DecisionInput) -> Iterator[Action]:
+    """Yield an action that re-points each replica with the wrong source, in a cluster with standbys.
 
-    The top server of each such group (standby) replicates from the cluster's primary. Every other replica has a source
+    The top server of each standby replicates from the cluster's primary. Every other replica has a source
     in its own group, so each transaction crosses to another region once.
     """
-    record, servers, primary = known.cluster.record, known.cluster.members, known.primary
-    if record is None or not record.subclusters or known.cluster.awaits_reading:
+    record, servers, primary = inputs.cluster.record, inputs.cluster.members, inputs.primary
+    if record is None or not record.subclusters or inputs.cluster.awaits_reading:
         return
 
     def move(replica: Instance, source: InstanceKey, reason: str) -> Action:
-        return known.action(Row.RECONCILIATION, RecoveryKind.STANDBY, replica.key, reason, source)
+        return inputs.build_action(Row.RECONCILIATION, RecoveryKind.STANDBY, replica.key, reason, source)
 
-    movable = {server.key for server in servers if _is_movable(known, server)}
+    movable = {server.key for server in servers if _is_movable(inputs, server)}
     in_standby = {server.key for server in servers if server.record.subcluster in record.standbys}
     for server in servers:
         if server.reading and server.key in movable - in_standby and in_standby.intersection(server.reading.sources):
@@ -99,8 +99,10 @@ def standby_calls(known: DecisionInput) -> Iterator[Action]:
     for name in record.standbys:
         # A relocation cannot help the replicas of a dead server that a promotion has left without a source.
         sources = (server for server in servers if server.role is Role.REPLICA or not server.is_absent)
-        own = [server.instance for server in sources if server.instance and server.record.subcluster == name]
-        tops = [top for top in tops_of(record, own) if top.key in movable]
+        standby_servers = [
+            server.instance for server in sources if server.instance and server.record.subcluster == name
+        ]
+        tops = [top for top in find_roots(record, standby_servers) if top.key in movable]
         for top in tops:
             leader = tops[0]
             if top is not leader and _can_lead(record, leader) and not why_not_replicate_from(top, leader):
@@ -110,7 +112,7 @@ def standby_calls(known: DecisionInput) -> Iterator[Action]:
                 yield move(top, primary.key, f"the standby {name} does not follow the primary")
 
 
-def _is_movable(known: DecisionInput, server: Member) -> bool:
+def _is_movable(inputs: DecisionInput, server: Member) -> bool:
     """Return whether a member is an ordinary replica that no operator has stopped or taken out of service."""
     reading = server.reading
     if reading is None or server.role is not Role.REPLICA or len(reading.channels) != 1 or reading.downtime:
@@ -118,29 +120,29 @@ def _is_movable(known: DecisionInput, server: Member) -> bool:
     (channel,) = reading.channels
     is_running = channel.io_state is not ThreadState.OFF and channel.sql_state is ThreadState.ON
     is_movable = is_running and channel.gtid_positioning and not reading.errant_gtid_set
-    return is_movable and known.policy_of(server.key).mode is Mode.ACT
+    return is_movable and inputs.policy_of(server.key).mode is Mode.ACT
 
 
 # The state.
 
 
-def standbys_of(record: ClusterRecord, snapshot: TopologySnapshot, *, counts: bool = False) -> list[Standby]:
-    """Return the state of each standby (group of disaster-recovery replicas) of a cluster.
+def describe_standbys(record: ClusterRecord, snapshot: TopologySnapshot, *, counts: bool = False) -> list[Standby]:
+    """Return the state of each standby of a cluster.
 
     With `counts`, also count the transactions that each standby lacks. Its members must then have been probed after the
     other servers.
     """
     primary, standbys = instance_of(snapshot, snapshot.known_as(record.endpoint)), []
     for name in record.standbys:
-        servers = servers_in(record, snapshot, name)
-        top = next(iter(tops_of(record, servers)), None)
+        servers = list_subcluster_servers(record, snapshot, name)
+        top = next(iter(find_roots(record, servers)), None)
         standbys.append(
             Standby(
                 name,
                 top.key if top is not None else None,
                 tuple(server.key for server in servers),
-                _age_of_data(top, primary) if top is not None else None,
-                _missing_count(record, snapshot, servers) if counts else None,
+                _get_data_age(top, primary) if top is not None else None,
+                _count_missing_transactions(record, snapshot, servers) if counts else None,
                 _why_not_following(top, primary) if top is not None else "its members replicate from each other",
             )
         )
@@ -149,8 +151,8 @@ def standbys_of(record: ClusterRecord, snapshot: TopologySnapshot, *, counts: bo
 
 def _why_not_following(top: Instance, primary: Instance) -> str:
     channel = channel_from(top, primary.key)
-    if silent := describe_unreachable(top):
-        return f"{top.key} {silent}"
+    if unreachable := describe_unreachable(top):
+        return f"{top.key} {unreachable}"
     if channel is None:
         return f"{top.key} does not replicate from {primary.key}"
     if channel.io_state is not ThreadState.ON:
@@ -158,7 +160,7 @@ def _why_not_following(top: Instance, primary: Instance) -> str:
     return "" if channel.replicating else f"{top.key} does not apply what it receives"
 
 
-def _age_of_data(top: Instance, primary: Instance) -> timedelta | None:
+def _get_data_age(top: Instance, primary: Instance) -> timedelta | None:
     """Return the lag of a replica; without a connection, the time since its last heartbeat."""
     channel = channel_from(top, primary.key)
     if channel is None or not top.reading.last_check_valid:
@@ -166,30 +168,34 @@ def _age_of_data(top: Instance, primary: Instance) -> timedelta | None:
     return lag_of(top, primary.key) if channel.io_state is ThreadState.ON else channel.heartbeat_age
 
 
-def _missing_count(record: ClusterRecord, snapshot: TopologySnapshot, servers: Sequence[Instance]) -> int | None:
+def _count_missing_transactions(
+    record: ClusterRecord, snapshot: TopologySnapshot, servers: Sequence[Instance]
+) -> int | None:
     """Return how many transactions of the primary's group all responding `servers` lack; None = unknown.
 
-    `servers` are the members of one standby (group of disaster-recovery replicas).
+    `servers` are the members of one standby.
     """
     primary = snapshot.known_as(record.endpoint)
     replaced = {snapshot.known_as(member.endpoint) for member in record.members if member.role in REPLACED}
     holders = (server for server in servers if server.reading.last_check_valid and server.key not in replaced)
-    copies = [has for server in holders if (has := received(server, next(iter(server.sources), primary))) is not None]
+    copies = [
+        gtids for server in holders if (gtids := received(server, next(iter(server.sources), primary))) is not None
+    ]
     counts = []
-    for server in servers_in(record, snapshot, record.active_subcluster):
-        lacking = executed(server) if server.key == primary or primary in server.sources else None
-        if lacking is not None and server.key not in replaced:
-            for has in copies:
-                lacking = without(lacking, has)
-            counts.append(lacking.count())
+    for server in list_subcluster_servers(record, snapshot, record.active_subcluster):
+        missing_gtids = executed(server) if server.key == primary or primary in server.sources else None
+        if missing_gtids is not None and server.key not in replaced:
+            for gtids in copies:
+                missing_gtids = without(missing_gtids, gtids)
+            counts.append(missing_gtids.count())
     return max(counts) if counts and copies else None
 
 
 # A promotion.
 
 
-def successor_in(situation: Situation, standby: str) -> InstanceKey:
-    """Return the member to promote when an operator names a standby (group of disaster-recovery replicas).
+def choose_standby_successor(situation: Situation, standby: str) -> InstanceKey:
+    """Return the member to promote when an operator names a standby.
 
     That is the standby's top server, if it responds. Raise `PlanRefused` if there is no such standby, or none of its
     members can replace the primary.
@@ -203,9 +209,9 @@ def successor_in(situation: Situation, standby: str) -> InstanceKey:
         raise PlanRefused(primary, PlanRefusal.SUCCESSOR_NOT_INDICATED, f"{standby} is no standby of it: {remedy}")
 
     candidates = {replica.key for replica in situation.replicas if replica.reading.last_check_valid}
-    own = (server for server in situation.servers if cluster.standby_of(server.key) == standby)
-    responding = [server for server in own if server.reading.last_check_valid]
-    tops = [top for top in tops_of(cluster.record, responding) if top.key in candidates]
+    standby_servers = (server for server in situation.servers if cluster.standby_of(server.key) == standby)
+    responding = [server for server in standby_servers if server.reading.last_check_valid]
+    tops = [top for top in find_roots(cluster.record, responding) if top.key in candidates]
     if not tops:
         reason = f"no responding member of {standby} replicates from {primary}"
         raise PlanRefused(primary, PlanRefusal.SUCCESSOR_NOT_DIRECT_REPLICA, reason)

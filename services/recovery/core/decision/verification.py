@@ -1,8 +1,8 @@
-"""Schedules verifications, which compare a replica's rows with the primary's, and records their results. Pure.
+"""Schedules verifications, and records their results. Pure.
 
-A verification changes no server, so no failover has to wait for it or roll it back. It starts again from the beginning
-if the replica restarts, has a new applier conflict, or gets a new cause of data drift (rows that may differ although
-the GTIDs agree).
+A *verification* compares the rows of one replica with the primary's, table by table and in chunks. It changes no
+server, so no failover has to wait for it or roll it back. It starts again from the beginning if the replica restarts,
+has a new applier conflict, or gets a new cause of data drift (see `cluster/drift.py`).
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ from services.shared.topology.role import Role
 from services.shared.topology.snapshot import TopologySnapshot
 
 Verifications = Mapping[InstanceKey, Verification]
-"""The running or last comparison of each replica's rows with the primary's, by the replica's recorded address."""
+"""The running or last verification of each replica, by the replica's recorded address."""
 
-_AGAIN: Final = timedelta(hours=1)
-"""The delay before primacy compares a replica's rows again, after a comparison that was partial or ended early."""
+_RETRY_DELAY: Final = timedelta(hours=1)
+"""The delay before the next verification, if the last one was partial or ended early."""
 _DAY: Final = timedelta(days=1)
 _MAX_RESULTS: Final = 20
 _MAX_RESULTS_WITH_KEYS: Final = 5
@@ -47,7 +47,7 @@ _MAX_KEY_CHARACTERS: Final = 1500
 _DIFFERENT_ROWS: Final = Drift(Cause.DIFFERENT_ROWS)
 
 
-def recorded(cluster: Cluster) -> Verifications:
+def get_recorded_verifications(cluster: Cluster) -> Verifications:
     return (
         {verification.replica: verification for verification in cluster.record.planned_work.verifications}
         if cluster.record
@@ -58,33 +58,36 @@ def recorded(cluster: Cluster) -> Verifications:
 # The beginning.
 
 
-def requested(
+def request_verifications(
     cluster: Cluster,
-    known: Verifications,
+    verifications: Verifications,
     replicas: Iterable[Member],
     tables: tuple[str, ...],
     owner: str,
     now: datetime,
 ) -> Iterator[Verification]:
-    """Yield a verification (comparison of rows with the primary) of `tables` for each replica, requested by `owner`.
+    """Yield a verification of `tables` for each replica, requested by `owner`.
 
-    `known` has the existing verifications. Reuse a running one, or raise `WorkRefused` if it covers other tables.
+    Reuse a running verification, or raise `WorkRefused` if it covers other tables.
     """
     for member in replicas:
-        if (running := known.get(member.record.endpoint)) is not None and running.is_running:
+        if (running := verifications.get(member.record.endpoint)) is not None and running.is_running:
             if running.tables != tables:
                 raise WorkRefused(f"{running.owner} is verifying other tables of {member.key}: wait, or cancel that")
             yield running
         else:
-            new, obstacle = begun(cluster, member, now, owner, tables), why_incomparable(cluster, member)
-            yield ended(new, now, obstacle) if obstacle else new
+            verification, obstacle = (
+                begin_verification(cluster, member, now, owner, tables),
+                why_incomparable(cluster, member),
+            )
+            yield end_verification(verification, now, obstacle) if obstacle else verification
 
 
-def begun(
+def begin_verification(
     cluster: Cluster, member: Member, now: datetime, owner: str = "primacy", tables: tuple[str, ...] = ()
 ) -> Verification:
     assert cluster.record is not None
-    record, located = member.record, drift_tables(cluster, member)
+    record, located = member.record, find_drift_tables(cluster, member)
     return Verification(
         record.endpoint,
         cluster.record.endpoint,
@@ -93,43 +96,44 @@ def begun(
         tables,
         record.process,
         record.drift,
-        _conflict(member.instance),
+        _get_skip_trace(member.instance),
         drift_located=located is not None,
         drift_tables=located or (),
     )
 
 
-def drift_tables(cluster: Cluster, member: Member) -> tuple[str, ...] | None:
-    """Return the only tables in which a replica may differ from the primary, by row comparisons; None = any may."""
-    last = recorded(cluster).get(member.record.endpoint)
+def find_drift_tables(cluster: Cluster, member: Member) -> tuple[str, ...] | None:
+    """Return the only tables in which a replica may differ from the primary; None if any table may differ."""
+    last = get_recorded_verifications(cluster).get(member.record.endpoint)
     if not member.record.drift:
         return ()
     if last is None or last.drift != member.record.drift or _has_new_conflict(member.instance, last):
         return None
-    return _unresolved(last, is_complete=False)
+    return _find_unresolved_tables(last, is_complete=False)
 
 
-def needs_attention(
+def may_have_verification_work(
     record: ClusterRecord, snapshot: TopologySnapshot, policy_of: Callable[[InstanceKey], Policy], now: datetime
 ) -> bool:
-    """Return whether a cluster may have a comparison of replica and primary rows to start, continue or discard.
+    """Return whether a cluster may have a verification to start, continue or discard.
 
     This is a cheap first check, which avoids building a `Cluster`.
     """
-    last = {verification.replica: verification for verification in record.planned_work.verifications}
+    last_by_replica = {verification.replica: verification for verification in record.planned_work.verifications}
     replicas = {member.endpoint: member for member in record.members if member.role is not Role.PRIMARY}
     if any(
-        key not in replicas or verification.is_running or _is_mended(replicas[key], verification)
-        for key, verification in last.items()
+        key not in replicas or verification.is_running or _is_result_obsolete(replicas[key], verification)
+        for key, verification in last_by_replica.items()
     ):
         return True
     return any(
-        _is_wanted(member, snapshot.at(key), last.get(key), policy_of(key), now) for key, member in replicas.items()
+        _is_wanted(member, snapshot.at(key), last_by_replica.get(key), policy_of(key), now)
+        for key, member in replicas.items()
     )
 
 
-def is_due(cluster: Cluster, member: Member, policy: Policy, now: datetime) -> bool:
-    """Return whether primacy should start to compare a replica's rows with the primary's, without a request.
+def is_verification_due(cluster: Cluster, member: Member, policy: Policy, now: datetime) -> bool:
+    """Return whether primacy should start a verification of a replica without a request.
 
     The reasons are suspected data drift, an applier conflict such as a duplicate key, and the policy's schedule.
     """
@@ -137,7 +141,9 @@ def is_due(cluster: Cluster, member: Member, policy: Policy, now: datetime) -> b
         return False
     if why_drift_returns(cluster.record, cluster.servers, member.instance):
         policy = replace(policy, verify_drift=False)
-    return _is_wanted(member.record, member.instance, recorded(cluster).get(member.record.endpoint), policy, now)
+    return _is_wanted(
+        member.record, member.instance, get_recorded_verifications(cluster).get(member.record.endpoint), policy, now
+    )
 
 
 def _is_wanted(
@@ -145,7 +151,7 @@ def _is_wanted(
 ) -> bool:
     if last is not None and last.is_running:
         return False
-    if last is not None and (last.tables or last.problem) and now - (last.end_time or now) >= _AGAIN:
+    if last is not None and (last.tables or last.problem) and now - (last.end_time or now) >= _RETRY_DELAY:
         last = None
     if policy.verify_interval and (last is None or now - last.begin_time >= policy.verify_interval):
         return True
@@ -157,24 +163,24 @@ def _is_wanted(
 
 
 def _has_gaps(verification: Verification) -> bool:
-    """Return whether a finished comparison has left out a table that a later one might compare."""
+    """Return whether a finished verification has left out a table that a later verification might compare."""
     is_incomplete = verification.state is VerificationState.INCOMPLETE
     return is_incomplete and not all(result.transient_rows for result in verification.results)
 
 
-def _conflict(server: Instance | None) -> str:
+def _get_skip_trace(server: Instance | None) -> str:
     return "" if server is None else server.skip_trace
 
 
 def _has_new_conflict(server: Instance | None, last: Verification | None) -> bool:
-    return _conflict(server) not in ("", last.conflict if last else "")
+    return _get_skip_trace(server) not in ("", last.conflict if last else "")
 
 
 def why_incomparable(cluster: Cluster, member: Member) -> str:
     """Return why a member's rows cannot be compared with the primary's, as on a delayed replica; empty = they can."""
     if member.role is not Role.REPLICA:
         return f"it has the role `{member.role.value}`"
-    path = _path(cluster, member)
+    path = _list_replication_chain(cluster, member)
     for server in path:
         subject = "it" if server is member.instance else f"its source {server.key}"
         if not server.reading.last_check_valid:
@@ -194,7 +200,7 @@ def shares_gtids(replica: Instance, primary: Instance) -> bool:
     return replica.flavor is primary.flavor and not primary.allows_anonymous
 
 
-def _path(cluster: Cluster, member: Member) -> list[Instance]:
+def _list_replication_chain(cluster: Cluster, member: Member) -> list[Instance]:
     """Return the replication chain from a replica up to, but without, the primary."""
     path, server = list[Instance](), member.instance
     while server is not None and server not in path and cluster.role_of(server.key) is not Role.PRIMARY:
@@ -206,48 +212,46 @@ def _path(cluster: Cluster, member: Member) -> list[Instance]:
 # The steps.
 
 
-def still_valid(cluster: Cluster, known: Verifications) -> dict[InstanceKey, Verification]:
-    """Return `known`, the comparisons of each replica's rows with the primary's, adjusted to changes in the cluster.
+def revalidate_verifications(cluster: Cluster, verifications: Verifications) -> dict[InstanceKey, Verification]:
+    """Return `verifications`, adjusted to changes in the cluster.
 
-    A comparison starts again or is dropped if a promotion, a restart, new data drift or a rebuild has invalidated it.
+    A verification starts again or is dropped if a promotion, a restart, new data drift or a rebuild has invalidated it.
     """
     assert cluster.record is not None
     primary, valid = cluster.record.endpoint, {}
-    promoted = known.get(primary)
+    promoted = verifications.get(primary)
     for member in cluster.others:
-        record, verification = member.record, known.get(member.record.endpoint)
+        record, verification = member.record, verifications.get(member.record.endpoint)
+        # If the verified replica and its primary have changed places, the verification continues.
         if promoted and promoted.is_running and promoted.primary == record.endpoint and record.role is Role.REPLICA:
-            verification = replace(
-                promoted, replica=record.endpoint, process=record.process
-            )  # They have changed places.
-        if verification is None or _is_mended(record, verification):
+            verification = replace(promoted, replica=record.endpoint, process=record.process)
+        if verification is None or _is_result_obsolete(record, verification):
             continue
         if (
             verification.is_running
             and verification.primary != primary
             and promoted is not None
-            and _is_level(verification, promoted)
+            and _can_continue_after_promotion(verification, promoted)
         ):
             verification = replace(verification, primary=primary)
         if verification.is_running and (verification.primary != primary or _may_have_changed(member, verification)):
-            verification = begun(cluster, member, verification.begin_time, verification.owner, verification.tables)
+            verification = begin_verification(
+                cluster, member, verification.begin_time, verification.owner, verification.tables
+            )
         valid[record.endpoint] = verification
     return valid
 
 
-def _is_mended(record: MemberRecord, verification: Verification) -> bool:
-    """Return whether the result of comparing a replica's rows with the primary's is obsolete, as after a rebuild.
-
-    That is so if the replica was marked with data drift when the comparison ended, and no longer is.
-    """
+def _is_result_obsolete(record: MemberRecord, verification: Verification) -> bool:
+    """Return whether the replica had data drift when its verification ended, and has none now, as after a rebuild."""
     return not verification.is_running and bool(verification.drift) and not record.drift
 
 
-def _is_level(verification: Verification, promoted: Verification) -> bool:
-    """Return whether the comparison of a replica's rows with the old primary's can continue against the new primary.
+def _can_continue_after_promotion(verification: Verification, promoted: Verification) -> bool:
+    """Return whether a verification against the old primary can continue against the new primary.
 
-    `promoted` is the new primary's own comparison with the old one. It must have reached the same row without a
-    difference.
+    `promoted` is the new primary's own verification against the old primary. It must have reached the same row without
+    a difference.
     """
     is_as_far = (promoted.primary, promoted.tables, promoted.cursor) == (
         verification.primary,
@@ -264,10 +268,10 @@ def _may_have_changed(member: Member, verification: Verification) -> bool:
     return has_conflict or is_other_copy or record.drift != verification.drift
 
 
-def with_tables(
+def select_tables(
     verification: Verification, row_counts: Mapping[Table, int], policy: Policy, now: datetime
 ) -> tuple[Verification, list[Table]]:
-    """Return a row comparison (`verification`) that is ready to start or continue, and the sorted tables to compare.
+    """Return a verification that is ready to start or continue, and the sorted tables to compare.
 
     `row_counts` has the estimated number of rows in each table of the primary.
     """
@@ -278,48 +282,52 @@ def with_tables(
     estimate = sum(row_counts[table] for table in tables)
     verification = replace(verification, estimated_row_count=estimate, ignored_table_count=len(selected) - len(tables))
     if selected and not tables:
-        return ended(verification, now, "no table is left to compare"), tables
+        return end_verification(verification, now, "no table is left to compare"), tables
     for pattern in verification.tables:
         if not any(matches_table(*table, [pattern]) for table in tables):
-            return ended(verification, now, f"no table matches {pattern}"), tables
-    return _at_table(verification, next(iter(tables), None), now), tables
+            return end_verification(verification, now, f"no table matches {pattern}"), tables
+    return _move_to_table(verification, next(iter(tables), None), now), tables
 
 
-def excluded(cluster: Cluster, member: Member, table: Table) -> Chunk | None:
+def skip_filtered_table(cluster: Cluster, member: Member, table: Table) -> Chunk | None:
     """Return the result "not compared" if a replication filter keeps `table` from a replica; None = no filter does."""
-    for server in _path(cluster, member):
+    for server in _list_replication_chain(cluster, member):
         if any(filters is not None and filters.exclude(*table) for filters in filters_of(server)):
             return Chunk(result=TableResult(str(table), False, f"a replication filter of {server.key} excludes it"))
     return None
 
 
-def after_chunk(verification: Verification, chunk: Chunk, following: Table | None, now: datetime) -> Verification:
-    """Return the progress of a comparison of replica and primary rows after one more chunk of rows.
+def record_chunk(verification: Verification, chunk: Chunk, next_table: Table | None, now: datetime) -> Verification:
+    """Return the progress of a verification after one more chunk of rows.
 
-    `following` is the table after the current one; None = there is none.
+    `next_table` is the table after the current one; None = there is none.
     """
     assert verification.cursor is not None
     name = str(Table(verification.cursor.database, verification.cursor.table))
     others = tuple(result for result in verification.results if result.table != name)
-    result = _combined(next((result for result in verification.results if result.table == name), None), chunk.result)
+    result = _merge_results(
+        next((result for result in verification.results if result.table == name), None), chunk.result
+    )
     verification = replace(
         verification,
         row_count=verification.row_count + chunk.row_count,
-        results=(*others, _bounded(result)) if result else others,
+        results=(*others, _limit_keys(result)) if result else others,
     )
     if chunk.rest is not None and (result is None or lists_all_keys(result)):
         return replace(verification, cursor=chunk.rest)
     if result is None:
-        return _at_table(replace(verification, equal_table_count=verification.equal_table_count + 1), following, now)
+        return _move_to_table(
+            replace(verification, equal_table_count=verification.equal_table_count + 1), next_table, now
+        )
     alike_count = sum(other.differs is result.differs for other in others)
-    kept = _bounded(result) if alike_count < _MAX_RESULTS_WITH_KEYS else replace(result, keys=())
+    stored_result = _limit_keys(result) if alike_count < _MAX_RESULTS_WITH_KEYS else replace(result, keys=())
     verification = replace(
         verification,
-        results=(*others, kept) if alike_count < _MAX_RESULTS else others,
+        results=(*others, stored_result) if alike_count < _MAX_RESULTS else others,
         different_table_count=verification.different_table_count + result.differs,
         uncompared_table_count=verification.uncompared_table_count + (not result.differs),
     )
-    return _at_table(verification, following, now)
+    return _move_to_table(verification, next_table, now)
 
 
 def lists_all_keys(result: TableResult) -> bool:
@@ -327,7 +335,7 @@ def lists_all_keys(result: TableResult) -> bool:
     return len(result.keys) < MAX_KEYS and sum(map(len, result.keys)) < _MAX_KEY_CHARACTERS
 
 
-def _bounded(result: TableResult) -> TableResult:
+def _limit_keys(result: TableResult) -> TableResult:
     """Return a table's comparison result with its list of differing rows' keys cut to the size limit.
 
     No key is truncated, because repairing a row needs the whole key.
@@ -337,7 +345,7 @@ def _bounded(result: TableResult) -> TableResult:
     return result
 
 
-def _combined(earlier: TableResult | None, later: TableResult | None) -> TableResult | None:
+def _merge_results(earlier: TableResult | None, later: TableResult | None) -> TableResult | None:
     if earlier is None or later is None:
         return earlier or later
     if earlier.differs is not later.differs:
@@ -345,28 +353,28 @@ def _combined(earlier: TableResult | None, later: TableResult | None) -> TableRe
     return replace(earlier, keys=(*earlier.keys, *later.keys)[:MAX_KEYS])
 
 
-def _at_table(verification: Verification, table: Table | None, now: datetime) -> Verification:
-    """Return a row comparison with its cursor at the start of `table`; if `table` is None, return it as finished."""
-    return ended(verification, now) if table is None else replace(verification, cursor=TableCursor(*table))
+def _move_to_table(verification: Verification, table: Table | None, now: datetime) -> Verification:
+    """Return a verification with its cursor at the start of `table`; if `table` is None, return it as finished."""
+    return end_verification(verification, now) if table is None else replace(verification, cursor=TableCursor(*table))
 
 
 # The end.
 
 
-def ended(verification: Verification, now: datetime, problem: str = "") -> Verification:
-    """Return a comparison of replica and primary rows as finished: equal, different or incomplete.
+def end_verification(verification: Verification, now: datetime, problem: str = "") -> Verification:
+    """Return a verification as finished: equal, different or incomplete.
 
     `problem` is why it ends before the last table; empty = it does not.
     """
     state = VerificationState.INCOMPLETE if problem or verification.results else VerificationState.EQUAL
     state = VerificationState.DIFFERENT if verification.differs else state
-    tables = _unresolved(verification, is_complete=not problem)
+    tables = _find_unresolved_tables(verification, is_complete=not problem)
     verification = replace(verification, drift_located=tables is not None, drift_tables=tables or ())
     return replace(verification, state=state, end_time=now, problem=problem, cursor=None)
 
 
-def _unresolved(verification: Verification, *, is_complete: bool) -> tuple[str, ...] | None:
-    """Return the tables that may still differ between replica and primary after a row comparison; None = any may.
+def _find_unresolved_tables(verification: Verification, *, is_complete: bool) -> tuple[str, ...] | None:
+    """Return the tables that may still differ after a verification; None if any table may differ.
 
     `is_complete` is whether the comparison has run to its end. MEMORY tables do not count: they can never be compared,
     and no durability covers their rows.
@@ -389,28 +397,32 @@ def _ends_drift(verification: Verification) -> bool:
     return is_complete and verification.drift_located and not verification.drift_tables
 
 
-def record_update(cluster: Cluster, known: Verifications) -> RecordUpdate:
-    """Return the record update that stores `known`, the comparisons of each replica's rows with the primary's.
+def build_record_update(cluster: Cluster, verifications: Verifications) -> RecordUpdate:
+    """Return the record update that stores `verifications`.
 
     A replica with different rows is marked as having data drift. The mark is cleared if all suspected tables are equal,
     unless a cause of drift persists.
     """
     assert cluster.record is not None
-    stored, known = recorded(cluster), dict(known)
+    stored, verifications = get_recorded_verifications(cluster), dict(verifications)
     notes: dict[str, MemberRecord] = {}
-    for member in sorted(cluster.others, key=lambda member: len(_path(cluster, member))):  # Drift travels downwards.
-        record, verification = member.record, known.get(member.record.endpoint)
+    for member in sorted(
+        cluster.others, key=lambda member: len(_list_replication_chain(cluster, member))
+    ):  # Drift travels downwards.
+        record, verification = member.record, verifications.get(member.record.endpoint)
         if verification is None or verification == stored.get(verification.replica):
             continue
         if verification.differs:
             record = record.with_drift(_DIFFERENT_ROWS)
-            known[verification.replica] = replace(verification, drift=record.drift)
+            verifications[verification.replica] = replace(verification, drift=record.drift)
         elif _ends_drift(verification) and member.instance is not None:
             members = tuple(notes.get(other.server_uuid, other) for other in cluster.record.members)
             if not why_drift_returns(replace(cluster.record, members=members), cluster.servers, member.instance):
                 record = record.with_data_of_primary()
-            known[verification.replica] = replace(verification, drift=())
+            verifications[verification.replica] = replace(verification, drift=())
         if record != member.record:
             notes[record.server_uuid] = record
-    work = replace(cluster.record.planned_work, verifications=tuple(known[key] for key in sorted(known)))
+    work = replace(
+        cluster.record.planned_work, verifications=tuple(verifications[key] for key in sorted(verifications))
+    )
     return RecordUpdate(notes=tuple(notes.values()), planned_work=work)

@@ -164,7 +164,7 @@ def primary_is_in_service(_: Member, known: DecisionInput) -> bool:
 
 def primary_is_abandoned(member: Member, known: DecisionInput) -> bool:
     """The primary has become a replica, or none of its replicas responds, apart from this member and promoted ones."""
-    return bool(known.primary.sources) or all(replica.key == member.key for replica in evidence.witnesses(known))
+    return bool(known.primary.sources) or all(replica.key == member.key for replica in evidence.find_witnesses(known))
 
 
 def is_in_group_of_primary(member: Member, known: DecisionInput) -> bool:
@@ -366,7 +366,7 @@ def needs_copy(member: Member, known: DecisionInput) -> bool:
 
 def rejoin_of(row: Row, member: Member, known: DecisionInput) -> Action:
     reason = f"it has the role `{member.role.value}`"
-    return known.action(row, RecoveryKind.REJOIN, member.key, reason, known.primary.key)
+    return known.build_action(row, RecoveryKind.REJOIN, member.key, reason, known.primary.key)
 
 
 def may_be_rebuilt(member: Member, known: DecisionInput) -> bool:
@@ -453,7 +453,9 @@ def awaits_no_rebuild(member: Member, known: DecisionInput) -> bool:
     is_due = has_only_unacknowledged(member, known) and may_discard_those(member, known)
     if not (is_due and isinstance(_surplus(member, known), Has)):
         return True
-    rebuild = known.action(Row.ONLY_UNACKNOWLEDGED_WRITES, RecoveryKind.REBUILD, member.key, "", known.primary.key)
+    rebuild = known.build_action(
+        Row.ONLY_UNACKNOWLEDGED_WRITES, RecoveryKind.REBUILD, member.key, "", known.primary.key
+    )
     return member.record.failed_kind is RecoveryKind.REBUILD or refusal_of(rebuild, known) is not None
 
 
@@ -508,13 +510,13 @@ def is_out(primary: Member, known: DecisionInput) -> bool:
     Its failure is confirmed, it responds but takes no writes, another server has its address, or it is unreachable and
     no replica is left that could confirm a failure.
     """
-    if evidence.failure_of_primary(known) is not None:
+    if evidence.find_primary_failure(known) is not None:
         return True
     match primary.state:
         case State.OTHER_SERVER:
             return True
         case State.SILENT:
-            return primary.instance is None or not evidence.witnesses(known)
+            return primary.instance is None or not evidence.find_witnesses(known)
         case State.UNREAD:
             return False
     return not primary.takes_writes
@@ -522,7 +524,7 @@ def is_out(primary: Member, known: DecisionInput) -> bool:
 
 def has_failed(_: Member, known: DecisionInput) -> bool:
     """Analysis has confirmed that the primary is dead or stalled."""
-    return evidence.failure_of_primary(known) is not None
+    return evidence.find_primary_failure(known) is not None
 
 
 def follows_other_cluster(primary: Member, known: DecisionInput) -> bool:
@@ -560,7 +562,7 @@ def has_certain_successor(primary: Member, known: DecisionInput) -> bool:
 
 def is_behind_member(_: Member, known: DecisionInput) -> bool:
     """A responding member has transactions that the primary has lost in a restart."""
-    return bool(evidence.lost_in_restart(known))
+    return bool(evidence.describe_restart_loss(known))
 
 
 def may_be_behind_silent_replica(_: Member, known: DecisionInput) -> bool:
@@ -568,7 +570,7 @@ def may_be_behind_silent_replica(_: Member, known: DecisionInput) -> bool:
 
     Either the loss is known, or the primary may not flush each commit and the policy does not put availability first.
     """
-    return bool(evidence.unreachable_replicas(known))
+    return bool(evidence.find_unreachable_holders(known))
 
 
 def is_behind(primary: Member, known: DecisionInput) -> bool:
@@ -587,7 +589,7 @@ def needs_manual_promotion(primary: Member, known: DecisionInput) -> bool:
         return False
     is_gone = primary.is_absent and is_out(primary, known)
     is_lost = is_gone or (primary.has_restarted and is_behind_member(primary, known))
-    return is_lost and bool(evidence.manual_candidates(known))
+    return is_lost and bool(evidence.find_manual_candidates(known))
 
 
 def needs_reopening(primary: Member, known: DecisionInput) -> bool:
@@ -659,7 +661,7 @@ def has_pending_rollback(primary: Member, _: DecisionInput) -> bool:
 
 def cannot_be_reopened(primary: Member, known: DecisionInput) -> bool:
     """A precondition or a dry run forbids making the primary writable; a timed delay before a retry is ignored."""
-    reopening = known.action(Row.FENCE_IN_FLIGHT, RecoveryKind.READ_ONLY_PRIMARY, primary.key, "")
+    reopening = known.build_action(Row.FENCE_IN_FLIGHT, RecoveryKind.READ_ONLY_PRIMARY, primary.key, "")
     if (refusal := refusal_of(reopening, known)) is None:
         return False
     blocked = refusal.blocked

@@ -10,9 +10,9 @@ from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.decision.admission import with_admissions
 from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Row, Wait
-from services.recovery.core.decision.directory import importing_writer, sole_writer
-from services.recovery.core.decision.standbys import standby_calls
-from services.recovery.core.decision.upstreams import upstream_calls, upstreams_to_record
+from services.recovery.core.decision.directory import find_importing_writer, find_sole_writer
+from services.recovery.core.decision.standbys import request_standby_moves
+from services.recovery.core.decision.upstreams import find_upstreams_to_record, request_upstream_repairs
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.rebuild import get_rebuild_sort_key
 from services.recovery.core.rules.dispatch import choose
@@ -46,7 +46,7 @@ def decide(stored: DecisionInput) -> Decision:
         after = {record.server_uuid: record for record in _without_idle_back_offs(known, calls)}
         decision.notes = [record for uuid, record in after.items() if record != before.get(uuid)]
         decision.removed = [uuid for uuid in before if uuid not in after]
-        decision.upstreams = upstreams_to_record(known)
+        decision.upstreams = find_upstreams_to_record(known)
     elif known.open.kind is RecoveryKind.REBUILD and not stored.primary.record.drift:
         # A copy takes hours, and the evidence of drift passes. That of the primary is for its server, too.
         pairs = zip(stored.cluster.members, with_drift(stored).cluster.members, strict=True)
@@ -81,9 +81,9 @@ def _new_primary(known: DecisionInput, rows: set[Row]) -> Instance | None:
     cluster, primary = known.cluster, known.cluster.primary
     if known.open is not None or (primary is not None and primary.leads):
         return None
-    writer = sole_writer(cluster.snapshot, cluster.cluster_id)
+    writer = find_sole_writer(cluster.snapshot, cluster.cluster_id)
     if writer is None and primary is None:
-        writer = importing_writer(cluster.snapshot, cluster.cluster_id)
+        writer = find_importing_writer(cluster.snapshot, cluster.cluster_id)
     if writer is None or known.other_record(writer.server_uuid) is not None:
         return None
     if primary is None or (primary.instance is None and writer.server_uuid == primary.record.server_uuid):
@@ -116,16 +116,16 @@ def _calls(known: DecisionInput) -> Iterator[Action | Wait]:
     yield from _calls_of(OF_PRIMARY, [primary], known)
     if not cluster.is_repairable:
         return
-    yield from upstream_calls(known)
+    yield from request_upstream_repairs(known)
     repairs = list(_calls_of(REPAIRS, cluster.others, known))
     copies = [call for call in repairs if isinstance(call, Wait) or call.kind is RecoveryKind.REBUILD]
     yield from (call for call in repairs if call not in copies)
     yield from sorted(copies, key=lambda call: get_rebuild_sort_key(cluster.snapshot, call.server))
     if known.durability_differs:
-        yield known.action(
+        yield known.build_action(
             Row.RECONCILIATION, RecoveryKind.RECONCILE, primary.key, "its durability differs from policy"
         )
-    yield from standby_calls(known)
+    yield from request_standby_moves(known)
 
 
 def _calls_of(table: Table[Call], members: Iterable[Member], known: DecisionInput) -> Iterator[Action | Wait]:

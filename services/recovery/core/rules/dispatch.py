@@ -16,8 +16,8 @@ from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.decision.decision import Action, Decision, DecisionInput, Wait
 from services.recovery.core.decision.directory import keeps_primary, why_superseded
-from services.recovery.core.decision.evidence import is_current
-from services.recovery.core.decision.gates import blocked_by, first_blocker, gates_of
+from services.recovery.core.decision.evidence import is_finding_current
+from services.recovery.core.decision.gates import build_blocked_finding, find_first_blocker, select_gates
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.operations import Degrade
 from services.recovery.core.model.plan import Plan
@@ -68,20 +68,20 @@ def refusal_of(action: Action, known: DecisionInput) -> Refused | None:
     """Return why an action cannot start, ignoring any running procedure; None = it can start."""
     if (blocked := _blocker(action, known, despite="open_recovery")) is not None:
         return Refused(blocked)
-    if action.is_reported and not is_current(action.finding, known):
+    if action.is_reported and not is_finding_current(action.finding, known):
         return Refused()
     if action.is_fence or action.kind is RecoveryKind.REWIND or (action.kind is not None and action.kind.reconciles):
         return None  # No dry run refuses these.
     plan = known.plan(action)
     if action.is_met_by(plan):
         return None
-    return Refused(blocked_by(action.finding, refusal.explain_refusal(known, action, plan)), plan)
+    return Refused(build_blocked_finding(action.finding, refusal.explain_refusal(known, action, plan)), plan)
 
 
 def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> BlockedFinding | None:
     """Return the first gate (precondition) that blocks an action, ignoring the one named `despite`; None = none."""
-    gates = [gate for gate in gates_of(action) if gate.name != despite]
-    blocked = first_blocker(action.finding, known.gate_context(action.finding), gates)
+    gates = [gate for gate in select_gates(action) if gate.name != despite]
+    blocked = find_first_blocker(action.finding, known.gate_context(action.finding), gates)
     if blocked is not None and blocked.blocker in _LONG_TERM_BLOCKERS:
         return replace(blocked, advice=refusal.drop_refused_bypass(known, action, blocked.advice))
     if blocked is None or blocked.blocker is not BlockerKind.LAST_ATTEMPT_FAILED:

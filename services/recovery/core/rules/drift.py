@@ -91,7 +91,9 @@ def _feeding(member: Member, known: DecisionInput) -> Iterator[Member]:
     for source in (source for source in known.cluster.members if last is not None and source.key in last.sources):
         # MariaDB accepts a replica of a domain that it has lost altogether, and sends it nothing.
         if source.role is not Role.PRIMARY or (
-            not source.is_comparable and _has_reconnected(member, source) and not evidence.still_lacking(member, known)
+            not source.is_comparable
+            and _has_reconnected(member, source)
+            and not evidence.find_lost_and_not_reused(member, known)
         ):
             yield source
 

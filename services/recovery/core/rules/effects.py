@@ -118,16 +118,16 @@ def fence(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
     primary, is_compared = known.primary, member.role not in (Role.PRIMARY, Role.RIVAL)
     compared_with = primary.key if primary.reading is not None and is_compared else None
     reason = _REASONS[row].format(role=member.role.value) if row in _REASONS else _loss(known)
-    yield known.action(row, RecoveryKind.FENCE, member.key, reason, compared_with)
+    yield known.build_action(row, RecoveryKind.FENCE, member.key, reason, compared_with)
 
 
 def fail_over(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
     """Promote a replica in place of the primary."""
-    yield known.action(row, RecoveryKind.DEAD_PRIMARY, primary.key, _REASONS.get(row) or _loss(known))
+    yield known.build_action(row, RecoveryKind.DEAD_PRIMARY, primary.key, _REASONS.get(row) or _loss(known))
 
 
 def _loss(known: DecisionInput) -> str:
-    lost = evidence.lost_in_restart(known)
+    lost = evidence.describe_restart_loss(known)
     verb = "has lost" if lost or known.primary.state is State.LOST_DATA else "may have lost"
     return f"{known.primary.key} {verb} transactions" + (f" in a restart ({lost})" if lost else "")
 
@@ -136,8 +136,8 @@ def adopt(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
     """Yield a failover, with all its safety checks, to the member that an operator has already promoted by hand."""
     (successor,) = known.cluster.contenders
     reason = f"the primary takes no writes, and {successor.key} was promoted by hand"
-    adoption = known.action(row, RecoveryKind.DEAD_PRIMARY, primary.key, reason, successor.key)
-    failure = evidence.failure_of_primary(known)
+    adoption = known.build_action(row, RecoveryKind.DEAD_PRIMARY, primary.key, reason, successor.key)
+    failure = evidence.find_primary_failure(known)
     yield adoption if failure is None else replace(adoption, finding=failure, is_reported=True)
 
 
@@ -153,17 +153,17 @@ def reopen(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
     writable unless an operator has frozen writes.
     """
     if not primary.has_restarted:
-        yield known.action(row, RecoveryKind.READ_ONLY_PRIMARY, primary.key, _REASONS[row])
+        yield known.build_action(row, RecoveryKind.READ_ONLY_PRIMARY, primary.key, _REASONS[row])
     elif (primary.takes_writes or known.cluster.is_closed) and primary.reading is not None and primary.reading.channels:
         reason = "it has restarted with the channel from its predecessor"
-        yield known.action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, reason)
+        yield known.build_action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, reason)
     else:
-        yield known.action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, "it has restarted read-only")
+        yield known.build_action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, "it has restarted read-only")
 
 
 def degrade(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
     """Yield the action that lets the primary commit without semi-sync acknowledgements, after recording that fact."""
-    yield known.action(row, RecoveryKind.DEGRADE, primary.key, why_degrade(known.situation(primary.key)))
+    yield known.build_action(row, RecoveryKind.DEGRADE, primary.key, why_degrade(known.situation(primary.key)))
 
 
 def rewind(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
@@ -172,7 +172,7 @@ def rewind(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
     The agent on its host saves them and cuts them from the binary log, so that crash recovery rolls them back.
     """
     reason = "it is about to start with transactions that it never acknowledged"
-    yield known.action(row, RecoveryKind.REWIND, member.key, reason, known.primary.key)
+    yield known.build_action(row, RecoveryKind.REWIND, member.key, reason, known.primary.key)
 
 
 def rejoin(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
@@ -186,13 +186,13 @@ def start_replication(row: Row, member: Member, known: DecisionInput) -> Iterato
     channel = member.reading.channels[0]
     error = channel.sql_errno or channel.io_errno
     reason = f"its replication has stopped with error {error}" if error else "it has restarted without its replication"
-    yield known.action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, channel.source)
+    yield known.build_action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, channel.source)
 
 
 def reconnect(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
     """Restart the member's IO thread, so that it connects now."""
     reason = "its source is back, and it would wait for its next connection attempt"
-    yield known.action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, member.sources[0])
+    yield known.build_action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, member.sources[0])
 
 
 def rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
@@ -200,7 +200,7 @@ def rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
     reason = f"it has the role `{member.role.value}`"
     if row is Row.GIVEN_UP_MEMBER_RETURNS:
         reason = "binary logs that it needs were purged"
-    yield known.action(row, RecoveryKind.REBUILD, member.key, reason, known.primary.key)
+    yield known.build_action(row, RecoveryKind.REBUILD, member.key, reason, known.primary.key)
 
 
 # Waits for an operator.
@@ -212,31 +212,31 @@ def advise_choice(row: Row, member: Member, known: DecisionInput) -> Iterator[Wa
     changing = {known.open.successor, *(step.instance for step in known.open.steps)} if known.open else set()
     contenders = (contender for contender in known.cluster.contenders if contender.key not in changing)
     if any(contender.role is Role.RIVAL or contender.state is not State.UNREAD for contender in contenders):
-        yield known.wait(row, None, member.key, *split_brain.explain_rivals(known))
+        yield known.build_wait(row, None, member.key, *split_brain.explain_rivals(known))
 
 
 def advise_read_only(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait for an operator, and advise making the member read-only or declaring it the co-primary."""
-    yield known.wait(row, None, member.key, *split_brain.explain_undeclared_writer(known, member))
+    yield known.build_wait(row, None, member.key, *split_brain.explain_undeclared_writer(known, member))
 
 
 def advise_adoption(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
     """Advise the operator to make the member with the most transactions the primary, with `primacy adopt`."""
-    remedy = outage.explain_no_complete_replica(known, evidence.manual_candidates(known))
-    yield known.wait(row, RecoveryKind.DEAD_PRIMARY, primary.key, *remedy)
+    remedy = outage.explain_no_complete_replica(known, evidence.find_manual_candidates(known))
+    yield known.build_wait(row, RecoveryKind.DEAD_PRIMARY, primary.key, *remedy)
 
 
 def advise_detachment(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait for an operator, and advise checking the primary's data and removing its channel from the other cluster."""
-    yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *outage.explain_foreign_source(primary))
+    yield known.build_wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *outage.explain_foreign_source(primary))
 
 
 def advise_start(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
     """Advise the operator to start or remove the unreachable replicas that may be ahead of a restarted primary."""
-    remedy = outage.explain_unreachable_replicas(primary, evidence.unreachable_replicas(known))
-    yield known.wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *remedy)
+    remedy = outage.explain_unreachable_replicas(primary, evidence.find_unreachable_holders(known))
+    yield known.build_wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *remedy)
 
 
 def advise_rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
     """Wait for an operator, and advise a rebuild of the member."""
-    yield known.wait(row, RecoveryKind.REBUILD, member.key, *divergence.explain_needed_rebuild(known, member))
+    yield known.build_wait(row, RecoveryKind.REBUILD, member.key, *divergence.explain_needed_rebuild(known, member))

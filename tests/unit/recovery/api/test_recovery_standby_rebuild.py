@@ -10,7 +10,7 @@ from primacy.recovery.v1 import cluster_pb2
 
 from services.recovery.api.cluster_server import ClusterServicer
 from services.recovery.controller.declarations import Declarations
-from services.recovery.core.decision.standby_declarations import needing_copy, replacement
+from services.recovery.core.decision.standby_declarations import describe_rebuild, find_members_to_rebuild
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.shared.runtime.rpc.authorization import RoleMissing
@@ -27,18 +27,18 @@ def test_members_of_the_record_and_joining_ones_are_replaced() -> None:
     elsewhere = MemberRecord(uuid(7), key("x"), Role.DIVERGED, subcluster="shop")
     record = ClusterRecord(CLUSTER, "shop", P, uuid(1), 1, members=(MEMBER, elsewhere))
     joining = MemberRecord(uuid(8), key("y"), Role.COPYING, subcluster="dr")
-    assert needing_copy(record, "dr", [joining]) == [MEMBER, joining]
+    assert find_members_to_rebuild(record, "dr", [joining]) == [MEMBER, joining]
 
 
 def test_a_member_is_named_even_if_it_does_not_respond() -> None:
-    assert f"{uuid(1)}:101 are exported" in replacement(MEMBER, DETACHED, PRIMARY, "shop")
+    assert f"{uuid(1)}:101 are exported" in describe_rebuild(MEMBER, DETACHED, PRIMARY, "shop")
     silent = replace(DETACHED, reading=UNREADABLE)
-    assert replacement(MEMBER, silent, PRIMARY, "shop").startswith("all data of a:3306 is replaced")
+    assert describe_rebuild(MEMBER, silent, PRIMARY, "shop").startswith("all data of a:3306 is replaced")
 
 
 def test_a_detached_member_with_unrelated_data_is_refused() -> None:
     with pytest.raises(DeclarationRefused, match="never been a copy"):
-        replacement(MEMBER, replace(DETACHED, executed_gtid_set=f"{uuid(9)}:1-5"), PRIMARY, "shop")
+        describe_rebuild(MEMBER, replace(DETACHED, executed_gtid_set=f"{uuid(9)}:1-5"), PRIMARY, "shop")
 
 
 async def test_an_operator_may_not_rebuild() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from lab.eventually import eventually
 from services.consensus.core.state.commands import Command
-from services.recovery.core.decision.gates import forbidden_by
+from services.recovery.core.decision.gates import parse_consensus_refusal
 from services.recovery.core.model.finding import BlockerKind
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryState
@@ -109,11 +109,11 @@ async def test_recovery_that_was_requested_is_not_forbidden() -> None:
 def test_sentence_says_who_and_until_when(
     reason: str, facts: dict[str, str], blocker: BlockerKind, words: tuple[str, ...]
 ) -> None:
-    forbidden = forbidden_by(reason, facts)
+    forbidden = parse_consensus_refusal(reason, facts)
     assert forbidden is not None
     assert forbidden.blocker is blocker
     assert [word for word in words if word not in forbidden.reason] == []
 
 
 def test_other_refusals_forbid_nothing() -> None:
-    assert forbidden_by("RECOVERY_OPEN", {}) is None
+    assert parse_consensus_refusal("RECOVERY_OPEN", {}) is None

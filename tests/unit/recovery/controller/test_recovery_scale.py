@@ -15,7 +15,7 @@ from primacy.recovery.v1.node_report_pb2 import NodeReport
 from lab.eventually import eventually
 from lab.nodes.registry_items import downtime_item
 from services.recovery.controller.loop import MAX_REPEATED
-from services.recovery.core.decision.notes import notes_of_publication
+from services.recovery.core.decision.notes import build_publication_notes
 from services.recovery.core.model.recovery import JournalRecord
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, StopCause
 from services.recovery.health.group import GroupView
@@ -173,7 +173,7 @@ async def test_start_takes_one_log_entry_and_few_decisions_for_each_cluster() ->
 def test_first_publication_has_the_notes_of_the_decision(facts: dict[str, Any], expected: tuple[object, ...]) -> None:
     top, plain = primary(reading=READ), replica("a", io_state=ThreadState.ON, process=STARTED)
     servers = (top, plain, replace(plain, key=key("b"), server_uuid="other", **facts))
-    record = replace(record_of(top), members=tuple(notes_of_publication(None, servers, top)))
+    record = replace(record_of(top), members=tuple(build_publication_notes(None, servers, top)))
     _, *replicas = Node(FakeFleet(*servers)).app.decisions.first_members(record)
     assert [(note.role, note.process, note.stop_cause) for note in replicas] == [
         (Role.REPLICA, STARTED, None),

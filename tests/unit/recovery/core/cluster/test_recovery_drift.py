@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from services.recovery.core.decision.decision import Decision
-from services.recovery.core.decision.declarations import same_data, why_drift_returns
-from services.recovery.core.decision.notes import notes_of_end, notes_of_steps
+from services.recovery.core.decision.declarations import declare_same_data, why_drift_returns
+from services.recovery.core.decision.notes import build_final_notes, build_step_notes
 from services.recovery.core.model.change import ChangeKind, ChangePlan
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.operations import InjectEmpty, SkipEventGroup, StartReplica
@@ -148,8 +148,8 @@ def test_replica_gets_the_drift_of_its_source_and_is_not_confirmed_before_that()
     assert noted(record, UP, A, replace(BELOW_A, reading=UNREADABLE)) == {"b": (SKIPPED,)}
     assert not noted(record, UP, A, B)
     with pytest.raises(DeclarationRefused, match="its source"):
-        same_data(with_facts(record, B, drift=(SKIPPED,)), [UP], BELOW_A)
-    assert [note.drift for note in same_data(record, [UP], A).update.notes] == [()]
+        declare_same_data(with_facts(record, B, drift=(SKIPPED,)), [UP], BELOW_A)
+    assert [note.drift for note in declare_same_data(record, [UP], A).update.notes] == [()]
 
 
 @pytest.mark.parametrize(
@@ -190,7 +190,9 @@ def test_copy_has_the_drift_that_its_donor_gets_meanwhile() -> None:
     rebuild = Recovery("r", RecoveryKind.REBUILD, CLUSTER, B.key, state=RecoveryState.SUCCEEDED, steps=steps)
     run = Run(rebuild, cluster, timedelta(seconds=1))
     run.snapshot = cluster.snapshot
-    assert [(note.endpoint, note.drift) for note in notes_of_end(drifting(A, SKIPPED), run)] == [(B.key, (SKIPPED,))]
+    assert [(note.endpoint, note.drift) for note in build_final_notes(drifting(A, SKIPPED), run)] == [
+        (B.key, (SKIPPED,))
+    ]
 
 
 @pytest.mark.parametrize(
@@ -232,6 +234,6 @@ def test_intent_of_a_change_stores_its_drift(kind: ChangeKind, step: Step, drift
     run = Run(recovery, cluster, timedelta(seconds=1))
     run.snapshot = cluster.snapshot
 
-    for notes in (notes_of_steps(run, [intent]), notes_of_end(record, run)):
+    for notes in (build_step_notes(run, [intent]), build_final_notes(record, run)):
         members = {member.endpoint: member for member in (*record.members, *notes)}
         assert cluster.with_members(list(members.values())).drift_of(A) == drift

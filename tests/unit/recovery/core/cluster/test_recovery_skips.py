@@ -9,7 +9,7 @@ import pytest
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.skips import may_have_skipped, with_skip_trace
-from services.recovery.core.decision.notes import notes_of_publication
+from services.recovery.core.decision.notes import build_publication_notes
 from services.recovery.core.servers.record import MemberRecord, StopCause
 from services.shared.group_version import GroupVersion
 from services.shared.topology.channel import ThreadState
@@ -54,5 +54,5 @@ def test_trace_is_drift_only_if_the_group_can_store_it(version: GroupVersion) ->
 @pytest.mark.parametrize("has_rejoined", [False, True])
 def test_first_publication_keeps_a_restored_member(has_rejoined: bool) -> None:
     restored = replace(RECORD, role=Role.DIVERGED, drift=(Drift(Cause.DIFFERENT_ROWS),), discarded="0-1-7")
-    _, note = notes_of_publication(None, [A if has_rejoined else STOPPED], primary(), restored=[restored])
+    _, note = build_publication_notes(None, [A if has_rejoined else STOPPED], primary(), restored=[restored])
     assert note == replace(restored, role=Role.REPLICA if has_rejoined else Role.DIVERGED)

@@ -11,7 +11,7 @@ from google.protobuf import timestamp_pb2
 from primacy.recovery.v1 import recovery_pb2 as pb
 
 from services.recovery.api.recovery_server import RecoveryServicer
-from services.recovery.core.decision.attempts import KEPT, Attempt, Attempts, RecoveryFilter
+from services.recovery.core.decision.attempts import MAX_ATTEMPTS, Attempt, Attempts, RecoveryFilter
 from services.recovery.core.model.errors import NoActionableFinding
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, ConsensusLeader
 from services.recovery.core.model.recovery import Acknowledgement, Recovery
@@ -55,9 +55,9 @@ def test_finding_that_another_node_acts_on_is_no_attempt() -> None:
 
 def test_oldest_attempts_are_forgotten() -> None:
     attempts = Attempts()
-    for number in range(KEPT + 5):
+    for number in range(MAX_ATTEMPTS + 5):
         attempts.note_refused(Attempt("", None, "StartFailover", "ada", "POLICY", "", NOW + number * SECOND))
-    assert len(attempts.all()) == KEPT
+    assert len(attempts.all()) == MAX_ATTEMPTS
     assert attempts.all()[-1].begin_time == NOW + 5 * SECOND
 
 
@@ -123,7 +123,7 @@ WANTED = [
 
 @pytest.mark.parametrize(("said", "has"), WANTED)
 def test_list_has_what_it_was_asked_for(said: dict[str, Any], has: bool) -> None:
-    assert RecoveryFilter(**said).has(DONE) is has
+    assert RecoveryFilter(**said).matches(DONE) is has
 
 
 def test_request_of_a_list_is_understood_or_names_its_field() -> None:

@@ -11,8 +11,14 @@ from primacy.analysis.v1.analysis_pb2 import ClusterConditions, Condition
 
 from services.recovery.controller.healthy_time import healthy_since
 from services.recovery.controller.state import NodeState
-from services.recovery.core.decision.declarations import adoption, forgetting, partnership, resumption, split
-from services.recovery.core.decision.healing import healed_promotions
+from services.recovery.core.decision.declarations import (
+    declare_adoption,
+    declare_partner,
+    declare_resume,
+    declare_server_forgotten,
+    declare_split,
+)
+from services.recovery.core.decision.healing import find_healed_promotions
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import ExtraTransactions, Loss, LossState
 from services.recovery.core.model.recovery import JournalRecord, Recovery
@@ -43,42 +49,46 @@ def roles_of(notes: tuple[MemberRecord, ...]) -> dict[str, tuple[Role, int]]:
 
 
 def test_resume_confirms_the_primary_and_no_other_process() -> None:
-    resumed = resumption(record(a=Role.CLAIMED, b=Role.DEPOSED), [WRITER, A, replace(B, reading=UNREADABLE)])
+    resumed = declare_resume(record(a=Role.CLAIMED, b=Role.DEPOSED), [WRITER, A, replace(B, reading=UNREADABLE)])
     assert (resumed.primary, resumed.update.resume) == (None, True)
     assert roles_of(resumed.update.notes) == {"p": (Role.PRIMARY, 11), "a": (Role.LEFT, 0), "b": (Role.DEPOSED, 0)}
 
 
 def test_resume_records_the_only_writer() -> None:
-    resumed = resumption(record(), [READ_ONLY, PROMOTED, B])
+    resumed = declare_resume(record(), [READ_ONLY, PROMOTED, B])
     assert (resumed.primary, resumed.abandoned) == (PROMOTED, {})
     assert roles_of(resumed.update.notes) == {"a": (Role.PRIMARY, 22), "p": (Role.DEPOSED, 0), "b": (Role.LEFT, 0)}
 
 
 def test_resume_without_a_writer_leaves_the_choice_open() -> None:
-    resumed = resumption(record(a=Role.CLAIMED), [READ_ONLY, replace(PROMOTED, read_only=True), B])
+    resumed = declare_resume(record(a=Role.CLAIMED), [READ_ONLY, replace(PROMOTED, read_only=True), B])
     assert roles_of(resumed.update.notes) == {"a": (Role.RIVAL, 0), "b": (Role.REPLICA, 0)}
 
 
 def test_resume_allows_a_second_writer_only_if_it_is_the_partner() -> None:
     with pytest.raises(DeclarationRefused, match="p:3306 and a:3306 take writes"):
-        resumption(record(), [WRITER, PROMOTED, B])
-    assert resumption(replace(record(), partner=A.server_uuid), [WRITER, PROMOTED, B]).primary is None
+        declare_resume(record(), [WRITER, PROMOTED, B])
+    assert declare_resume(replace(record(), partner=A.server_uuid), [WRITER, PROMOTED, B]).primary is None
 
 
 def test_resume_is_refused_beside_a_writable_copy_with_the_uuid_of_the_primary() -> None:
     with pytest.raises(DeclarationRefused, match="p:3306 and copy:3306 take writes"):
-        resumption(record(), [WRITER, replace(WRITER, key=key("copy")), B])
+        declare_resume(record(), [WRITER, replace(WRITER, key=key("copy")), B])
 
 
 def test_adoption_lists_what_each_member_has_more_and_a_silent_primary_as_unknown() -> None:
-    adopted = adoption(record(), [replace(WRITER, executed_gtid_set=gtids(103)), PROMOTED, replica("b", 101)], PROMOTED)
+    adopted = declare_adoption(
+        record(), [replace(WRITER, executed_gtid_set=gtids(103)), PROMOTED, replica("b", 101)], PROMOTED
+    )
     assert adopted.abandoned == {P: f"{uuid(1)}:101-103", key("b"): f"{uuid(1)}:101"}
     assert roles_of(adopted.update.notes)["p"] == (Role.DEPOSED, 0)
-    assert adoption(record(), [primary(), PROMOTED, B], PROMOTED).abandoned == {P: ""}
+    assert declare_adoption(record(), [primary(), PROMOTED, B], PROMOTED).abandoned == {P: ""}
 
 
 def test_adoption_stops_a_writable_primary_that_has_a_channel() -> None:
-    adopted = adoption(record(), [replace(WRITER, channels=replica("p", source=A.key).channels), PROMOTED, B], PROMOTED)
+    adopted = declare_adoption(
+        record(), [replace(WRITER, channels=replica("p", source=A.key).channels), PROMOTED, B], PROMOTED
+    )
     assert adopted.effects[0] == "p:3306 is made read-only"
     assert roles_of(adopted.update.notes)["p"] == (Role.DEPOSED, 0)
 
@@ -94,16 +104,16 @@ def test_adoption_stops_a_writable_primary_that_has_a_channel() -> None:
 )
 def test_adoption_is_refused(server: Instance, role: Role, reason: str) -> None:
     with pytest.raises(DeclarationRefused, match=reason):
-        adoption(record(a=role), [WRITER, server, B], server)
+        declare_adoption(record(a=role), [WRITER, server, B], server)
 
 
 def test_read_only_member_without_a_source_is_adopted_only_while_no_server_takes_writes() -> None:
     detached = replace(PROMOTED, read_only=True)
-    adopted = adoption(record(), [primary(), detached], detached)
+    adopted = declare_adoption(record(), [primary(), detached], detached)
     assert (adopted.primary, adopted.abandoned) == (detached, {P: ""})
     assert "`primacy server read-only a:3306 off`" in adopted.effects[-1]
     with pytest.raises(DeclarationRefused, match="is not writable"):
-        adoption(record(), [WRITER, detached], detached)
+        declare_adoption(record(), [WRITER, detached], detached)
 
 
 @pytest.mark.parametrize(
@@ -118,39 +128,42 @@ def test_read_only_member_without_a_source_is_adopted_only_while_no_server_takes
 )
 @pytest.mark.parametrize("role", [Role.CLAIMED, Role.RIVAL])
 def test_adoption_of_the_primary_deposes_its_rivals(role: Role, rival: Instance, abandoned: object) -> None:
-    kept = adoption(record(a=role), [WRITER, rival, B], WRITER)
+    kept = declare_adoption(record(a=role), [WRITER, rival, B], WRITER)
     assert (kept.primary, kept.abandoned, roles_of(kept.update.notes)) == (None, abandoned, {"a": (Role.DEPOSED, 5)})
 
 
 def test_adoption_of_the_primary_needs_a_rival_and_a_reading() -> None:
-    assert adoption(record(), [WRITER, A, B], WRITER).update == RecordUpdate()
+    assert declare_adoption(record(), [WRITER, A, B], WRITER).update == RecordUpdate()
     contested = record(a=Role.RIVAL)
-    assert "`primacy server read-only p:3306 off`" in adoption(contested, [READ_ONLY, PROMOTED], READ_ONLY).effects[-1]
+    assert (
+        "`primacy server read-only p:3306 off`"
+        in declare_adoption(contested, [READ_ONLY, PROMOTED], READ_ONLY).effects[-1]
+    )
     with pytest.raises(DeclarationRefused, match="does not respond"):
-        adoption(contested, [primary(), PROMOTED], primary())
+        declare_adoption(contested, [primary(), PROMOTED], primary())
 
 
 def test_split_takes_the_branch_and_never_the_primary() -> None:
     below = replica("b", source=A.key)
-    notes = split(record(), [WRITER, PROMOTED, below], PROMOTED, "archive").update.notes
+    notes = declare_split(record(), [WRITER, PROMOTED, below], PROMOTED, "archive").update.notes
     assert roles_of(notes) == {"a": (Role.PRIMARY, 22), "b": (Role.REPLICA, 0)}
     with pytest.raises(DeclarationRefused, match="the primary p:3306 replicates from a:3306"):
-        split(record(), [replace(READ_ONLY, channels=below.channels), PROMOTED], PROMOTED, "archive")
+        declare_split(record(), [replace(READ_ONLY, channels=below.channels), PROMOTED], PROMOTED, "archive")
 
 
 def test_only_a_member_that_no_longer_replicates_is_forgotten() -> None:
     with pytest.raises(DeclarationRefused, match="still replicates"):
-        forgetting(record(), [WRITER, A], A.key)
+        declare_server_forgotten(record(), [WRITER, A], A.key)
     with pytest.raises(DeclarationRefused, match="is the primary"):
-        forgetting(record(), [WRITER, A], P)
+        declare_server_forgotten(record(), [WRITER, A], P)
     for servers in ([], [replace(A, reading=UNREADABLE)], [replica("a", io_state=ThreadState.OFF)]):
-        assert forgetting(record(), [WRITER, *servers], A.key).update.forgotten == (A.server_uuid,)
+        assert declare_server_forgotten(record(), [WRITER, *servers], A.key).update.forgotten == (A.server_uuid,)
 
 
 def test_partner_is_a_direct_replica() -> None:
-    assert partnership(record(), [WRITER, A], A).update.partner == A.server_uuid
+    assert declare_partner(record(), [WRITER, A], A).update.partner == A.server_uuid
     with pytest.raises(DeclarationRefused, match="not a direct replica"):
-        partnership(record(), [WRITER, A], replica("b", source=A.key))
+        declare_partner(record(), [WRITER, A], replica("b", source=A.key))
 
 
 def closed(minutes_ago: float, kind: RecoveryKind = RecoveryKind.DEAD_PRIMARY, **facts: Any) -> JournalRecord:
@@ -178,7 +191,7 @@ UNKNOWN = Loss(LossState.UNKNOWN)
 )
 def test_block_ends_early(records: list[JournalRecord], role: Role, healthy_s: int, lifted: int) -> None:
     since = NOW - timedelta(seconds=healthy_s)
-    assert len(healed_promotions(record(a=role), records, since, timedelta(hours=1), NOW)) == lifted
+    assert len(find_healed_promotions(record(a=role), records, since, timedelta(hours=1), NOW)) == lifted
 
 
 @pytest.mark.parametrize(
@@ -218,5 +231,5 @@ def test_healthy_minute_begins_again_after_a_problem_beside_an_awaited_member(is
 
 
 def test_former_primary_that_allows_anonymous_transactions_counts_as_not_compared() -> None:
-    resumed = resumption(record(), [replace(READ_ONLY, gtid_mode="ON_PERMISSIVE"), PROMOTED, B])
+    resumed = declare_resume(record(), [replace(READ_ONLY, gtid_mode="ON_PERMISSIVE"), PROMOTED, B])
     assert resumed.abandoned == {READ_ONLY.key: ""}

@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from services.recovery.core.decision.directory import (
+    find_primary_to_replace,
     keeps_primary,
-    primary_to_replace,
     why_superseded,
 )
 from services.recovery.core.model.errors import PlanRefused
@@ -112,7 +112,7 @@ def test_primary_of_a_cluster_is_found_by_whatever_a_person_names(
     name: str, instances: tuple[Instance, ...], entry: ClusterRecord | None, expected: str
 ) -> None:
     try:
-        found = str(primary_to_replace(name, SHOP, snapshot(*instances), entry).key.host)
+        found = str(find_primary_to_replace(name, SHOP, snapshot(*instances), entry).key.host)
     except PlanRefused as refused:
         found = str(refused)
     assert found == expected if len(expected) == 1 else expected in found

@@ -10,8 +10,8 @@ from typing import Any, Final
 import pytest
 
 from lab.nodes.registry_items import downtime_item, policy_item, setting_item, written
-from services.recovery.core.decision.gates import GATES, first_blocker, gate_states, passed_gates
-from services.recovery.core.decision.registry_gates import CircuitBreaker, GateContext, circuit_breaker_of
+from services.recovery.core.decision.gates import GATES, find_first_blocker, list_gate_states, list_passed_gates
+from services.recovery.core.decision.registry_gates import CircuitBreaker, GateContext, parse_circuit_breaker
 from services.recovery.core.model.finding import BlockerKind, ConsensusLeader, Finding
 from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
@@ -57,7 +57,7 @@ def record(
 
 
 def ask(finding: Finding = FINDING, **facts: Any) -> BlockerKind | None:
-    blocked = first_blocker(finding, seen(**facts))
+    blocked = find_first_blocker(finding, seen(**facts))
     assert blocked is None or blocked.reason
     return blocked.blocker if blocked else None
 
@@ -75,13 +75,13 @@ def test_a_policy_that_acts_without_observers_lets_pass_and_what_was_seen_is_tol
     act = policy_item(FLEET, min_observers=2, without_observers=WithoutObservers.ACT)
     finding = replace(FINDING, observation=ALONE)
     facts = seen(policy=effective_policy({FLEET: act}, Policy(), CLUSTER))
-    assert first_blocker(finding, facts) is None
-    told = {gate.name: gate.description for gate in passed_gates(finding, facts)}
+    assert find_first_blocker(finding, facts) is None
+    told = {gate.name: gate.description for gate in list_passed_gates(finding, facts)}
     assert told["observers"] == "seen by node1 agrees, node2 differs, node3 silent"
 
 
 def test_every_gate_tells_how_it_stands_and_a_closed_one_what_opens_it() -> None:
-    states = gate_states(replace(FINDING, observation=ALONE), seen(policy=OBSERVE))
+    states = list_gate_states(replace(FINDING, observation=ALONE), seen(policy=OBSERVE))
     assert [state.name for state in states] == [gate.name for gate in GATES]
     assert [(state.name, bool(state.advice)) for state in states if not state.open] == [
         ("policy", True),
@@ -217,7 +217,7 @@ REGISTRY_BLOCKERS = [
 def test_what_people_agreed_on_says_until_when_by_whom_and_what_lifts_it(
     registry: Registry, blocker: BlockerKind, until: Any, unblocks: str
 ) -> None:
-    blocked = first_blocker(FINDING, seen(registry=registry))
+    blocked = find_first_blocker(FINDING, seen(registry=registry))
     assert blocked is not None
     assert (blocked.blocker, blocked.until_time, blocked.by) == (blocker, until, "ada")
     assert "ada (network works)" in blocked.reason
@@ -227,7 +227,7 @@ def test_what_people_agreed_on_says_until_when_by_whom_and_what_lifts_it(
 def test_policy_says_until_when_by_whom_and_what_lifts_it() -> None:
     policy = policy_item(Scope(CLUSTER), Mode.ADVISE, expire_time=IN_AN_HOUR, by=ADA)
     registry = Registry(policies={Scope(CLUSTER): policy})
-    blocked = first_blocker(
+    blocked = find_first_blocker(
         FINDING, seen(registry=registry, policy=effective_policy(registry.policies, Policy(), CLUSTER, P))
     )
     assert blocked is not None
@@ -251,7 +251,7 @@ def test_promotion_of_another_cause_keeps_nothing_back() -> None:
 
 
 def test_a_finding_without_a_recovery_says_what_leads_out_of_it() -> None:
-    blocked = first_blocker(replace(FINDING, actionable=False, advice=by_hand("a replica that responds")), seen())
+    blocked = find_first_blocker(replace(FINDING, actionable=False, advice=by_hand("a replica that responds")), seen())
     assert blocked is not None
     assert blocked.advice.text == "a replica that responds"
 
@@ -262,7 +262,7 @@ def test_requested_failover_or_adoption_starts_no_cooldown(facts: dict[str, Any]
 
 
 def test_flapping_says_until_when() -> None:
-    blocked = first_blocker(FINDING, seen(records=(PROMOTED,)))
+    blocked = find_first_blocker(FINDING, seen(records=(PROMOTED,)))
     assert blocked is not None
     assert PROMOTED.close_time is not None
     assert blocked.until_time == PROMOTED.close_time + HOUR
@@ -291,7 +291,9 @@ BRAKED = [
 def test_fleet_pauses_after_too_many_recoveries_in_a_short_time(
     records: tuple[JournalRecord, ...], under_way: int, until: Any
 ) -> None:
-    blocked = first_blocker(FINDING, seen(circuit_breaker=BRAKE, paused_until=BRAKE.until(records, NOW, under_way)))
+    blocked = find_first_blocker(
+        FINDING, seen(circuit_breaker=BRAKE, paused_until=BRAKE.compute_reset_time(records, NOW, under_way))
+    )
     told = None if blocked is None else (blocked.blocker, blocked.until_time)
     assert told == (None if until is None else (BlockerKind.BRAKE, until))
 
@@ -305,7 +307,7 @@ def test_fleet_pauses_after_too_many_recoveries_in_a_short_time(
 )
 def test_brake_counts_automatic_promotions_only(changed: dict[str, Any]) -> None:
     others = tuple(replace(each, recovery=replace(each.recovery, **changed)) for each in (begun(1), begun(4)))
-    assert BRAKE.until(others, NOW) is None
+    assert BRAKE.compute_reset_time(others, NOW) is None
 
 
 def test_failed_recoveries_of_one_cluster_do_not_pause_those_of_others() -> None:
@@ -314,7 +316,7 @@ def test_failed_recoveries_of_one_cluster_do_not_pause_those_of_others() -> None
         replace(each, recovery=replace(each.recovery, state=RecoveryState.FAILED, cluster_id="c", failed=key(name)))
         for each, name in ((begun(1), "a"), (begun(4), "b"))
     ]
-    assert BRAKE.until(failed, NOW) is None
+    assert BRAKE.compute_reset_time(failed, NOW) is None
 
 
 @pytest.mark.parametrize(
@@ -335,13 +337,14 @@ def test_failed_recoveries_of_one_cluster_do_not_pause_those_of_others() -> None
 )
 def test_brake_is_a_setting_of_the_fleet(values: dict[str, str], brake: CircuitBreaker) -> None:
     assert (
-        circuit_breaker_of({name: setting_item(name, value) for name, value in values.items()}, clusters=100) == brake
+        parse_circuit_breaker({name: setting_item(name, value) for name, value in values.items()}, clusters=100)
+        == brake
     )
-    assert CircuitBreaker(0).until((begun(1), begun(1)), NOW, 9) is None
+    assert CircuitBreaker(0).compute_reset_time((begun(1), begun(1)), NOW, 9) is None
 
 
 def test_recovery_that_was_asked_for_tells_what_it_passed_by() -> None:
-    told = {each.name: each for each in passed_gates(FINDING, seen(registry=OFF))}
+    told = {each.name: each for each in list_passed_gates(FINDING, seen(registry=OFF))}
     assert (told["switch"].open, told["policy"].open) == (False, True)
     assert "disabled" in told["switch"].description
 
@@ -378,14 +381,14 @@ def test_newest_attempt_decides() -> None:
 
 
 def test_follower_is_told_whom_to_ask() -> None:
-    blocked = first_blocker(FINDING, seen(leadership=FOLLOWS))
+    blocked = find_first_blocker(FINDING, seen(leadership=FOLLOWS))
     assert blocked is not None
     assert "node2 is the leader at n2:14053" in blocked.reason
 
 
 def test_pause_names_its_owner_its_end_and_the_command_that_resumes() -> None:
     paused = replace(record_of(primary()), pause=Pause("ada", "upgrade", IN_AN_HOUR))
-    blocked = first_blocker(FINDING, seen(cluster=cluster_of(record=paused)))
+    blocked = find_first_blocker(FINDING, seen(cluster=cluster_of(record=paused)))
     assert blocked is not None
     assert (blocked.blocker, blocked.by, blocked.until_time) == (BlockerKind.PAUSED, "ada", IN_AN_HOUR)
     assert "`primacy resume shop`" in blocked.advice.text
@@ -403,7 +406,7 @@ def test_pause_names_its_owner_its_end_and_the_command_that_resumes() -> None:
 def test_advice_to_resume_is_rehearsed_after_a_promotion_by_hand(old_primary: Instance, advice: str) -> None:
     promoted = replace(replica("a"), channels=(), read_only=False)
     paused = replace(record_of(old_primary, promoted), pause=Pause("ada", "upgrade", IN_AN_HOUR))
-    blocked = first_blocker(FINDING, seen(cluster=cluster_of(old_primary, promoted, record=paused)))
+    blocked = find_first_blocker(FINDING, seen(cluster=cluster_of(old_primary, promoted, record=paused)))
     assert blocked is not None
     assert re.match(advice, blocked.advice.text)
 

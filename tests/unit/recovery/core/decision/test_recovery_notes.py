@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 
-from services.recovery.core.decision.notes import notes_of_end
+from services.recovery.core.decision.notes import build_final_notes
 from services.recovery.core.model.operations import StartReplica, StopReplica, Threads
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
@@ -59,7 +59,7 @@ def test_what_a_rollback_owes(kind: RecoveryKind, steps: tuple[Step, ...], expec
     run = Run(Recovery("r", kind, CLUSTER, P, state=RecoveryState.FAILED, steps=steps), cluster, timedelta(seconds=1))
     run.snapshot = cluster.snapshot
 
-    members = {member.endpoint: member for member in (*record.members, *notes_of_end(record, run))}
+    members = {member.endpoint: member for member in (*record.members, *build_final_notes(record, run))}
 
     assert (members[P].owes_writes, members[A.key].role) == expected
 
@@ -83,7 +83,7 @@ def test_privileged_clients_are_recorded_until_a_rebuild(
     run = Run(Recovery("r", kind, CLUSTER, A.key, state=RecoveryState.SUCCEEDED), cluster, timedelta(seconds=1))
     run.snapshot = cluster.snapshot.with_instances([A])  # The fence has ended the writes.
 
-    members = {member.endpoint: member for member in (*record.members, *notes_of_end(record, run))}
+    members = {member.endpoint: member for member in (*record.members, *build_final_notes(record, run))}
 
     assert members[A.key].has_privileged_clients == expected
 
@@ -109,7 +109,7 @@ def test_only_a_compared_copy_ends_drift(steps: tuple[Step, ...], expected: tupl
     run = Run(recovery, cluster, timedelta(seconds=1))
     run.snapshot = cluster.snapshot
 
-    (note,) = notes_of_end(record, run)
+    (note,) = build_final_notes(record, run)
 
     assert (note.role, bool(note.drift)) == expected
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from services.recovery.core.decision.directory import UnpublishedNotes, why_unpublished
+from services.recovery.core.decision.directory import UnpublishedNotes, count_unpublished_by_reason
 from tests.support.recovery.topologies import NOW, READ, primary, replica, snapshot
 
 SECOND = timedelta(seconds=1)
@@ -13,7 +13,7 @@ SECOND = timedelta(seconds=1)
 
 def test_reason_says_what_is_missing() -> None:
     def reason(*instances: object, may_publish: bool = True) -> list[str]:
-        return list(why_unpublished(snapshot(*instances), {}, may_publish=may_publish))  # type: ignore[arg-type]
+        return list(count_unpublished_by_reason(snapshot(*instances), {}, may_publish=may_publish))  # type: ignore[arg-type]
 
     leads = primary(reading=READ)
     other = replace(replica("a"), channels=(), read_only=False, super_read_only=False)
@@ -25,7 +25,7 @@ def test_reason_says_what_is_missing() -> None:
 
 def test_it_is_logged_once_it_lasts_and_then_now_and_again() -> None:
     notes, reasons = UnpublishedNotes(), {"no server is writable": 1}
-    told = [second for second in range(400) if notes.due(reasons, NOW + second * SECOND)]
+    told = [second for second in range(400) if notes.is_due(reasons, NOW + second * SECOND)]
     assert told == [10, 310]
-    assert not notes.due({}, NOW + 400 * SECOND)
-    assert not notes.due(reasons, NOW + 401 * SECOND), "it begins anew"
+    assert not notes.is_due({}, NOW + 400 * SECOND)
+    assert not notes.is_due(reasons, NOW + 401 * SECOND), "it begins anew"

@@ -41,22 +41,26 @@ def cluster_with(record: ClusterRecord, *servers: Instance, last: Verification |
 def running(record: ClusterRecord = IN_DOUBT, server: Instance = A, **fields: Any) -> Verification:
     member = (cluster := cluster_with(record)).member_at(server.key)
     assert member is not None
-    return replace(rules.begun(cluster, member, NOW), **{"cursor": TableCursor("d", "t", ("31",)), **fields})
+    return replace(
+        rules.begin_verification(cluster, member, NOW), **{"cursor": TableCursor("d", "t", ("31",)), **fields}
+    )
 
 
 def drift_after(cluster: Cluster, *verifications: Verification) -> dict[str, tuple[Drift, ...]]:
-    update = rules.record_update(cluster, {verification.replica: verification for verification in verifications})
+    update = rules.build_record_update(cluster, {verification.replica: verification for verification in verifications})
     return {note.endpoint.host: note.drift for note in update.notes}
 
 
 @pytest.mark.parametrize(
     ("verification", "expected"),
     [
-        pytest.param(rules.ended(running(), NOW), {"a": ()}, id="equal"),
-        pytest.param(rules.ended(running(tables=("t",)), NOW), {}, id="narrowed"),
-        pytest.param(rules.ended(running(results=(UNCOMPARED,)), NOW), {}, id="a table is not compared"),
-        pytest.param(rules.ended(running(results=(MEMORY,)), NOW), {"a": ()}, id="only a MEMORY table is not"),
-        pytest.param(rules.ended(running(), NOW, "cancelled"), {}, id="cancelled"),
+        pytest.param(rules.end_verification(running(), NOW), {"a": ()}, id="equal"),
+        pytest.param(rules.end_verification(running(tables=("t",)), NOW), {}, id="narrowed"),
+        pytest.param(rules.end_verification(running(results=(UNCOMPARED,)), NOW), {}, id="a table is not compared"),
+        pytest.param(
+            rules.end_verification(running(results=(MEMORY,)), NOW), {"a": ()}, id="only a MEMORY table is not"
+        ),
+        pytest.param(rules.end_verification(running(), NOW, "cancelled"), {}, id="cancelled"),
         pytest.param(running(results=(DIFFERS,)), {"a": (SKIPPED, DIFFERENT)}, id="a difference counts at once"),
     ],
 )
@@ -81,8 +85,10 @@ def test_only_equality_in_all_tables_ends_drift_that_is_not_located(
 def test_drift_ends_where_it_was_found(before: ClusterRecord, steps: Any, ends: bool) -> None:
     cluster = cluster_with(before)
     for tables, results in steps:
-        begun = rules.begun(cluster, cluster.others[0], NOW, tables=tables)
-        update = rules.record_update(cluster, {A.key: rules.ended(replace(begun, results=tuple(results)), NOW)})
+        begun = rules.begin_verification(cluster, cluster.others[0], NOW, tables=tables)
+        update = rules.build_record_update(
+            cluster, {A.key: rules.end_verification(replace(begun, results=tuple(results)), NOW)}
+        )
         assert update.planned_work is not None
         drift = next(iter(update.notes), cluster.others[0].record).drift
         cluster = cluster_with(with_facts(CLEAN, A, drift=drift), last=update.planned_work.verifications[0])
@@ -90,7 +96,7 @@ def test_drift_ends_where_it_was_found(before: ClusterRecord, steps: Any, ends: 
 
 
 def test_drift_in_a_table_that_cannot_be_compared_needs_no_rebuild() -> None:
-    cluster = cluster_with(IN_DOUBT, last=rules.ended(running(results=(UNCOMPARED,)), NOW))
+    cluster = cluster_with(IN_DOUBT, last=rules.end_verification(running(results=(UNCOMPARED,)), NOW))
     check, confirmation = advise_verification(cluster, cluster.others[0]).steps
     assert check.text.startswith("compare d.t on a:3306")
     assert "--same-data" in confirmation.text
@@ -98,24 +104,24 @@ def test_drift_in_a_table_that_cannot_be_compared_needs_no_rebuild() -> None:
 
 def test_all_tables_are_advised_once_the_different_one_is_dropped() -> None:
     narrowed = running(tables=("d.t",), drift_located=True, drift_tables=("d.t",))
-    cluster = cluster_with(IN_DOUBT, last=rules.ended(narrowed, NOW, "no table matches d.t"))
+    cluster = cluster_with(IN_DOUBT, last=rules.end_verification(narrowed, NOW, "no table matches d.t"))
     assert advise_verification(cluster, cluster.others[0]).text.startswith("`primacy verify a:3306`")
 
 
 def test_long_keys_are_fewer_but_whole() -> None:
     chunk = Chunk(1, TableCursor("d", "t", ("32",)), replace(DIFFERS, keys=("x" * 1000,) * 5))
-    assert rules.after_chunk(running(), chunk, None, NOW).results[0].keys == ("x" * 1000,) * 2
+    assert rules.record_chunk(running(), chunk, None, NOW).results[0].keys == ("x" * 1000,) * 2
 
 
 def test_earlier_result_does_not_end_later_drift() -> None:
-    earlier = rules.ended(running(CLEAN), NOW)
+    earlier = rules.end_verification(running(CLEAN), NOW)
     assert drift_after(cluster_with(IN_DOUBT, last=earlier), earlier) == {}
 
 
 def test_replica_loses_its_drift_only_with_its_source() -> None:
     record = with_facts(IN_DOUBT, B, drift=(SKIPPED,))
     cluster = cluster_with(record, replica("a", source=B.key, io_state=ThreadState.ON))
-    lower, upper = (rules.ended(running(record, server), NOW) for server in (A, B))
+    lower, upper = (rules.end_verification(running(record, server), NOW) for server in (A, B))
     assert drift_after(cluster, lower) == {}
     assert drift_after(cluster, lower, upper) == {"a": (), "b": ()}
 
@@ -126,7 +132,7 @@ def test_replica_loses_its_drift_only_with_its_source() -> None:
     ids=str,
 )
 def test_it_starts_again_if_the_rows_may_have_changed(facts: dict[str, Any]) -> None:
-    valid = rules.still_valid(cluster_with(with_facts(IN_DOUBT, A, **facts)), {A.key: running()})
+    valid = rules.revalidate_verifications(cluster_with(with_facts(IN_DOUBT, A, **facts)), {A.key: running()})
     assert (valid[A.key].cursor is None) is bool(facts)
 
 
@@ -137,7 +143,7 @@ def test_it_starts_again_if_the_rows_may_have_changed(facts: dict[str, Any]) -> 
 def test_it_outlasts_a_promotion_only_of_a_replica_that_was_as_equal(of_new_primary: Any, continues: bool) -> None:
     known = {A.key: running(CLEAN, primary=B.key)}
     known |= {} if of_new_primary is None else {P: running(CLEAN, replica=P, primary=B.key, **of_new_primary)}
-    valid = rules.still_valid(cluster_with(CLEAN), known)
+    valid = rules.revalidate_verifications(cluster_with(CLEAN), known)
     assert (valid[A.key].primary, valid[A.key].cursor is not None, P in valid) == (P, continues, False)
 
 
@@ -147,25 +153,39 @@ def test_it_outlasts_a_promotion_only_of_a_replica_that_was_as_equal(of_new_prim
         pytest.param(CLEAN, None, Policy(), False, id="no drift"),
         pytest.param(IN_DOUBT, None, Policy(), True, id="drift"),
         pytest.param(IN_DOUBT, None, Policy(verify_drift=False), False, id="switched off"),
-        pytest.param(IN_DOUBT, rules.ended(running(CLEAN), NOW), Policy(), True, id="drift after the last one"),
-        pytest.param(IN_DOUBT, rules.ended(running(results=(UNCOMPARED,)), NOW + DAY / 2), Policy(), False, id="tried"),
-        pytest.param(IN_DOUBT, rules.ended(running(results=(UNCOMPARED,)), NOW), Policy(), True, id="tried a day ago"),
-        pytest.param(IN_DOUBT, rules.ended(running(), NOW + DAY, "cancelled"), Policy(), False, id="just cancelled"),
-        pytest.param(IN_DOUBT, rules.ended(running(), NOW, "cancelled"), Policy(), True, id="cancelled a day ago"),
+        pytest.param(
+            IN_DOUBT, rules.end_verification(running(CLEAN), NOW), Policy(), True, id="drift after the last one"
+        ),
+        pytest.param(
+            IN_DOUBT, rules.end_verification(running(results=(UNCOMPARED,)), NOW + DAY / 2), Policy(), False, id="tried"
+        ),
+        pytest.param(
+            IN_DOUBT, rules.end_verification(running(results=(UNCOMPARED,)), NOW), Policy(), True, id="tried a day ago"
+        ),
+        pytest.param(
+            IN_DOUBT, rules.end_verification(running(), NOW + DAY, "cancelled"), Policy(), False, id="just cancelled"
+        ),
+        pytest.param(
+            IN_DOUBT, rules.end_verification(running(), NOW, "cancelled"), Policy(), True, id="cancelled a day ago"
+        ),
         pytest.param(with_facts(CLEAN, A, drift=(DIFFERENT,)), None, Policy(), False, id="known to differ"),
-        pytest.param(CLEAN, rules.ended(running(CLEAN), NOW), Policy(verify_interval=DAY), True, id="scheduled"),
-        pytest.param(CLEAN, rules.ended(running(CLEAN), NOW), Policy(verify_interval=2 * DAY), False, id="not yet"),
+        pytest.param(
+            CLEAN, rules.end_verification(running(CLEAN), NOW), Policy(verify_interval=DAY), True, id="scheduled"
+        ),
+        pytest.param(
+            CLEAN, rules.end_verification(running(CLEAN), NOW), Policy(verify_interval=2 * DAY), False, id="not yet"
+        ),
     ],
 )
 def test_when_it_is_due(record: ClusterRecord, last: Verification | None, policy: Policy, expected: bool) -> None:
     member = (cluster := cluster_with(record, last=last)).member_at(A.key)
     assert member is not None
-    assert rules.is_due(cluster, member, policy, NOW + DAY) is expected
+    assert rules.is_verification_due(cluster, member, policy, NOW + DAY) is expected
 
 
 def test_ignoring_every_table_proves_nothing() -> None:
     policy = Policy(verify_ignore_tables=("*",))
-    verification, _ = rules.with_tables(running(cursor=None), {Table("d", "t"): 1}, policy, NOW)
+    verification, _ = rules.select_tables(running(cursor=None), {Table("d", "t"): 1}, policy, NOW)
     assert verification.state is VerificationState.INCOMPLETE
 
 
@@ -173,7 +193,9 @@ def test_result_stays_small_and_counts_every_table() -> None:
     verification = running(cursor=TableCursor("d", "0"))
     for number in range(100):
         chunk = Chunk(result=replace(DIFFERS if number >= 50 else UNCOMPARED, table=f"d.{number}"))
-        verification = rules.after_chunk(verification, chunk, Table("d", str(number + 1)) if number < 99 else None, NOW)
+        verification = rules.record_chunk(
+            verification, chunk, Table("d", str(number + 1)) if number < 99 else None, NOW
+        )
     counts = verification.different_table_count, verification.uncompared_table_count, len(verification.results)
     assert (verification.state, counts) == (VerificationState.DIFFERENT, (50, 50, 40))
 

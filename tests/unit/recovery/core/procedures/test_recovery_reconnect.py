@@ -9,7 +9,7 @@ from typing import Any, Final
 from lab.nodes.registry_items import setting_item
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.decision.earlier_recoveries import PAUSE
-from services.recovery.core.decision.gates import first_blocker
+from services.recovery.core.decision.gates import find_first_blocker
 from services.recovery.core.decision.registry_gates import GateContext
 from services.recovery.core.engine.dry_run import plan
 from services.recovery.core.engine.machine import RecoveryMachine
@@ -104,7 +104,7 @@ def ask(finding: Finding, *records: JournalRecord, registry: Registry | None = N
     policy = effective_policy({}, Policy(), CLUSTER)
     leads = ConsensusLeader("node1", "n1:14053", local=True)
     seen = GateContext(cluster_of(), leads, True, policy, records, NOW, registry=registry or Registry())
-    blocked = first_blocker(finding, seen)
+    blocked = find_first_blocker(finding, seen)
     return blocked.blocker if blocked else None
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.decision.notes import notes_of_end
+from services.recovery.core.decision.notes import build_final_notes
 from services.recovery.core.model.plan import ExtraTransactions, Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState, numbered
 from services.recovery.core.procedures.run import Run
@@ -139,7 +139,7 @@ def test_primary_is_owed_its_writes_unless_it_was_reopened_after_its_import(
     rejoin = replace(RECOVERY, kind=RecoveryKind.REJOIN, successor=N, steps=taken)
     run = Run(rejoin, cluster_of(record=record), timedelta(seconds=10))
     run.snapshot, run.now = cluster_of(former(), present()).snapshot, NOW
-    assert any(note.owes_writes for note in notes_of_end(record, run)) is is_rollback_pending
+    assert any(note.owes_writes for note in build_final_notes(record, run)) is is_rollback_pending
 
 
 def clone(*instances: Instance) -> Plan:

@@ -13,8 +13,8 @@ from primacy.consensus.v1.registry_pb2 import DurabilityState
 from lab.nodes.registry_items import downtime_item, registry_after
 from services.recovery.core.cluster.classify import find_new_setback
 from services.recovery.core.decision.decision import Decision, Row
-from services.recovery.core.decision.declarations import resumption
-from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED, unread_identity, with_back_off
+from services.recovery.core.decision.declarations import declare_resume
+from services.recovery.core.decision.notes import UNTIL_ACKNOWLEDGED, make_placeholder_uuid, with_back_off
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, ExtraTransactions
 from services.recovery.core.model.recovery import PREEMPTED_BY, JournalRecord, Recovery, RecoveryOptions
@@ -332,7 +332,7 @@ def test_setback_is_settled_by_a_confirmation(confirmed: int, set_back: int, run
 
 def test_resumption_does_not_revive_a_settled_setback() -> None:
     compared, record = replace(A, setback=LOST), record_of(UP, A)
-    resumed = replace(record, members=resumption(record, (UP, compared)).update.notes)
+    resumed = replace(record, members=declare_resume(record, (UP, compared)).update.notes)
     assert not any(note.drift for note in decided(UP, compared, record=resumed).notes)
 
 
@@ -524,7 +524,7 @@ def test_reading_from_before_a_promotion_does_not_count() -> None:
 
 def test_primary_that_was_never_read_is_deposed_by_its_address() -> None:
     record = record_of(UP)
-    record = replace(record, members=(*record.members, MemberRecord(unread_identity(A.key), A.key, Role.DEPOSED)))
+    record = replace(record, members=(*record.members, MemberRecord(make_placeholder_uuid(A.key), A.key, Role.DEPOSED)))
     assert started(decided(UP, BY_HAND, record=record)) == (Row.FORMER_PRIMARY_IS_WRITABLE, FENCE, "a")
 
 

@@ -9,11 +9,11 @@ import pytest
 
 from services.recovery.core.cluster.classify import State, classify_member, find_lost_from_record
 from services.recovery.core.cluster.situation import Situation
-from services.recovery.core.decision.declarations import adoption
-from services.recovery.core.decision.healing import lost_nothing
-from services.recovery.core.decision.notes import notes_of_publication
-from services.recovery.core.decision.standby_declarations import standby
-from services.recovery.core.decision.standbys import tops_of
+from services.recovery.core.decision.declarations import declare_adoption
+from services.recovery.core.decision.healing import has_lost_nothing
+from services.recovery.core.decision.notes import build_publication_notes
+from services.recovery.core.decision.standby_declarations import declare_standby
+from services.recovery.core.decision.standbys import find_roots
 from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import ExtraTransactions, Loss, LossState, RivalTransactions
 from services.recovery.core.model.recovery import Recovery
@@ -82,12 +82,12 @@ class TestOldPrimaryReturns:
     def test_without_more(self, mark: dict[str, Any], is_known: bool) -> None:
         failover = failover_to_a(marked(A, **mark))
         rejoin = stored(RecoveryKind.REJOIN, Loss(LossState.PROVEN_NONE))
-        assert lost_nothing(failover, [failover, rejoin]) is is_known
+        assert has_lost_nothing(failover, [failover, rejoin]) is is_known
 
     def test_with_unacknowledged_transactions(self, mark: dict[str, Any], is_known: bool) -> None:
         failover, extra = failover_to_a(marked(A, **mark)), ExtraTransactions(never_acknowledged=LAST)
         fence = stored(RecoveryKind.FENCE, Loss(LossState.BOUNDED, LAST), extra)
-        assert lost_nothing(failover, [failover, fence]) is is_known
+        assert has_lost_nothing(failover, [failover, fence]) is is_known
 
     def test_with_acknowledged_transactions(self, mark: dict[str, Any], is_known: bool) -> None:
         failover, extra = failover_to_a(marked(A, **mark)), ExtraTransactions(possibly_acknowledged=LAST)
@@ -111,10 +111,10 @@ def test_late_fence_proves_nothing_about_a_silent_server_that_may_have_been_prom
 @pytest.mark.parametrize(("last", "known"), [(100, ""), (101, LAST)])
 def test_adoption_of_a_marked_member_has_an_unknown_loss(mark: dict[str, Any], last: int, known: str) -> None:
     old = primary(reading=READ, read_only=True, executed_gtid_set=gtids(last))
-    adopted = adoption(marked(A, **mark), [old, PROMOTED], PROMOTED)
+    adopted = declare_adoption(marked(A, **mark), [old, PROMOTED], PROMOTED)
     assert (adopted.abandoned, adopted.loss.state, adopted.loss.gtid_set) == ({P: known}, LossState.UNKNOWN, known)
     promotion = stored(RecoveryKind.DEAD_PRIMARY, adopted.loss)
-    assert not lost_nothing(promotion, [promotion, stored(RecoveryKind.REJOIN, Loss(LossState.PROVEN_NONE))])
+    assert not has_lost_nothing(promotion, [promotion, stored(RecoveryKind.REJOIN, Loss(LossState.PROVEN_NONE))])
 
 
 @pytest.mark.parametrize(("has_reused", "state"), [(False, LossState.PROVEN_NONE), (True, LossState.UNKNOWN)])
@@ -122,7 +122,10 @@ def test_adoption_in_place_of_a_primary_with_reused_gtids_has_an_unknown_loss(
     has_reused: bool, state: LossState
 ) -> None:
     old = primary(reading=READ, read_only=True, executed_gtid_set=gtids(100))
-    assert adoption(marked(old, **(REUSED_GTIDS if has_reused else {})), [old, PROMOTED], PROMOTED).loss.state is state
+    assert (
+        declare_adoption(marked(old, **(REUSED_GTIDS if has_reused else {})), [old, PROMOTED], PROMOTED).loss.state
+        is state
+    )
 
 
 @pytest.mark.parametrize(
@@ -148,7 +151,7 @@ def test_filtered_replica_is_not_chosen_by_making_it_writable(
 
 
 def test_member_keeps_its_drift_when_it_is_published() -> None:
-    assert notes_of_publication(marked(A, **MISSED_RESTART), [PROMOTED, B], PROMOTED)[0].drift
+    assert build_publication_notes(marked(A, **MISSED_RESTART), [PROMOTED, B], PROMOTED)[0].drift
 
 
 def test_reopening_of_a_primary_that_has_lost_data_proves_nothing() -> None:
@@ -167,7 +170,7 @@ def test_loss_names_the_rival_that_had_its_transactions() -> None:
     rival, record = replace(B, channels=(), executed_gtid_set=f"{gtids(90)},{own}"), record_of(old, A, rival=B)
     situation = Situation(cluster_of(old, A, rival, record=record), P, NOW, RecoveryKind.FORCED_FAILOVER)
     expected = plan_failover(situation).loss
-    adopted = adoption(record, [replace(old, reading=READ, read_only=True), PROMOTED, rival], PROMOTED).loss
+    adopted = declare_adoption(record, [replace(old, reading=READ, read_only=True), PROMOTED, rival], PROMOTED).loss
     for loss in (expected, adopted, correct_loss(expected, Loss(LossState.BOUNDED, LAST))):
         read = stored(RecoveryKind.FORCED_FAILOVER, loss).loss
         assert read is not None
@@ -176,14 +179,14 @@ def test_loss_names_the_rival_that_had_its_transactions() -> None:
 
 
 def test_filtered_member_is_the_last_choice_for_the_primary_of_a_standby() -> None:
-    assert tops_of(marked(A), [A, B]) == [A, B]
-    assert tops_of(marked(A, **FILTERED), [A, B]) == [B, A]
+    assert find_roots(marked(A), [A, B]) == [A, B]
+    assert find_roots(marked(A, **FILTERED), [A, B]) == [B, A]
 
 
 def test_failover_away_from_a_primary_with_reused_gtids_keeps_an_unknown_loss() -> None:
     failover = failover_to_a(marked(primary(), **REUSED_GTIDS))
     assert correct_loss(failover.loss, Loss(LossState.BOUNDED, LAST)).state is LossState.UNKNOWN
-    assert not lost_nothing(failover, [failover, stored(RecoveryKind.REJOIN, Loss(LossState.PROVEN_NONE))])
+    assert not has_lost_nothing(failover, [failover, stored(RecoveryKind.REJOIN, Loss(LossState.PROVEN_NONE))])
 
 
 def comparison(former: Instance, current: Instance, record: ClusterRecord) -> Loss:
@@ -200,7 +203,7 @@ def test_comparison_with_a_former_primary_that_has_lost_data_proves_nothing(
     former, failover = primary(reading=READ, executed_gtid_set=gtids(last)), failover_to_a(marked(A))
     loss = comparison(former, PROMOTED, marked(former, **(REUSED_GTIDS if has_reused else {})))
     assert loss.state is (LossState.PROVEN_NONE if is_intact else LossState.UNKNOWN)
-    assert lost_nothing(failover, [failover, stored(RecoveryKind.REJOIN, loss)]) is is_intact
+    assert has_lost_nothing(failover, [failover, stored(RecoveryKind.REJOIN, loss)]) is is_intact
 
 
 def at_position(server: Instance, position: str) -> Instance:
@@ -224,16 +227,16 @@ def test_failover_of_mysql_keeps_an_unknown_loss_if_both_servers_are_restored(
     restored_to: int, is_intact: bool
 ) -> None:
     failover, before = failover_to_a(marked(A)), record_of(primary(), A)
-    record = replace(record_of(PROMOTED), members=tuple(notes_of_publication(before, [primary(), A], A, failover)))
+    record = replace(record_of(PROMOTED), members=tuple(build_publication_notes(before, [primary(), A], A, failover)))
     has = gtids(restored_to)
     loss = comparison(primary(reading=READ, executed_gtid_set=has), replace(PROMOTED, executed_gtid_set=has), record)
-    assert lost_nothing(failover, [failover, stored(RecoveryKind.REJOIN, loss)]) is is_intact
+    assert has_lost_nothing(failover, [failover, stored(RecoveryKind.REJOIN, loss)]) is is_intact
 
 
 def test_setback_after_its_return_casts_no_doubt_on_a_failover() -> None:
     failover, rejoin = failover_to_a(marked(A)), stored(RecoveryKind.REJOIN, Loss(LossState.PROVEN_NONE))
     fence = stored(RecoveryKind.FENCE, Loss(LossState.PROVEN_NONE).with_doubt("it was set back"))
-    assert lost_nothing(failover, [failover, rejoin, fence])
+    assert has_lost_nothing(failover, [failover, rejoin, fence])
 
 
 def test_primary_that_is_restored_and_receives_foreign_transactions_has_lost_data() -> None:
@@ -278,14 +281,16 @@ def test_mariadb_member_that_has_lost_all_its_data_is_rejoined_only_by_request(
 
 def test_filtered_member_cannot_become_the_primary_of_a_standby() -> None:
     with pytest.raises(DeclarationRefused, match="filters have excluded"):
-        standby(marked(A, **FILTERED), "shop", [primary(reading=READ), B], [A], "dr", None)
+        declare_standby(marked(A, **FILTERED), "shop", [primary(reading=READ), B], [A], "dr", None)
 
 
 @pytest.mark.parametrize("mark", [SKIPPED, REUSED_GTIDS, {"has_privileged_clients": True}, MISSED_RESTART])
 @pytest.mark.parametrize("is_diverged", [False, True])
 def test_member_keeps_its_marks_in_a_standby(mark: dict[str, Any], is_diverged: bool) -> None:
     top = replace(A, channels=(), executed_gtid_set=gtids(101)) if is_diverged else A
-    declared = standby(marked(A, **mark), "shop", [primary(reading=READ), B], [top], "dr", None, rebuild=is_diverged)
+    declared = declare_standby(
+        marked(A, **mark), "shop", [primary(reading=READ), B], [top], "dr", None, rebuild=is_diverged
+    )
     (note,) = (note for note in declared.update.notes if note.endpoint == A.key)
     assert note.role is (Role.DIVERGED if is_diverged else Role.REPLICA)
     assert note == replace(note, **mark)

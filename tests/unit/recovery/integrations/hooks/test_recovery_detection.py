@@ -9,7 +9,7 @@ from typing import Final
 import pytest
 
 from lab.eventually import eventually
-from services.recovery.core.decision.detections import Detections, detection_call
+from services.recovery.core.decision.detections import Detections, build_detection_call
 from services.recovery.core.model.finding import BlockerKind, Finding
 from services.recovery.core.model.hooks import HookPoint, OnFailure
 from services.recovery.core.model.recovery import Acknowledgement, JournalRecord, Recovery
@@ -118,33 +118,33 @@ def test_detection_that_nobody_led_for_is_told_by_the_next_leader() -> None:
 def test_detection_whose_hooks_were_not_called_is_told_again() -> None:
     watch = Watch()
     watch.sees(FINDING)
-    watch.detections.interrupted(FINDING)
+    watch.detections.record_hooks_interrupted(FINDING)
 
     assert watch.sees(FINDING) == ["DeadMaster"]
 
 
 def test_veto_lasts_until_hooks_have_ended_well() -> None:
     watch = Watch()
-    assert watch.detections.refusal(FINDING) == "its detection hooks are still running"
+    assert watch.detections.why_hooks_block(FINDING) == "its detection hooks are still running"
     watch.sees(FINDING)
-    assert watch.detections.refusal(FINDING) == "its detection hooks are still running"
-    watch.detections.ended(FINDING, "hook x failed")
-    assert watch.detections.refusal(FINDING) == "hook x failed"
-    watch.detections.ended(FINDING)
-    assert watch.detections.refusal(FINDING) == ""
+    assert watch.detections.why_hooks_block(FINDING) == "its detection hooks are still running"
+    watch.detections.record_hooks_ended(FINDING, "hook x failed")
+    assert watch.detections.why_hooks_block(FINDING) == "hook x failed"
+    watch.detections.record_hooks_ended(FINDING)
+    assert watch.detections.why_hooks_block(FINDING) == ""
 
 
 def test_hooks_that_vetoed_are_asked_again_after_pauses_that_grow() -> None:
     watch = Watch()
     watch.sees(FINDING)
-    watch.detections.ended(FINDING, "hook x failed", refused_at=watch.now)
+    watch.detections.record_hooks_ended(FINDING, "hook x failed", refused_at=watch.now)
     assert watch.sees(FINDING, after=4 * SECOND) == []
     assert watch.sees(FINDING) == ["DeadMaster"]
-    watch.detections.ended(FINDING, "hook x failed", refused_at=watch.now)
+    watch.detections.record_hooks_ended(FINDING, "hook x failed", refused_at=watch.now)
     assert watch.sees(FINDING, after=9 * SECOND) == []
     assert watch.sees(FINDING) == ["DeadMaster"]
-    watch.detections.ended(FINDING)
-    assert watch.detections.refusal(FINDING) == ""
+    watch.detections.record_hooks_ended(FINDING)
+    assert watch.detections.why_hooks_block(FINDING) == ""
     assert watch.sees(FINDING, after=HOUR / 2) == []
 
 
@@ -160,7 +160,9 @@ def test_hooks_that_vetoed_are_asked_again_after_pauses_that_grow() -> None:
 def test_hook_is_told_of_the_finding(kind: FindingKind, word: str) -> None:
     fleet = snapshot(primary(), replica("a", 110), replica("b", 90))
 
-    call = detection_call(hook(POINT, "page"), replace(FINDING, kind=kind, description="it is dead"), fleet, "node1", 7)
+    call = build_detection_call(
+        hook(POINT, "page"), replace(FINDING, kind=kind, description="it is dead"), fleet, "node1", 7
+    )
 
     assert call.facts.instance_type == word
     assert (call.facts.description, call.facts.recovery.recovery_id) == ("it is dead", "")
