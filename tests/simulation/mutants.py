@@ -195,7 +195,7 @@ _OF_A_SECOND_READER: Final = (
 _FORMER: Final = (
     Mutant(
         "restarted-primary-not-fenced",
-        f"{_CORE}.rules.effects:fence",
+        f"{_CORE}.rules.effects:fence_server",
         "yield ",
         "if row is not Row.RESTART_IN_A_SPLIT_BRAIN:\n        yield ",
         Family.ANY,  # While the nodes run, they adopt the promoted server before the primary restarts.
@@ -218,7 +218,7 @@ _FORMER: Final = (
     ),
     Mutant(
         "promoted-former-primary-fenced",
-        f"{_DECIDE}:_calls",
+        f"{_DECIDE}:_generate_calls",
         "WRITERS",
         """Table("", replace(WRITERS.rules[-1], roles=tuple(Role), conditions=WRITERS.rules[-1].conditions[::2]),"""
         " *WRITERS.rules[:-1])",
@@ -235,7 +235,7 @@ _FORMER: Final = (
     ),
     Mutant(
         "restored-roles-published",
-        f"{_DECIDE}:_new_primary",
+        f"{_DECIDE}:_find_new_primary",
         "PUBLICATIONS",
         """Table("", replace(PUBLICATIONS.rules[1], roles=tuple(Role),"""
         " conditions=PUBLICATIONS.rules[1].conditions[1:]), *PUBLICATIONS.rules[::2])",

@@ -42,8 +42,8 @@ class Mutations:
         self.detected_count = 0
 
     def _watched(self, row: Row, condition: Condition) -> Condition:
-        def watched(member: Member, known: DecisionInput) -> bool:
-            if not (holds := condition(member, known)):
+        def watched(member: Member, inputs: DecisionInput) -> bool:
+            if not (holds := condition(member, inputs)):
                 self._false.add((row, watched))
             return holds
 

@@ -27,7 +27,7 @@ from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.side_effects import SideEffects
-from services.recovery.core.rules.decide import decide, first_members
+from services.recovery.core.rules.decide import build_first_members, decide
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord
 from services.shared.advice.advice import Advice
 from services.shared.runtime.clock import utc_now
@@ -151,7 +151,7 @@ class Decisions:
     def first_members(self, record: ClusterRecord) -> list[MemberRecord]:
         """Return the members, with their roles, to store in the first record of a newly discovered cluster."""
         try:
-            return first_members(self._known_about(record.cluster_id), record)
+            return build_first_members(self._known_about(record.cluster_id), record)
         except Exception:  # What one server reports must not keep its cluster from being published.
             log.exception("recovery.not_decided", extra={"cluster": record.cluster_id})
             return list(record.members)

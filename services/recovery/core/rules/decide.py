@@ -1,4 +1,7 @@
-"""Decides what a cluster needs now, such as a failover or a changed role, by the rules in `rules.py`. Pure."""
+"""Decides what a cluster needs now, such as a failover or a changed role, by the rules in `rules.py`. Pure.
+
+A *call* is the result of a rule: an `Action` to start a recovery, or a `Wait` for an operator.
+"""
 
 from __future__ import annotations
 
@@ -15,8 +18,8 @@ from services.recovery.core.decision.standbys import request_standby_moves
 from services.recovery.core.decision.upstreams import find_upstreams_to_record, request_upstream_repairs
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.rebuild import get_rebuild_sort_key
-from services.recovery.core.rules.dispatch import choose
-from services.recovery.core.rules.drift import with_drift
+from services.recovery.core.rules.dispatch import dispatch_calls
+from services.recovery.core.rules.drift import update_drift
 from services.recovery.core.rules.rules import NOTES, OF_PRIMARY, PUBLICATIONS, REPAIRS, WRITERS, Call, Table
 from services.recovery.core.safety.degradation import compute_degrade_deadline
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord
@@ -24,131 +27,144 @@ from services.shared.topology.instance import Instance
 from services.shared.topology.role import Role
 
 
-def decide(stored: DecisionInput) -> Decision:
+def decide(stored_inputs: DecisionInput) -> Decision:
     """Return the decision for a cluster: the role changes to store, the recovery to start, and the blocked ones."""
     decision = Decision()
-    if (writer := _new_primary(stored, decision.rows)) is not None:
+    if (writer := _find_new_primary(stored_inputs, decision.rows)) is not None:
         return replace(decision, publish=writer)
-    if stored.cluster.primary is None:
-        choose((Action(Row.OTHER_FINDING, finding, is_reported=True) for finding in stored.findings), stored, decision)
+    if stored_inputs.cluster.primary is None:
+        dispatch_calls(
+            (Action(Row.OTHER_FINDING, finding, is_reported=True) for finding in stored_inputs.findings),
+            stored_inputs,
+            decision,
+        )
         return decision
 
-    known = with_drift(with_admissions(stored))
-    known = _with_notes(known, known.cluster.others, decision.rows)
-    known = _with_notes(known, [known.primary], decision.rows)
-    calls = list(_calls(known))
+    inputs = update_drift(with_admissions(stored_inputs))
+    inputs = _apply_note_rules(inputs, inputs.cluster.others, decision.rows)
+    inputs = _apply_note_rules(inputs, [inputs.primary], decision.rows)
+    calls = list(_generate_calls(inputs))
     # Plans and guards read the stored record, so only a fence starts before new facts about data are stored.
-    is_stored = known.open is not None or _data_facts(known.cluster) == _data_facts(stored.cluster)
-    choose((call for call in calls if is_stored or isinstance(call, Wait) or call.is_fence), known, decision)
+    is_stored = inputs.open is not None or _get_drift_and_errant(inputs.cluster) == _get_drift_and_errant(
+        stored_inputs.cluster
+    )
+    dispatch_calls((call for call in calls if is_stored or isinstance(call, Wait) or call.is_fence), inputs, decision)
 
-    if known.open is None:  # An open procedure alone changes roles.
-        before = {member.record.server_uuid: member.record for member in stored.cluster.members}
-        after = {record.server_uuid: record for record in _without_idle_back_offs(known, calls)}
-        decision.notes = [record for uuid, record in after.items() if record != before.get(uuid)]
-        decision.removed = [uuid for uuid in before if uuid not in after]
-        decision.upstreams = find_upstreams_to_record(known)
-    elif known.open.kind is RecoveryKind.REBUILD and not stored.primary.record.drift:
-        # A copy takes hours, and the evidence of drift passes. That of the primary is for its server, too.
-        pairs = zip(stored.cluster.members, with_drift(stored).cluster.members, strict=True)
-        decision.notes = [now.record for old, now in pairs if now.record != old.record and now.key != known.open.failed]
-    is_empty = not (calls or decision.notes or decision.upstreams is not None) and known is stored
-    decision.deadline = compute_degrade_deadline(known.cluster, known.primary.key)
-    decision.is_settled = is_empty and _is_whole(known.cluster)
+    if inputs.open is None:  # While a recovery runs, only that recovery changes roles.
+        old_records = {member.record.server_uuid: member.record for member in stored_inputs.cluster.members}
+        new_records = {record.server_uuid: record for record in _without_idle_back_offs(inputs, calls)}
+        decision.notes = [record for uuid, record in new_records.items() if record != old_records.get(uuid)]
+        decision.removed = [uuid for uuid in old_records if uuid not in new_records]
+        decision.upstreams = find_upstreams_to_record(inputs)
+    elif inputs.open.kind is RecoveryKind.REBUILD and not stored_inputs.primary.record.drift:
+        # A rebuild takes hours, and evidence of drift is transient, so store it now for the other members. Drift of
+        # the primary must wait, because it also applies to the server that is being rebuilt.
+        pairs = zip(stored_inputs.cluster.members, update_drift(stored_inputs).cluster.members, strict=True)
+        decision.notes = [
+            new_member.record
+            for old_member, new_member in pairs
+            if new_member.record != old_member.record and new_member.key != inputs.open.failed
+        ]
+    is_empty = not (calls or decision.notes or decision.upstreams is not None) and inputs is stored_inputs
+    decision.deadline = compute_degrade_deadline(inputs.cluster, inputs.primary.key)
+    decision.is_settled = is_empty and _is_fully_in_service(inputs.cluster)
     return decision
 
 
-def first_members(unpublished: DecisionInput, record: ClusterRecord) -> list[MemberRecord]:
+def build_first_members(unpublished_inputs: DecisionInput, record: ClusterRecord) -> list[MemberRecord]:
     """Return the member records to store when a cluster is first recorded, with the rules for roles already applied.
 
-    `unpublished` is the state of the cluster without a record, and `record` is the proposed record. Applying the rules
-    (`NOTES`) now saves a second Raft log entry.
+    `unpublished_inputs` is the state of the cluster without a record, and `record` is the proposed record. Applying the
+    rules (`NOTES`) now saves a second Raft log entry.
     """
-    known = with_drift(replace(unpublished, cluster=replace(unpublished.cluster, record=record)))
-    return [member.record for member in _with_notes(known, known.cluster.others, set()).cluster.members]
+    inputs = update_drift(replace(unpublished_inputs, cluster=replace(unpublished_inputs.cluster, record=record)))
+    return [member.record for member in _apply_note_rules(inputs, inputs.cluster.others, set()).cluster.members]
 
 
-def _data_facts(cluster: Cluster) -> dict[str, object]:
+def _get_drift_and_errant(cluster: Cluster) -> dict[str, object]:
     records = (member.record for member in cluster.members)
     return {record.server_uuid: (record.drift, record.errant) for record in records if record.drift or record.errant}
 
 
-def _new_primary(known: DecisionInput, rows: set[Row]) -> Instance | None:
+def _find_new_primary(inputs: DecisionInput, rows: set[Row]) -> Instance | None:
     """Return the server to record as the cluster's primary without running a recovery; None = there is none.
 
     It is the only writer of a new cluster, the recorded primary at a new address, or a writable member that matches a
     rule for accepting a new primary. The name of that rule is added to `rows`.
     """
-    cluster, primary = known.cluster, known.cluster.primary
-    if known.open is not None or (primary is not None and primary.leads):
+    cluster, primary = inputs.cluster, inputs.cluster.primary
+    if inputs.open is not None or (primary is not None and primary.leads):
         return None
     writer = find_sole_writer(cluster.snapshot, cluster.cluster_id)
     if writer is None and primary is None:
         writer = find_importing_writer(cluster.snapshot, cluster.cluster_id)
-    if writer is None or known.other_record(writer.server_uuid) is not None:
+    if writer is None or inputs.other_record(writer.server_uuid) is not None:
         return None
     if primary is None or (primary.instance is None and writer.server_uuid == primary.record.server_uuid):
         return writer
     member = next((member for member in cluster.others if member.record.server_uuid == writer.server_uuid), None)
-    if member is None or primary.state is State.UNREAD or (rule := PUBLICATIONS.rule_for(member, known)) is None:
+    if member is None or primary.state is State.UNREAD or (rule := PUBLICATIONS.find_rule(member, inputs)) is None:
         return None
     rows.add(rule.row)
     return writer
 
 
-def _with_notes(known: DecisionInput, members: Iterable[Member], rows: set[Row]) -> DecisionInput:
+def _apply_note_rules(inputs: DecisionInput, members: Iterable[Member], rows: set[Row]) -> DecisionInput:
     notes = {}
     for member in members:
-        if (rule := NOTES.rule_for(member, known)) is not None:
+        if (rule := NOTES.find_rule(member, inputs)) is not None:
             rows.add(rule.row)
             effect = rule.effect
-            note = replace(member.record, role=effect) if isinstance(effect, Role) else effect(member, known)
+            note = replace(member.record, role=effect) if isinstance(effect, Role) else effect(member, inputs)
             notes[note.server_uuid] = note
-    return known.with_members([notes.get(member.record.server_uuid, member.record) for member in known.cluster.members])
+    return inputs.with_members(
+        [notes.get(member.record.server_uuid, member.record) for member in inputs.cluster.members]
+    )
 
 
-def _calls(known: DecisionInput) -> Iterator[Action | Wait]:
+def _generate_calls(inputs: DecisionInput) -> Iterator[Action | Wait]:
     """Yield the recoveries that a cluster needs, and the problems that wait for an operator, the most urgent first.
 
     Rebuilds are slow, so they follow all rejoins.
     """
-    cluster, primary = known.cluster, known.primary
-    yield from _calls_of(WRITERS, cluster.others, known)
-    yield from _calls_of(OF_PRIMARY, [primary], known)
+    cluster, primary = inputs.cluster, inputs.primary
+    yield from _apply_table(WRITERS, cluster.others, inputs)
+    yield from _apply_table(OF_PRIMARY, [primary], inputs)
     if not cluster.is_repairable:
         return
-    yield from request_upstream_repairs(known)
-    repairs = list(_calls_of(REPAIRS, cluster.others, known))
+    yield from request_upstream_repairs(inputs)
+    repairs = list(_apply_table(REPAIRS, cluster.others, inputs))
     copies = [call for call in repairs if isinstance(call, Wait) or call.kind is RecoveryKind.REBUILD]
     yield from (call for call in repairs if call not in copies)
     yield from sorted(copies, key=lambda call: get_rebuild_sort_key(cluster.snapshot, call.server))
-    if known.durability_differs:
-        yield known.build_action(
+    if inputs.durability_differs:
+        yield inputs.build_action(
             Row.RECONCILIATION, RecoveryKind.RECONCILE, primary.key, "its durability differs from policy"
         )
-    yield from request_standby_moves(known)
+    yield from request_standby_moves(inputs)
 
 
-def _calls_of(table: Table[Call], members: Iterable[Member], known: DecisionInput) -> Iterator[Action | Wait]:
+def _apply_table(table: Table[Call], members: Iterable[Member], inputs: DecisionInput) -> Iterator[Action | Wait]:
     for member in members:
-        if (rule := table.rule_for(member, known)) is not None:
-            yield from rule.effect(rule.row, member, known)
+        if (rule := table.find_rule(member, inputs)) is not None:
+            yield from rule.effect(rule.row, member, inputs)
 
 
-def _without_idle_back_offs(known: DecisionInput, calls: Iterable[Action | Wait]) -> Iterator[MemberRecord]:
+def _without_idle_back_offs(inputs: DecisionInput, calls: Iterable[Action | Wait]) -> Iterator[MemberRecord]:
     """Yield the record of each member, with its retry backoff cleared if the failed recovery is no longer needed.
 
     For example, a rejoin has failed, and an operator has since attached the server by hand. `calls` has the recoveries
     that are needed now. A backoff is cleared only if the member responds and the primary works.
     """
     needed = {(call.server, call.kind) for call in calls if isinstance(call, Action)}
-    is_judged = known.cluster.is_led  # Otherwise most rows call for nothing.
-    for member in known.cluster.members:
+    is_led = inputs.cluster.is_led  # Otherwise most rows call for nothing.
+    for member in inputs.cluster.members:
         kind = member.record.failed_kind
-        is_idle = kind is not None and is_judged and member.reading is not None and (member.key, kind) not in needed
+        is_idle = kind is not None and is_led and member.reading is not None and (member.key, kind) not in needed
         yield member.record.without_back_off() if is_idle else member.record
 
 
-def _is_whole(cluster: Cluster) -> bool:
+def _is_fully_in_service(cluster: Cluster) -> bool:
     """Return whether the primary is in service, and all other members have the role `replica`.
 
     False while primacy has yet to check a restart of the primary, or to probe a member that has changed.

@@ -1,8 +1,8 @@
 """Chooses which of the recoveries that a cluster needs starts now, and records why the others wait. Pure.
 
 The first recovery starts whose preconditions (gates) are met and whose dry run succeeds. While a recovery runs, only
-the fencing of a server may run in parallel. A more urgent recovery, such as a failover, cancels a less urgent one, such
-as a rebuild.
+the fencing of a server may run in parallel. An urgent recovery, such as a failover, cancels a less urgent recovery,
+such as a rebuild.
 """
 
 from __future__ import annotations
@@ -46,70 +46,71 @@ class Refused:
     plan: Plan | None = None
 
 
-def choose(calls: Iterable[Action | Wait], known: DecisionInput, decision: Decision) -> None:
+def dispatch_calls(calls: Iterable[Action | Wait], inputs: DecisionInput, decision: Decision) -> None:
     """Add to `decision` the first recovery in `calls` that can start, and the reason for each one that is blocked."""
-    if known.open is not None and _suspends_needlessly(known.open, known):
-        decision.cancels_repairs.append(known.primary.key)
+    if inputs.open is not None and _suspends_needlessly(inputs.open, inputs):
+        decision.cancels_repairs.append(inputs.primary.key)
     for call in calls:
         decision.rows.add(call.row)
         if isinstance(call, Wait):
             decision.waits.append(call)
-        elif known.open is not None:
-            _beside(known.open, call, known, decision)
-        elif (refused := refusal_of(call, known)) is not None:
-            _wait(call, refused.blocked, known, decision)
+        elif inputs.open is not None:
+            _handle_during_recovery(inputs.open, call, inputs, decision)
+        elif (refused := find_refusal(call, inputs)) is not None:
+            _add_wait(call, refused.blocked, inputs, decision)
         elif decision.procedure is None:
             decision.procedure = call
             if call.kind is not None and call.kind.counts_as_promotion:
                 break  # Every further dry run would lengthen the outage.
 
 
-def refusal_of(action: Action, known: DecisionInput) -> Refused | None:
+def find_refusal(action: Action, inputs: DecisionInput) -> Refused | None:
     """Return why an action cannot start, ignoring any running procedure; None = it can start."""
-    if (blocked := _blocker(action, known, despite="open_recovery")) is not None:
+    if (blocked := _find_blocker(action, inputs, despite="open_recovery")) is not None:
         return Refused(blocked)
-    if action.is_reported and not is_finding_current(action.finding, known):
+    if action.is_reported and not is_finding_current(action.finding, inputs):
         return Refused()
     if action.is_fence or action.kind is RecoveryKind.REWIND or (action.kind is not None and action.kind.reconciles):
         return None  # No dry run refuses these.
-    plan = known.plan(action)
+    plan = inputs.plan(action)
     if action.is_met_by(plan):
         return None
-    return Refused(build_blocked_finding(action.finding, refusal.explain_refusal(known, action, plan)), plan)
+    return Refused(build_blocked_finding(action.finding, refusal.explain_refusal(inputs, action, plan)), plan)
 
 
-def _blocker(action: Action, known: DecisionInput, *, despite: str = "") -> BlockedFinding | None:
-    """Return the first gate (precondition) that blocks an action, ignoring the one named `despite`; None = none."""
+def _find_blocker(action: Action, inputs: DecisionInput, *, despite: str = "") -> BlockedFinding | None:
+    """Return the first gate that blocks an action, ignoring the one named `despite`; None = none."""
     gates = [gate for gate in select_gates(action) if gate.name != despite]
-    blocked = find_first_blocker(action.finding, known.gate_context(action.finding), gates)
+    blocked = find_first_blocker(action.finding, inputs.gate_context(action.finding), gates)
     if blocked is not None and blocked.blocker in _LONG_TERM_BLOCKERS:
-        return replace(blocked, advice=refusal.drop_refused_bypass(known, action, blocked.advice))
+        return replace(blocked, advice=refusal.drop_refused_bypass(inputs, action, blocked.advice))
     if blocked is None or blocked.blocker is not BlockerKind.LAST_ATTEMPT_FAILED:
         return blocked
-    return replace(blocked, advice=refusal.advise_failed_attempt(known, action, blocked))
+    return replace(blocked, advice=refusal.advise_failed_attempt(inputs, action, blocked))
 
 
-def _beside(running: Recovery, action: Action, known: DecisionInput, decision: Decision) -> None:
+def _handle_during_recovery(running: Recovery, action: Action, inputs: DecisionInput, decision: Decision) -> None:
     """Add to `decision` what to do about `action` while the recovery `running` occupies the cluster.
 
     A more urgent action cancels the running recovery, a fence runs in parallel, and any other action waits.
     """
     is_own = running.failed == action.server and running.kind is action.kind
-    cancels = not is_own and _is_more_urgent(action, running, known)
-    fences = action.is_fence and instance_of(known.cluster.snapshot, action.server).admits_writes
-    if (cancels or fences) and refusal_of(action, known) is None:
+    cancels = not is_own and _is_more_urgent(action, running, inputs)
+    fences = action.is_fence and instance_of(inputs.cluster.snapshot, action.server).admits_writes
+    if (cancels or fences) and find_refusal(action, inputs) is None:
         (decision.cancels_repairs if cancels else decision.fences).append(action.server)
     if action.is_reported:
-        blocked = _blocker(action, known)
+        blocked = _find_blocker(action, inputs)
         is_next = blocked is not None and blocked.blocker is BlockerKind.RECOVERY_OPEN
-        # A change may be why a failover is refused. For any other recovery that is refused, it may be the repair.
-        if is_next and action.kind and (action.kind.counts_as_promotion or refusal_of(action, known) is None):
+        # A running topology change may be the reason why a failover is refused, so a failover always cancels it. If
+        # any other recovery is refused, the change may be the repair, and continues.
+        if is_next and action.kind and (action.kind.counts_as_promotion or find_refusal(action, inputs) is None):
             decision.cancels_changes.append(action.server)
         if running.failed != action.server:
-            _wait(action, blocked, known, decision)
+            _add_wait(action, blocked, inputs, decision)
 
 
-def _suspends_needlessly(running: Recovery, known: DecisionInput) -> bool:
+def _suspends_needlessly(running: Recovery, inputs: DecisionInput) -> bool:
     """Return whether a running rebuild of a replica keeps the primary read-only without need.
 
     A rebuild suspends writes if only that replica could send semi-sync acknowledgements. The need ends once another
@@ -117,18 +118,18 @@ def _suspends_needlessly(running: Recovery, known: DecisionInput) -> bool:
     """
     if running.kind is not RecoveryKind.REBUILD or running.suspended is None:
         return False
-    situation = known.situation(running.suspended)
-    may_degrade = situation.policy.may_degrade and not known.cluster.contenders
+    situation = inputs.situation(running.suspended)
+    may_degrade = situation.policy.may_degrade and not inputs.cluster.contenders
     return may_degrade or not situation.policy.is_strict or has_other_acknowledger(situation, running.failed)
 
 
-def _is_more_urgent(action: Action, running: Recovery, known: DecisionInput) -> bool:
+def _is_more_urgent(action: Action, running: Recovery, inputs: DecisionInput) -> bool:
     """Return whether an action should preempt the running procedure, because writes depend more on the action."""
-    primary = known.cluster.primary
+    primary = inputs.cluster.primary
     if not running.is_preemptible:
         return False
     if action.kind is RecoveryKind.REJOIN and running.kind is RecoveryKind.REBUILD and primary is not None:
-        awaited = find_awaited_servers(known.situation(primary.key))
+        awaited = find_awaited_servers(inputs.situation(primary.key))
         return action.server != running.failed and any(server.key == action.server for server in awaited)
     if action.kind is RecoveryKind.DEGRADE:  # A rebuild may have ended the wait itself, after the last reading.
         return not (running.kind is RecoveryKind.REBUILD and any(step.operations_of(Degrade) for step in running.steps))
@@ -143,19 +144,19 @@ def _is_more_urgent(action: Action, running: Recovery, known: DecisionInput) -> 
     return action.is_fence or (action.kind in repairs and running.kind is not RecoveryKind.SWITCHOVER)
 
 
-def _wait(action: Action, blocked: BlockedFinding | None, known: DecisionInput, decision: Decision) -> None:
+def _add_wait(action: Action, blocked: BlockedFinding | None, inputs: DecisionInput, decision: Decision) -> None:
     """Add to `decision.waits` why an action is blocked, unless it needs no recovery or its server is already listed."""
     finding = action.finding
     is_waiting = any(wait.blocked.instance == action.server for wait in decision.waits)
     if blocked is None or is_waiting or not finding.calls_for_recovery:
         return
-    on_leader, mode = blocked, known.policy_of(action.server).mode
+    on_leader, mode = blocked, inputs.policy_of(action.server).mode
     if blocked.blocker is BlockerKind.NOT_LEADER:
-        on_leader = _blocker(action, known, despite="lease") or blocked
+        on_leader = _find_blocker(action, inputs, despite="lease") or blocked
     elif blocked.blocker is BlockerKind.POLICY and mode is Mode.ADVISE and action.is_reported:
-        plan = known.plan(action) if finding.actionable and action.kind is not None else None
+        plan = inputs.plan(action) if finding.actionable and action.kind is not None else None
         on_leader = blocked = replace(blocked, reason=f"{blocked.reason}; {refusal.describe_planned_recovery(plan)}")
-    decision.waits.append(Wait(action.row, blocked, on_leader, action, _is_obsolete(finding, known.cluster)))
+    decision.waits.append(Wait(action.row, blocked, on_leader, action, _is_obsolete(finding, inputs.cluster)))
 
 
 def _is_obsolete(finding: Finding, cluster: Cluster) -> bool:

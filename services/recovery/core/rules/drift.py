@@ -1,4 +1,4 @@
-"""Updates each member's data drift (why its rows may differ despite equal GTIDs) before the rules run. Pure."""
+"""Updates each member's data drift before the rules run. Pure. `cluster/drift.py` explains drift."""
 
 from __future__ import annotations
 
@@ -19,56 +19,56 @@ from services.shared.topology.drift import Cause, Drift, Drifts
 from services.shared.topology.role import Role
 
 
-def with_drift(known: DecisionInput) -> DecisionInput:
-    """Return `known` with each member's data drift updated: the reasons why its rows may differ despite equal GTIDs.
+def update_drift(inputs: DecisionInput) -> DecisionInput:
+    """Return `inputs` with each member's data drift updated.
 
     Drift comes from the member's own probe, from a source with drift, or from the promotion of a server with drift.
     """
-    known = _with_new_drift(known)
-    if not known.cluster.records_skip_traces:
-        return known
-    return known.with_members([with_skip_trace(member.record, member.reading) for member in known.cluster.members])
+    inputs = _with_new_drift(inputs)
+    if not inputs.cluster.records_skip_traces:
+        return inputs
+    return inputs.with_members([with_skip_trace(member.record, member.reading) for member in inputs.cluster.members])
 
 
-def _with_new_drift(known: DecisionInput) -> DecisionInput:
-    shown = {member.record.server_uuid: _shown(member, known) for member in known.cluster.members}
-    readings = (member.reading for member in known.cluster.others if member.reading is not None)
-    if not any(shown.values()) and not any(map(has_conflict, readings)):
-        return known
-    primary = known.primary
+def _with_new_drift(inputs: DecisionInput) -> DecisionInput:
+    drift_by_uuid = {member.record.server_uuid: _collect_drift(member, inputs) for member in inputs.cluster.members}
+    readings = (member.reading for member in inputs.cluster.others if member.reading is not None)
+    if not any(drift_by_uuid.values()) and not any(map(has_conflict, readings)):
+        return inputs
+    primary = inputs.primary
     # A primary that has used GTIDs again is replaced if a replica has the originals, so it must be confirmed first.
     stays = primary.is_comparable or primary.state is State.SAME_PROCESS
-    of_all = spread_primary_drift(primary.record) if stays else ()
+    from_primary = spread_primary_drift(primary.record) if stays else ()
     records = []
-    for member in known.cluster.members:
-        own = shown[member.record.server_uuid]
+    for member in inputs.cluster.members:
+        own_drift = drift_by_uuid[member.record.server_uuid]
         if member is primary:
-            records.append(replace(member.record, drift=() if of_all else own))
+            records.append(replace(member.record, drift=() if from_primary else own_drift))
             continue
-        fed = [
+        from_sources = [
             drift
-            for source in _feeding(member, known)
-            for drift in select_spreading_drift(shown[source.record.server_uuid])
+            for source in _find_drift_sources(member, inputs)
+            for drift in select_spreading_drift(drift_by_uuid[source.record.server_uuid])
         ]
         # A wrong match shows in the comparison of the source, which then passes on that cause. Without GTIDs, no
         # comparison could end the drift of an indirect replica.
-        fed = [drift for drift in fed if drift.cause is not Cause.MATCHED_POSITION]
-        records.append(_with_reading(member, own).with_drift(*fed, *of_all))
-    return known.with_members(records)
+        from_sources = [drift for drift in from_sources if drift.cause is not Cause.MATCHED_POSITION]
+        records.append(_with_reading(member, own_drift).with_drift(*from_sources, *from_primary))
+    return inputs.with_members(records)
 
 
-def _shown(member: Member, known: DecisionInput) -> Drifts:
-    """Return why a member's rows may differ despite equal GTIDs: the recorded causes, and those in its last probe.
+def _collect_drift(member: Member, inputs: DecisionInput) -> Drifts:
+    """Return a member's data drift: the recorded causes, plus the causes in its last probe.
 
     For the primary, the probe is considered only after a restart.
     """
     if member.reading is None or (member.role is Role.PRIMARY and not member.has_restarted):
         return member.record.drift
-    return known.cluster.drift_of(member.reading)
+    return inputs.cluster.drift_of(member.reading)
 
 
 def _with_reading(member: Member, drifts: Drifts) -> MemberRecord:
-    """Return a member's record with `drifts` (why its rows may differ), and with any current applier conflict.
+    """Return a member's record with `drifts`, and with any current applier conflict.
 
     If a replication filter has been removed, the drift from that filter is limited to the GTIDs received so far.
     """
@@ -80,20 +80,22 @@ def _with_reading(member: Member, drifts: Drifts) -> MemberRecord:
     elif has_passed_conflict(record, reading):
         record = record.without_conflict()
     if Drift(Cause.FILTERED) in drifts and has_filters(reading) is False:
-        has = received(reading, reading.sources[0]) if reading.sources else executed(reading)
-        record = record.without_drift(Cause.FILTERED).with_drift(Drift(Cause.FILTERED, str(has or "")))
+        received_gtids = received(reading, reading.sources[0]) if reading.sources else executed(reading)
+        record = record.without_drift(Cause.FILTERED).with_drift(Drift(Cause.FILTERED, str(received_gtids or "")))
     return record
 
 
-def _feeding(member: Member, known: DecisionInput) -> Iterator[Member]:
+def _find_drift_sources(member: Member, inputs: DecisionInput) -> Iterator[Member]:
     """Yield the replication sources of a member from which wrong or missing rows may have spread to it."""
-    last = member.instance if member.state is State.SILENT else member.reading  # It may still replicate.
-    for source in (source for source in known.cluster.members if last is not None and source.key in last.sources):
+    last_reading = member.instance if member.state is State.SILENT else member.reading  # It may still replicate.
+    for source in (
+        source for source in inputs.cluster.members if last_reading is not None and source.key in last_reading.sources
+    ):
         # MariaDB accepts a replica of a domain that it has lost altogether, and sends it nothing.
         if source.role is not Role.PRIMARY or (
             not source.is_comparable
             and _has_reconnected(member, source)
-            and not evidence.find_lost_and_not_reused(member, known)
+            and not evidence.find_lost_and_not_reused(member, inputs)
         ):
             yield source
 

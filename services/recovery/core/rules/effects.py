@@ -14,7 +14,7 @@ from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import Action, DecisionInput, Row, Wait
 from services.recovery.core.decision.evidence import lacks_purged
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.rules.conditions import rejoin_of
+from services.recovery.core.rules.conditions import build_rejoin_action
 from services.recovery.core.safety.degradation import why_degrade
 from services.recovery.core.servers.record import MemberRecord
 from services.shared.topology.drift import Cause, Drift
@@ -40,7 +40,7 @@ _REASONS: Final = {
 # Notes.
 
 
-def confirm(member: Member, known: DecisionInput) -> MemberRecord:
+def confirm_process(member: Member, inputs: DecisionInput) -> MemberRecord:
     """Return the member's record with the identity of its current mysqld process, so that a later restart is noticed.
 
     For the primary, also store the GTID position and clear any pending rollback. For any other member, store why
@@ -53,7 +53,7 @@ def confirm(member: Member, known: DecisionInput) -> MemberRecord:
         position = reading.executed_gtid_set if reading.process else ""
         return replace(member.record, process=reading.process, position=position, owes_writes=False)
     record, process = member.record, reading.process if reading.read_only else 0
-    if record.is_given_up and member.replicates and not lacks_purged(member, known):
+    if record.is_given_up and member.replicates and not lacks_purged(member, inputs):
         record = replace(record, is_given_up=False)
     cause = classify_stop(record, reading)
     if (process, cause) == (record.process, record.stop_cause):
@@ -61,9 +61,9 @@ def confirm(member: Member, known: DecisionInput) -> MemberRecord:
     return replace(record if process else record.unconfirmed(), process=process, stop_cause=cause)
 
 
-def confirm_as_replica(member: Member, known: DecisionInput) -> MemberRecord:
+def confirm_as_replica(member: Member, inputs: DecisionInput) -> MemberRecord:
     """Return the member's record with the role `replica` and, if it is read-only, with its current mysqld process."""
-    return replace(confirm(member, known), role=Role.REPLICA)
+    return replace(confirm_process(member, inputs), role=Role.REPLICA)
 
 
 def exempt_as_replica(member: Member, _: DecisionInput) -> MemberRecord:
@@ -74,7 +74,7 @@ def exempt_as_replica(member: Member, _: DecisionInput) -> MemberRecord:
     return replace(member.record.unconfirmed(), role=Role.REPLICA)
 
 
-def set_aside(member: Member, _: DecisionInput) -> MemberRecord:
+def mark_diverged(member: Member, _: DecisionInput) -> MemberRecord:
     """Return the member's record with the role `diverged`, which means that it needs a rebuild.
 
     A former primary that awaits its fence (`deposed`) and a server that is being rebuilt (`copying`) keep their roles.
@@ -82,25 +82,25 @@ def set_aside(member: Member, _: DecisionInput) -> MemberRecord:
     return member.record if member.role in (Role.DEPOSED, Role.COPYING) else replace(member.record, role=Role.DIVERGED)
 
 
-def diverge_with_source(member: Member, known: DecisionInput) -> MemberRecord:
+def diverge_with_source(member: Member, inputs: DecisionInput) -> MemberRecord:
     """Mark a member that has replicated the errant transactions of its source as `diverged` (needing a rebuild).
 
     The returned record copies from the source's record whether clients saw those transactions committed.
     """
-    source = known.cluster.record_at(member.sources[0])
+    source = inputs.cluster.record_at(member.sources[0])
     assert source is not None
     return replace(member.record, role=Role.DIVERGED, errant=source.errant)
 
 
-def suspect_reused_gtids(member: Member, known: DecisionInput) -> MemberRecord:
-    return set_aside(member, known).with_drift(Drift(Cause.REUSED_GTIDS))
+def suspect_reused_gtids(member: Member, inputs: DecisionInput) -> MemberRecord:
+    return mark_diverged(member, inputs).with_drift(Drift(Cause.REUSED_GTIDS))
 
 
 def note_missed_restart(member: Member, _: DecisionInput) -> MemberRecord:
     return member.record.with_drift(Drift(Cause.MISSED_RESTART))
 
 
-def keep(member: Member, _: DecisionInput) -> MemberRecord:
+def keep_record(member: Member, _: DecisionInput) -> MemberRecord:
     """Leave the member's record unchanged."""
     return member.record
 
@@ -108,135 +108,137 @@ def keep(member: Member, _: DecisionInput) -> MemberRecord:
 # Procedures.
 
 
-def fence(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+def fence_server(row: Row, member: Member, inputs: DecisionInput) -> Iterator[Action]:
     """Yield the action that fences the server at the member's address: makes it read-only and ends its sessions.
 
     The action also checks for errant transactions if the primary responds, unless the member is the primary itself or
     the other side of a split brain (`rival`).
     """
     # A comparison would make a rival `diverged`, and so give up its writes without an operator.
-    primary, is_compared = known.primary, member.role not in (Role.PRIMARY, Role.RIVAL)
+    primary, is_compared = inputs.primary, member.role not in (Role.PRIMARY, Role.RIVAL)
     compared_with = primary.key if primary.reading is not None and is_compared else None
-    reason = _REASONS[row].format(role=member.role.value) if row in _REASONS else _loss(known)
-    yield known.build_action(row, RecoveryKind.FENCE, member.key, reason, compared_with)
+    reason = _REASONS[row].format(role=member.role.value) if row in _REASONS else _describe_loss(inputs)
+    yield inputs.build_action(row, RecoveryKind.FENCE, member.key, reason, compared_with)
 
 
-def fail_over(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
-    """Promote a replica in place of the primary."""
-    yield known.build_action(row, RecoveryKind.DEAD_PRIMARY, primary.key, _REASONS.get(row) or _loss(known))
+def fail_over(row: Row, primary: Member, inputs: DecisionInput) -> Iterator[Action]:
+    """Yield the action that promotes a replica in place of the primary."""
+    yield inputs.build_action(row, RecoveryKind.DEAD_PRIMARY, primary.key, _REASONS.get(row) or _describe_loss(inputs))
 
 
-def _loss(known: DecisionInput) -> str:
-    lost = evidence.describe_restart_loss(known)
-    verb = "has lost" if lost or known.primary.state is State.LOST_DATA else "may have lost"
-    return f"{known.primary.key} {verb} transactions" + (f" in a restart ({lost})" if lost else "")
+def _describe_loss(inputs: DecisionInput) -> str:
+    lost = evidence.describe_restart_loss(inputs)
+    verb = "has lost" if lost or inputs.primary.state is State.LOST_DATA else "may have lost"
+    return f"{inputs.primary.key} {verb} transactions" + (f" in a restart ({lost})" if lost else "")
 
 
-def adopt(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
+def adopt_successor(row: Row, primary: Member, inputs: DecisionInput) -> Iterator[Action]:
     """Yield a failover, with all its safety checks, to the member that an operator has already promoted by hand."""
-    (successor,) = known.cluster.contenders
+    (successor,) = inputs.cluster.contenders
     reason = f"the primary takes no writes, and {successor.key} was promoted by hand"
-    adoption = known.build_action(row, RecoveryKind.DEAD_PRIMARY, primary.key, reason, successor.key)
-    failure = evidence.find_primary_failure(known)
+    adoption = inputs.build_action(row, RecoveryKind.DEAD_PRIMARY, primary.key, reason, successor.key)
+    failure = evidence.find_primary_failure(inputs)
     yield adoption if failure is None else replace(adoption, finding=failure, is_reported=True)
 
 
-def follow_findings(row: Row, _: Member, known: DecisionInput) -> Iterator[Action]:
+def follow_findings(row: Row, _: Member, inputs: DecisionInput) -> Iterator[Action]:
     """Yield a recovery action for each problem that the analysis service reports, the most urgent first."""
-    return (Action(row, finding, is_reported=True) for finding in known.findings)
+    return (Action(row, finding, is_reported=True) for finding in inputs.findings)
 
 
-def reopen(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
+def reopen_primary(row: Row, primary: Member, inputs: DecisionInput) -> Iterator[Action]:
     """Yield the recovery that puts the primary back into service after a restart or an incomplete rollback.
 
     That recovery kills the sessions of earlier recoveries, removes obsolete replication channels, and makes the primary
     writable unless an operator has frozen writes.
     """
     if not primary.has_restarted:
-        yield known.build_action(row, RecoveryKind.READ_ONLY_PRIMARY, primary.key, _REASONS[row])
-    elif (primary.takes_writes or known.cluster.is_closed) and primary.reading is not None and primary.reading.channels:
+        yield inputs.build_action(row, RecoveryKind.READ_ONLY_PRIMARY, primary.key, _REASONS[row])
+    elif (
+        (primary.takes_writes or inputs.cluster.is_closed) and primary.reading is not None and primary.reading.channels
+    ):
         reason = "it has restarted with the channel from its predecessor"
-        yield known.build_action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, reason)
+        yield inputs.build_action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, reason)
     else:
-        yield known.build_action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, "it has restarted read-only")
+        yield inputs.build_action(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, "it has restarted read-only")
 
 
-def degrade(row: Row, primary: Member, known: DecisionInput) -> Iterator[Action]:
+def degrade_primary(row: Row, primary: Member, inputs: DecisionInput) -> Iterator[Action]:
     """Yield the action that lets the primary commit without semi-sync acknowledgements, after recording that fact."""
-    yield known.build_action(row, RecoveryKind.DEGRADE, primary.key, why_degrade(known.situation(primary.key)))
+    yield inputs.build_action(row, RecoveryKind.DEGRADE, primary.key, why_degrade(inputs.situation(primary.key)))
 
 
-def rewind(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
+def rewind_member(row: Row, member: Member, inputs: DecisionInput) -> Iterator[Action]:
     """Yield the recovery that removes unacknowledged commits from a crashed former primary before mysqld starts.
 
     The agent on its host saves them and cuts them from the binary log, so that crash recovery rolls them back.
     """
     reason = "it is about to start with transactions that it never acknowledged"
-    yield known.build_action(row, RecoveryKind.REWIND, member.key, reason, known.primary.key)
+    yield inputs.build_action(row, RecoveryKind.REWIND, member.key, reason, inputs.primary.key)
 
 
-def rejoin(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
-    """Fence the member and compare it with the primary; attach it as a replica if it has no errant transactions."""
-    yield rejoin_of(row, member, known)
+def rejoin_member(row: Row, member: Member, inputs: DecisionInput) -> Iterator[Action]:
+    """Yield the action that fences the member, and attaches it as a replica if it has no errant transactions."""
+    yield build_rejoin_action(row, member, inputs)
 
 
-def start_replication(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
-    """Start the member's stopped replication threads."""
+def start_replication(row: Row, member: Member, inputs: DecisionInput) -> Iterator[Action]:
+    """Yield the action that starts the member's stopped replication threads."""
     assert member.reading is not None
     channel = member.reading.channels[0]
     error = channel.sql_errno or channel.io_errno
     reason = f"its replication has stopped with error {error}" if error else "it has restarted without its replication"
-    yield known.build_action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, channel.source)
+    yield inputs.build_action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, channel.source)
 
 
-def reconnect(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
-    """Restart the member's IO thread, so that it connects now."""
+def reconnect_replica(row: Row, member: Member, inputs: DecisionInput) -> Iterator[Action]:
+    """Yield the action that restarts the member's IO thread, so that it connects now."""
     reason = "its source is back, and it would wait for its next connection attempt"
-    yield known.build_action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, member.sources[0])
+    yield inputs.build_action(row, RecoveryKind.STOPPED_REPLICA, member.key, reason, member.sources[0])
 
 
-def rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Action]:
-    """Export the member's errant transactions, and replace its data with a copy."""
+def rebuild_member(row: Row, member: Member, inputs: DecisionInput) -> Iterator[Action]:
+    """Yield the action that exports the member's errant transactions, and replaces its data with a copy."""
     reason = f"it has the role `{member.role.value}`"
     if row is Row.GIVEN_UP_MEMBER_RETURNS:
         reason = "binary logs that it needs were purged"
-    yield known.build_action(row, RecoveryKind.REBUILD, member.key, reason, known.primary.key)
+    yield inputs.build_action(row, RecoveryKind.REBUILD, member.key, reason, inputs.primary.key)
 
 
 # Waits for an operator.
 
 
-def advise_choice(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
+def advise_choice(row: Row, member: Member, inputs: DecisionInput) -> Iterator[Wait]:
     """Report a split brain, and advise the operator to choose a primary, split the cluster, or rebuild one side."""
     # Every promotion claims its server for a moment, and a rebuild removes the channel of its server.
-    changing = {known.open.successor, *(step.instance for step in known.open.steps)} if known.open else set()
-    contenders = (contender for contender in known.cluster.contenders if contender.key not in changing)
+    changing = {inputs.open.successor, *(step.instance for step in inputs.open.steps)} if inputs.open else set()
+    contenders = (contender for contender in inputs.cluster.contenders if contender.key not in changing)
     if any(contender.role is Role.RIVAL or contender.state is not State.UNREAD for contender in contenders):
-        yield known.build_wait(row, None, member.key, *split_brain.explain_rivals(known))
+        yield inputs.build_wait(row, None, member.key, *split_brain.explain_rivals(inputs))
 
 
-def advise_read_only(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
+def advise_read_only(row: Row, member: Member, inputs: DecisionInput) -> Iterator[Wait]:
     """Wait for an operator, and advise making the member read-only or declaring it the co-primary."""
-    yield known.build_wait(row, None, member.key, *split_brain.explain_undeclared_writer(known, member))
+    yield inputs.build_wait(row, None, member.key, *split_brain.explain_undeclared_writer(inputs, member))
 
 
-def advise_adoption(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
+def advise_adoption(row: Row, primary: Member, inputs: DecisionInput) -> Iterator[Wait]:
     """Advise the operator to make the member with the most transactions the primary, with `primacy adopt`."""
-    remedy = outage.explain_no_complete_replica(known, evidence.find_manual_candidates(known))
-    yield known.build_wait(row, RecoveryKind.DEAD_PRIMARY, primary.key, *remedy)
+    remedy = outage.explain_no_complete_replica(inputs, evidence.find_manual_candidates(inputs))
+    yield inputs.build_wait(row, RecoveryKind.DEAD_PRIMARY, primary.key, *remedy)
 
 
-def advise_detachment(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
+def advise_detachment(row: Row, primary: Member, inputs: DecisionInput) -> Iterator[Wait]:
     """Wait for an operator, and advise checking the primary's data and removing its channel from the other cluster."""
-    yield known.build_wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *outage.explain_foreign_source(primary))
+    yield inputs.build_wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *outage.explain_foreign_source(primary))
 
 
-def advise_start(row: Row, primary: Member, known: DecisionInput) -> Iterator[Wait]:
+def advise_start(row: Row, primary: Member, inputs: DecisionInput) -> Iterator[Wait]:
     """Advise the operator to start or remove the unreachable replicas that may be ahead of a restarted primary."""
-    remedy = outage.explain_unreachable_replicas(primary, evidence.find_unreachable_holders(known))
-    yield known.build_wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *remedy)
+    remedy = outage.explain_unreachable_replicas(primary, evidence.find_unreachable_holders(inputs))
+    yield inputs.build_wait(row, RecoveryKind.RESTARTED_PRIMARY, primary.key, *remedy)
 
 
-def advise_rebuild(row: Row, member: Member, known: DecisionInput) -> Iterator[Wait]:
+def advise_rebuild(row: Row, member: Member, inputs: DecisionInput) -> Iterator[Wait]:
     """Wait for an operator, and advise a rebuild of the member."""
-    yield known.build_wait(row, RecoveryKind.REBUILD, member.key, *divergence.explain_needed_rebuild(known, member))
+    yield inputs.build_wait(row, RecoveryKind.REBUILD, member.key, *divergence.explain_needed_rebuild(inputs, member))

@@ -1,7 +1,7 @@
 """The rules for all that primacy does to a cluster automatically, as five tables. Pure.
 
-In each table, at most one rule (row) applies to a server: the first that matches. If that rule names another in
-`after`, and the other matches too, the other applies instead. `docs/concepts/roles.md` is generated from the tables.
+In each table, at most one rule (row) applies to a server: the first that matches. The rules that a rule names in
+`after` take precedence over it. `docs/concepts/roles.md` is generated from the tables.
 
 A rule exists for a common situation, or because safety or a correct status needs it. A rare coincidence gets no rule:
 the server is marked with data drift or as a side of a split brain, and an operator decides.
@@ -39,9 +39,9 @@ class Rule(Generic[Effect]):
     effect: Effect
     after: Sequence[Row] = ()
 
-    def matches(self, member: Member, known: DecisionInput) -> bool:
-        is_meant = member.role in self.roles and member.state in self.states
-        return is_meant and all(condition(member, known) for condition in self.conditions)
+    def matches(self, member: Member, inputs: DecisionInput) -> bool:
+        has_role_and_state = member.role in self.roles and member.state in self.states
+        return has_role_and_state and all(condition(member, inputs) for condition in self.conditions)
 
 
 class Table(Generic[Effect]):
@@ -61,8 +61,8 @@ class Table(Generic[Effect]):
 
         self._by_precedence = [by_row[row] for row in dict.fromkeys(with_earlier(by_row))]
 
-    def rule_for(self, member: Member, known: DecisionInput) -> Rule[Effect] | None:
-        return next((rule for rule in self._by_precedence if rule.matches(member, known)), None)
+    def find_rule(self, member: Member, inputs: DecisionInput) -> Rule[Effect] | None:
+        return next((rule for rule in self._by_precedence if rule.matches(member, inputs)), None)
 
 
 PRIMARY, REPLICA, LEFT = (Role.PRIMARY,), (Role.REPLICA,), (Role.LEFT,)
@@ -80,27 +80,27 @@ OF_PRIMARY: Final = Table[Call](
     Rule(Row.DEAD_PRIMARY,
          "The primary is unreachable for its replicas too, or its disk has stalled. primacy promotes the best"
          " replica.",
-         PRIMARY, ANY, [it.has_failed], do.follow_findings,
+         PRIMARY, ANY, [it.has_primary_failed], do.follow_findings,
          after=[Row.SPLIT_BRAIN_IN_AN_OUTAGE, Row.NO_REPLICA_LEFT, Row.REINSTALLED_PRIMARY, Row.PRIMARY_LOST_DATA,
                 Row.REPLICA_MAY_HAVE_MORE]),
     Rule(Row.RESTARTED_PRIMARY,
          "The primary restarted read-only before a failover, and no member is ahead of it. primacy makes it writable"
          " again.",
-         PRIMARY, NEW_PROCESS, [it.needs_reopening], do.reopen,
+         PRIMARY, NEW_PROCESS, [it.needs_reopening], do.reopen_primary,
          after=[Row.REPLICA_MAY_HAVE_MORE, Row.WRITES_ARE_CLOSED, Row.RESTART_WITHOUT_SEMI_SYNC]),
     Rule(Row.FAILOVER_BY_SQL,
          "You promoted one replica while the primary was down or read-only. primacy completes the failover to that"
          " replica.",
-         PRIMARY, ANY, [it.has_certain_successor, it.is_out], do.adopt,
+         PRIMARY, ANY, [it.has_certain_successor, it.is_out_of_service], do.adopt_successor,
          after=[Row.OTHER_WRITER_AT_ITS_ADDRESS, Row.RESTART_IN_A_SPLIT_BRAIN, Row.RESTORED_INTO_ANOTHER_CLUSTER]),
     Rule(Row.SPLIT_BRAIN_IN_AN_OUTAGE,
          "The primary is down or read-only, and another member is `claimed` or a `rival`. primacy makes no server"
          " writable until you choose one.",
-         PRIMARY, ANY, [it.is_contested, it.is_out], do.advise_choice, after=[Row.FAILOVER_BY_SQL]),
+         PRIMARY, ANY, [it.is_contested, it.is_out_of_service], do.advise_choice, after=[Row.FAILOVER_BY_SQL]),
     Rule(Row.RESTART_IN_A_SPLIT_BRAIN,
          "The primary restarted writable, and another member may have been promoted. primacy fences the restarted"
          " primary.",
-         PRIMARY, NEW_PROCESS, [it.is_contested, it.takes_writes], do.fence),
+         PRIMARY, NEW_PROCESS, [it.is_contested, it.takes_writes], do.fence_server),
     Rule(Row.NO_REPLICA_LEFT,
          "The primary has failed, and no reachable member can be promoted automatically. The status names a member"
          " for you to adopt.",
@@ -115,36 +115,36 @@ OF_PRIMARY: Final = Table[Call](
     Rule(Row.WRITABLE_AFTER_DATA_LOSS,
          "The primary restarted writable, and a replica is or may be ahead of it. primacy fences the primary, then"
          " fails over or waits for that replica.",
-         PRIMARY, NEW_PROCESS, [it.takes_writes, it.is_behind], do.fence),
+         PRIMARY, NEW_PROCESS, [it.takes_writes, it.is_behind], do.fence_server),
     Rule(Row.REINSTALLED_PRIMARY,
          "A server with another UUID responds at the primary's address. primacy promotes a replica.",
          PRIMARY, OTHER_SERVER, [], do.fail_over),
     Rule(Row.OTHER_WRITER_AT_ITS_ADDRESS,
          "A server with another UUID takes writes at the primary's address. primacy fences that server.",
-         PRIMARY, OTHER_SERVER, [it.takes_writes], do.fence),
+         PRIMARY, OTHER_SERVER, [it.takes_writes], do.fence_server),
     Rule(Row.RESTORED_INTO_ANOTHER_CLUSTER,
          "The primary restarted with a source in another cluster, for example from a disk snapshot. primacy waits"
          " until you remove that channel.",
-         PRIMARY, NEW_PROCESS, [it.follows_other_cluster, it.is_out], do.advise_detachment),
+         PRIMARY, NEW_PROCESS, [it.follows_other_cluster, it.is_out_of_service], do.advise_detachment),
     Rule(Row.RESTART_WITHOUT_SEMI_SYNC,
          "The primary restarted writable without the semi-sync settings of strict durability. primacy fences it,"
          " restores the settings, and makes it writable again.",
-         PRIMARY, NEW_PROCESS, [it.is_writable, it.has_lost_semi_sync], do.fence),
+         PRIMARY, NEW_PROCESS, [it.is_writable, it.has_lost_semi_sync], do.fence_server),
     Rule(Row.WRITES_ARE_CLOSED,
          "The primary takes writes during a write freeze. primacy makes it read-only.",
-         PRIMARY, RESPONDS, [it.is_closed, it.takes_writes], do.fence),
+         PRIMARY, RESPONDS, [it.has_write_freeze, it.takes_writes], do.fence_server),
     Rule(Row.UNFINISHED_ROLLBACK,
          "A failed switchover or failover left the primary read-only or with a replication channel. primacy completes"
          " the pending rollback.",
-         PRIMARY, SAME + UNCONFIRMED, [it.has_pending_rollback, it.needs_reopening], do.reopen),
+         PRIMARY, SAME + UNCONFIRMED, [it.has_pending_rollback, it.needs_reopening], do.reopen_primary),
     Rule(Row.FENCE_IN_FLIGHT,
          "The primary works, but a delayed statement of a failed recovery could still fence it. primacy kills the"
          " sessions of that recovery.",
-         PRIMARY, SAME, [it.has_pending_rollback, it.is_ready], do.reopen),
+         PRIMARY, SAME, [it.has_pending_rollback, it.is_ready], do.reopen_primary),
     Rule(Row.NO_REPLICA_ACKNOWLEDGES,
          "With `--degrade-after`, primacy lets the primary commit without semi-sync once acknowledgements have been"
          " missing for that long, or the last semi-sync replica is drained.",
-         PRIMARY, SAME + UNCONFIRMED, [it.must_degrade, it.is_uncontested], do.degrade),
+         PRIMARY, SAME + UNCONFIRMED, [it.must_degrade, it.is_uncontested], do.degrade_primary),
     Rule(Row.OTHER_FINDING,
          "Any other finding, such as a dead intermediate primary, gets its recovery if the policy allows that.",
          PRIMARY, ANY, [], do.follow_findings),
@@ -155,32 +155,32 @@ WRITERS: Final = Table[Call](
     Rule(Row.SPLIT_BRAIN,
          "The primary works, and a member without a source takes writes too or has errant transactions. primacy"
          " changes neither server until you choose one.",
-         CONTENDERS, ANY, [it.primary_is_in_service], do.advise_choice, after=[Row.READ_ONLY_IS_BYPASSED]),
+         CONTENDERS, ANY, [it.is_primary_in_service], do.advise_choice, after=[Row.READ_ONLY_IS_BYPASSED]),
     Rule(Row.WRITABLE_CO_PRIMARY,
          "A co-primary that you have not declared is writable. primacy only reports it.",
-         REPLICAS, RESPONDS, [it.is_writable, it.is_undeclared_co_primary, it.primary_is_in_service],
+         REPLICAS, RESPONDS, [it.is_writable, it.is_undeclared_co_primary, it.is_primary_in_service],
          do.advise_read_only, after=[Row.REPLICA_STARTS_WRITABLE, Row.FORMER_PRIMARY_STARTS_WRITABLE]),
     Rule(Row.FORMER_PRIMARY_IS_WRITABLE,
          "A replaced primary, or a member that needs a rebuild, takes writes, so it is fenced at once.",
-         REPLACED, RESPONDS, [it.takes_writes], do.fence),
+         REPLACED, RESPONDS, [it.takes_writes], do.fence_server),
     Rule(Row.FORMER_PRIMARY_IS_UNFENCED,
          "A replaced primary cannot rejoin yet, and `read_only` alone lets privileged accounts write there. primacy"
          " fences it.",
-         DEPOSED, RESPONDS, [it.admits_writes, it.repairs_wait], do.fence),
+         DEPOSED, RESPONDS, [it.admits_writes, it.must_repairs_wait], do.fence_server),
     Rule(Row.RESTART_ENDS_A_FENCE,
          "A `fenced` or `diverged` member restarted, and privileged accounts can write there. primacy fences it"
          " again.",
-         (Role.FENCED, Role.DIVERGED), RESPONDS, [it.has_lost_fence, it.has_no_procedure], do.fence),
+         (Role.FENCED, Role.DIVERGED), RESPONDS, [it.has_lost_fence, it.has_no_procedure], do.fence_server),
     Rule(Row.REPLICA_STARTS_WRITABLE,
          "A replica that was read-only has restarted writable, so it is made read-only.",
-         REPLICAS, NEW_PROCESS, [it.takes_writes], do.fence),
+         REPLICAS, NEW_PROCESS, [it.takes_writes], do.fence_server),
     Rule(Row.FORMER_PRIMARY_STARTS_WRITABLE,
          "A replica that was once the primary restarted writable. primacy makes it read-only, even if you had made it"
          " writable before the restart.",
-         REPLICAS, UNCONFIRMED, [it.takes_writes, it.was_primary, it.has_new_process], do.fence),
+         REPLICAS, UNCONFIRMED, [it.takes_writes, it.was_primary, it.has_new_process], do.fence_server),
     Rule(Row.READ_ONLY_IS_BYPASSED,
          "Privileged clients keep writing on a read-only member that was the primary, so it is fenced.",
-         REPLICAS + RIVAL, RESPONDS, [it.takes_writes, it.is_read_only, it.was_primary], do.fence),
+         REPLICAS + RIVAL, RESPONDS, [it.takes_writes, it.is_read_only, it.was_primary], do.fence_server),
 )
 
 REPAIRS: Final = Table[Call](
@@ -188,16 +188,16 @@ REPAIRS: Final = Table[Call](
     Rule(Row.FORMER_PRIMARY_RETURNS,
          "The former primary responds again. primacy fences it, and rejoins it as a replica if it has no transactions"
          " that the new primary lacks.",
-         DEPOSED, RESPONDS, [it.is_read_only, it.may_rejoin, it.can_rejoin_now], do.rejoin),
+         DEPOSED, RESPONDS, [it.is_read_only, it.may_rejoin, it.can_rejoin_now], do.rejoin_member),
     Rule(Row.FORMER_PRIMARY_CANNOT_REJOIN,
          "The former primary responds again, but its rejoin is disabled or refused. primacy fences it and compares it"
          " with the new primary. If it has errant transactions, it needs a rebuild.",
-         DEPOSED, RESPONDS, [it.is_read_only], do.fence),
+         DEPOSED, RESPONDS, [it.is_read_only], do.fence_server),
     Rule(Row.GIVEN_UP_MEMBER_RETURNS,
          "A member was given up before binary logs filled a disk, and the primary lacks the logs that it needs. primacy"
          " rebuilds it, unless it has data of its own, is delayed, or you have stopped it.",
          REPLICAS + FENCED + UNUSABLE, RESPONDS, [it.is_given_up, it.has_nothing_to_lose, it.may_replace_given_up],
-         do.rebuild),
+         do.rebuild_member),
     Rule(Row.STOPPED_REPLICA,
          "primacy starts replication again after a transient stop: a restart, a lock wait timeout, a deadlock, or"
          " running out of connection attempts. Replication stays stopped after any other error, such as a duplicate"
@@ -206,24 +206,24 @@ REPAIRS: Final = Table[Call](
     Rule(Row.SOURCE_IS_BACK,
          "The source of a replica has restarted, but the replica's next connection attempt may be far off. primacy"
          " restarts the IO thread.",
-         REPLICA, SAME, [it.has_missed_return, it.may_be_started, it.can_resume], do.reconnect),
+         REPLICA, SAME, [it.has_missed_source_restart, it.may_be_started, it.can_resume], do.reconnect_replica),
     Rule(Row.REWIND,
          "A crashed former primary is about to start with transactions that no client saw committed, so the optional"
          " agent on its host saves them and cuts them from its binary log.",
-         DEPOSED, SILENT, [it.is_starting, it.may_be_rewound], do.rewind),
+         DEPOSED, SILENT, [it.is_start_delayed, it.may_be_rewound], do.rewind_member),
     Rule(Row.LEFT_BEHIND,
          "A `left` or `fenced` member is attached to the primary, unless it has transactions of its own.",
-         FENCED + LEFT, RESPONDS, [it.may_rejoin], do.rejoin, after=[Row.REJOIN_IS_REFUSED]),
+         FENCED + LEFT, RESPONDS, [it.may_rejoin], do.rejoin_member, after=[Row.REJOIN_IS_REFUSED]),
     Rule(Row.REJOIN_IS_REFUSED,
          "With `--rebuild-automatically`, a member that cannot be attached is rebuilt.",
-         FENCED + LEFT, RESPONDS, [it.may_be_rebuilt, it.needs_copy], do.rebuild),
+         FENCED + LEFT, RESPONDS, [it.may_be_rebuilt, it.needs_copy], do.rebuild_member),
     Rule(Row.AUTOMATIC_REBUILD,
          "With `--rebuild-automatically`, a `diverged` or `copying` member is rebuilt.",
-         UNUSABLE, RESPONDS, [it.is_read_only, it.may_be_rebuilt], do.rebuild),
+         UNUSABLE, RESPONDS, [it.is_read_only, it.may_be_rebuilt], do.rebuild_member),
     Rule(Row.ONLY_UNACKNOWLEDGED_WRITES,
          "With `--rebuild-unacknowledged`, which strict durability implies, a `diverged` or `copying` member is"
          " rebuilt if no client saw its errant transactions committed.",
-         UNUSABLE, RESPONDS, [it.has_only_unacknowledged, it.may_discard_those, it.has_no_unread_replica], do.rebuild),
+         UNUSABLE, RESPONDS, [it.has_only_unacknowledged, it.may_discard_unacknowledged, it.has_no_unread_replica], do.rebuild_member),
     Rule(Row.NEEDS_REBUILD,
          "Any other `diverged` or `copying` member stays read-only, and primacy advises a rebuild.",
          UNUSABLE, RESPONDS, [it.is_read_only], do.advise_rebuild),
@@ -237,11 +237,11 @@ PUBLICATIONS: Final = Table[None](
     Rule(Row.SWITCHOVER_BY_SQL,
          "You made the primary a read-only replica of the only writable server, which has all the primary's"
          " transactions and any required semi-sync. primacy publishes that server as the primary.",
-         REPLICAS + CONTENDERS, SAME + UNCONFIRMED, [it.is_followed_by_primary, it.waits_as_required], None),
+         REPLICAS + CONTENDERS, SAME + UNCONFIRMED, [it.is_followed_by_primary, it.has_required_semi_sync], None),
     Rule(Row.PROMOTED_BY_ANOTHER_TOOL,
          "The mode is not `act`, and the replicas have moved from the primary to the only writable server. primacy"
          " publishes that server as the primary.",
-         REPLICAS + CONTENDERS, RESPONDS, [it.is_only_watched, it.primary_is_abandoned], None),
+         REPLICAS + CONTENDERS, RESPONDS, [it.is_only_watched, it.is_primary_abandoned], None),
     Rule(Row.ELECTED_BY_ITS_GROUP,
          "The replication group or Galera cluster of the primary has chosen another writer. primacy publishes that"
          " server as the primary.",
@@ -256,7 +256,7 @@ NOTES: Final = Table[Note](
          OTHERS, SILENT, [it.primary_stays_after_loss], do.suspect_reused_gtids),
     Rule(Row.SEVERE_DRIFT,
          "A member whose data drift forbids replication becomes `diverged`.",
-         OTHERS, ANY, [it.must_not_replicate], do.set_aside),
+         OTHERS, ANY, [it.must_not_replicate], do.mark_diverged),
     Rule(Row.MISSED_A_RESTART,
          "A primary that does not flush each commit restarted, and continues while a replica is unreachable. That"
          " replica is marked with data drift: it may have commits that the primary lost.",
@@ -266,16 +266,16 @@ NOTES: Final = Table[Note](
          OTHERS, RESPONDS, [it.may_write_by_design], do.exempt_as_replica),
     Rule(Row.PROMOTED_SERVER_IS_GONE,
          "A `claimed` member is unreachable while the primary takes writes. The member becomes `deposed`.",
-         CLAIMED, SILENT + OTHER_SERVER, [it.primary_has_continued], Role.DEPOSED),
+         CLAIMED, SILENT + OTHER_SERVER, [it.has_primary_continued], Role.DEPOSED),
     Rule(Row.TWO_WRITERS,
          "A `claimed` member and the primary both take writes. The member becomes a `rival`.",
-         CLAIMED, SAME, [it.is_promoted, it.primary_has_continued], Role.RIVAL),
+         CLAIMED, SAME, [it.is_promoted, it.has_primary_continued], Role.RIVAL),
     Rule(Row.PROMOTED_BY_SQL,
          "A running replica was made writable, and receives from no source, so it is `claimed`.",
          REPLICAS + CLAIMED, SAME, [it.is_promoted], Role.CLAIMED),
     Rule(Row.RESTART_IS_NO_PROMOTION,
          "A replica that has started writable keeps its role.",
-         REPLICAS, NEW_PROCESS, [it.is_writable], do.keep),
+         REPLICAS, NEW_PROCESS, [it.is_writable], do.keep_record),
     Rule(Row.UNEXPLAINED_WRITER,
          "A writable member without a source, which was not seen read-only since its start, is a `rival`.",
          REPLICAS + CONTENDERS, RESPONDS, [it.is_promoted], Role.RIVAL),
@@ -299,10 +299,10 @@ NOTES: Final = Table[Note](
     Rule(Row.REPLICATES_AGAIN,
          "A `left` member replicates from the primary or from a replica. The member becomes a `replica`, unless its"
          " source is a former primary and a rejoin can move it.",
-         LEFT, RESPONDS, [it.follows, it.may_keep_source], do.confirm_as_replica),
+         LEFT, RESPONDS, [it.has_valid_source, it.may_keep_source], do.confirm_as_replica),
     Rule(Row.LOG_OUT_OF_ORDER,
          "A MariaDB member would skip transactions if it resumed from the primary, so it is `diverged`.",
-         REPLICAS + FENCED, RESPONDS, [it.would_skip], Role.DIVERGED),
+         REPLICAS + FENCED, RESPONDS, [it.would_skip_transactions], Role.DIVERGED),
     Rule(Row.REJOIN_HAS_FAILED,
          "A member cannot get or apply the binary log of the primary after a rejoin, so it is `diverged`.",
          LEFT + FENCED, RESPONDS, [it.cannot_apply], Role.DIVERGED),
@@ -313,7 +313,7 @@ NOTES: Final = Table[Note](
     Rule(Row.POWER_CUT_UNDOES_A_MOVE,
          "A MariaDB replica restarted without its channel, or with the just replaced primary as its source: a power"
          " cut can undo `CHANGE MASTER`. The replica becomes `left`.",
-         REPLICA, (State.RESTARTED,), [it.has_earlier_channel], Role.LEFT),
+         REPLICA, (State.RESTARTED,), [it.has_reverted_channel], Role.LEFT),
     Rule(Row.SOURCE_WAS_REPLACED,
          "The source of a replica is a replaced primary or needs a rebuild, so the replica is `left`.",
          REPLICA, RESPONDS, [it.has_replaced_source], Role.LEFT),
@@ -322,21 +322,21 @@ NOTES: Final = Table[Note](
          REPLICA, RESPONDS, [it.source_lacks_binlogs, it.has_intermediate_source], Role.LEFT),
     Rule(Row.REPLICA_IS_READ,
          "The record keeps the start time of a replica, and why its replication has stopped.",
-         REPLICAS, RESPONDS, [], do.confirm),
+         REPLICAS, RESPONDS, [], do.confirm_process),
     Rule(Row.PRIMARY_IS_READ,
          "primacy records the start time and the GTID position of a working primary.",
-         PRIMARY, UNCONFIRMED, [it.is_ready], do.confirm),
+         PRIMARY, UNCONFIRMED, [it.is_ready], do.confirm_process),
     Rule(Row.RESTART_IS_ACCEPTED,
          "The primary works after a restart, no member is ahead of it, and none was promoted. primacy records the new"
          " start time and GTID position.",
-         PRIMARY, NEW_PROCESS, [it.is_ready, it.is_uncontested, it.has_kept_all], do.confirm),
+         PRIMARY, NEW_PROCESS, [it.is_ready, it.is_uncontested, it.has_lost_nothing], do.confirm_process),
     Rule(Row.BINARY_LOG_WAS_RESET,
          "The binary log of the primary was reset. primacy records the new GTID position.",
-         PRIMARY, SAME, [it.has_outdated_record, it.is_ready], do.confirm),
+         PRIMARY, SAME, [it.has_outdated_record, it.is_ready], do.confirm_process),
     Rule(Row.ROLLBACK_IS_NEEDLESS,
          "The primary works although a rollback failed, and primacy is not allowed to retry. primacy drops the"
          " pending rollback.",
-         PRIMARY, SAME, [it.has_pending_rollback, it.is_ready, it.cannot_be_reopened], do.confirm),
+         PRIMARY, SAME, [it.has_pending_rollback, it.is_ready, it.cannot_be_reopened], do.confirm_process),
 )
 """The rules that change only a server's stored record, such as its role; applied before any recovery is chosen."""
 # fmt: on
