@@ -18,7 +18,7 @@ from services.shared.topology.server import Flavor
 
 
 def with_admissions(inputs: DecisionInput) -> DecisionInput:
-    """Return `inputs` with newly discovered replicas as members, and without members whose address another has taken."""
+    """Return `inputs` with newly discovered replicas as members, and without members whose address was taken over."""
     record = inputs.cluster.record
     assert record is not None
     recorded = {member.server_uuid for member in record.members}

@@ -67,7 +67,7 @@ def has_no_procedure(member: Member, inputs: DecisionInput) -> bool:
     return inputs.open is None or inputs.open.failed != member.key
 
 
-def must_repairs_wait(_: Member, inputs: DecisionInput) -> bool:
+def are_repairs_delayed(_: Member, inputs: DecisionInput) -> bool:
     """Rejoins and rebuilds of servers must wait, so they cannot be relied on to fence this member soon.
 
     They wait while another recovery is running, the primary is out of service, or a member is being promoted.
@@ -99,14 +99,14 @@ def must_not_replicate(member: Member, _: DecisionInput) -> bool:
     return not handling_of(member.record.drift).replicates
 
 
-def primary_stays_after_loss(_: Member, inputs: DecisionInput) -> bool:
+def does_primary_stay_after_loss(_: Member, inputs: DecisionInput) -> bool:
     """The primary has lost transactions in a restart, but keeps its role, and so may use their GTIDs again."""
     primary = inputs.primary
     is_set_back = primary.reading is not None and find_new_setback(primary.record, primary.reading) is not None
     return is_set_back and _stays_after_restart(primary, inputs)
 
 
-def primary_stays_unflushed(_: Member, inputs: DecisionInput) -> bool:
+def does_primary_stay_unflushed(_: Member, inputs: DecisionInput) -> bool:
     """The primary has restarted and keeps its role, but may have lost commits: it is not known to flush each one."""
     return evidence.may_have_lost_unseen(inputs.primary) and _stays_after_restart(inputs.primary, inputs)
 

@@ -387,7 +387,7 @@ def why_only_copy(replica: Instance, source: InstanceKey, servers: Iterable[Inst
     if applied_all(replica, source):
         return ""
     others = [server for server in servers if server.reading.last_check_valid and server.key != replica.key]
-    only_in_relay_log = unapplied(replica, source)
+    rest = unapplied(replica, source)
     if by_position(replica, source):
         received_end = received_position(replica, source)
         never_started = received_end is None or received_end == NOT_YET_KNOWN
@@ -395,12 +395,12 @@ def why_only_copy(replica: Instance, source: InstanceKey, servers: Iterable[Inst
             other.key == source or received_position(other, source) == received_end for other in others
         ):
             return ""
-    elif only_in_relay_log is not None:
+    elif rest is not None:
         for executed_gtids in map(executed, others):
-            only_in_relay_log = without(only_in_relay_log, executed_gtids)
-            if not only_in_relay_log:
+            rest = without(rest, executed_gtids)
+            if not rest:
                 return ""
     return (
-        f"{replica.key} has {only_in_relay_log or 'changes'} in its relay log that it has not applied, and no other reachable server"
+        f"{replica.key} has {rest or 'changes'} in its relay log that it has not applied, and no other reachable server"
         f" has them: they would be deleted. Let it apply them first: {'; '.join(salvage(replica, source))}"
     )

@@ -74,7 +74,7 @@ def _list_option_file_contents(
             for name, value in variables.items():
                 if not is_permitted(name, value):
                     _require_settable(name, value)
-            # Only `required_options` may switch on the binary log, because it knows whether the server has one.
+            # Only `build_required_options` may switch on the binary log, because it knows whether the server has one.
             requested_options = {name: value for name, value in variables.items() if name != "log_bin"}
             yield server, requested_options | build_required_options(situation, server)
 
