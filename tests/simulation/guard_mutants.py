@@ -27,6 +27,7 @@ _EQUIVALENT: Final = (
     "`target_gtids is None or not without(executed(donor) or target_gtids, target_gtids)` is False",
     "without `not without(executed(donor) or target_gtids, target_gtids)`",
     "without `target_gtids is None`",
+    "without `target_gtids`",
     "without `replica_gtids`",
     "`recorded_gtids` is True",
 )

@@ -337,7 +337,7 @@ def test_failed_recoveries_of_one_cluster_do_not_pause_those_of_others() -> None
 )
 def test_brake_is_a_setting_of_the_fleet(values: dict[str, str], brake: CircuitBreaker) -> None:
     assert (
-        parse_circuit_breaker({name: setting_item(name, value) for name, value in values.items()}, clusters=100)
+        parse_circuit_breaker({name: setting_item(name, value) for name, value in values.items()}, cluster_count=100)
         == brake
     )
     assert CircuitBreaker(0).compute_reset_time((begun(1), begun(1)), NOW, 9) is None
