@@ -120,7 +120,7 @@ async def test_shutdown_acknowledges(servers: RealServers) -> None:
 
 
 async def test_source_changes_while_the_applier_runs(servers: RealServers) -> None:
-    change = change_source("b").of_receiver()
+    change = change_source("b").for_io_thread_only()
     moving = send("c", change, op.StopReplica(IO), change, op.StartReplica())
     await check_difference(servers, "keeps_relay_log", *CLUSTER, *moving, Write("a", 2))
 

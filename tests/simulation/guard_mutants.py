@@ -24,8 +24,8 @@ BARE_PYTEST: Final = [
 ]  # fmt: skip
 _EQUIVALENT: Final = (
     "`not missing_gtids` is False",
-    "`target_gtids is None or not without(executed(donor) or target_gtids, target_gtids)` is False",
-    "without `not without(executed(donor) or target_gtids, target_gtids)`",
+    "`target_gtids is None or not subtract_if_known(get_executed(donor) or target_gtids, target_gtids)` is False",
+    "without `not subtract_if_known(get_executed(donor) or target_gtids, target_gtids)`",
     "without `target_gtids is None`",
     "without `target_gtids`",
     "without `replica_gtids`",

@@ -203,7 +203,7 @@ _FORMER: Final = (
     ),
     Mutant(
         "port-opens-at-read-only",
-        "services.recovery.core.servers.agents:port_rule_of",
+        "services.recovery.core.servers.agents:choose_port_rule",
         " and not server.admits_writes",
         "",
         Family.RETURN_OF_PRIMARY,
@@ -255,8 +255,8 @@ _WRONG_ORDERS: Final = (
     Mutant(
         "release-before-degraded",
         f"{_CORE}.steps.command:Command.list_effects",
-        "step.is_first_entry and step.operations_of(Degrade)",
-        "step.state is StepState.DONE and step.operations_of(Degrade)",
+        "step.is_first_entry and step.get_operations(Degrade)",
+        "step.state is StepState.DONE and step.get_operations(Degrade)",
         Family.DEGRADATION,
     ),
     Mutant(

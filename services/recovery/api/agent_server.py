@@ -30,8 +30,8 @@ from services.recovery.core.servers.agents import (
     LogOffer,
     PortRule,
     TailSearch,
-    host_of,
-    port_rule_of,
+    choose_port_rule,
+    get_primary_host,
 )
 from services.recovery.core.servers.copies import (
     CopyHost,
@@ -397,7 +397,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
                     remaining = max(primary.drain.end_time - utc_now(), _LATE_DRAIN)
                     assignment.drain_ms = remaining // timedelta(milliseconds=1)
                 if not is_primary and of_primary is not None and of_primary.report.rescue_port:
-                    assignment.rescue_host = host_of(server, primary_key)
+                    assignment.rescue_host = get_primary_host(server, primary_key)
                     assignment.rescue_port = of_primary.report.rescue_port
                 yield port, assignment
 
@@ -406,7 +406,7 @@ class AgentServicer(agent_pb2_grpc.AgentServiceServicer):
         if not node.policies.allows_changes(server.cluster_id, server.key):
             return PortRule.OPEN
         records = (record.recovery for record in node.state.open_records())
-        return port_rule_of(
+        return choose_port_rule(
             server,
             timedelta(seconds=monotonic_s() - host.since_s) if host.report.running else None,
             is_replaced=not is_primary

@@ -15,7 +15,7 @@ from primacy.recovery.v1 import export_pb2 as pb
 from primacy.recovery.v1 import export_pb2_grpc as pb_grpc
 
 from services.recovery.controller.state import NodeState
-from services.recovery.core.servers.agents import SAVED_TAIL, AgentFailed, tail_export_command
+from services.recovery.core.servers.agents import SAVED_TAIL, AgentFailed, format_tail_export_command
 from services.recovery.export.errors import ExportFailed, as_export_failure
 from services.recovery.export.files import export_to_directory, saved_export
 from services.recovery.ports import Agents
@@ -86,7 +86,7 @@ class ExportServicer(pb_grpc.ExportServiceServicer):
         except ExportFailed as failure:
             if not rewind_id:
                 raise
-            command = tail_export_command(server, rewind_id)
+            command = format_tail_export_command(server, rewind_id)
             problem = f"{failure.problem}; what its rewind has cut is exported by {command}"
             raise ExportFailed(failure.instance, problem) from failure
         for path, file in opened.items():

@@ -22,7 +22,7 @@ from services.recovery.clients.nodes import GroupWatch, Haproxies, hook_problems
 from services.recovery.controller.node import RecoveryNode
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.errors import RouterUnknown, WorkRefused
-from services.recovery.core.model.hooks import Hooks, hooks_after, parallel_hooks
+from services.recovery.core.model.hooks import Hooks, list_hooks_after, list_parallel_hooks
 from services.recovery.core.model.recovery import AUTOMATIC
 from services.recovery.core.model.step import RecoveryKind, StepState
 from services.recovery.core.steps.command import Command, StepResult
@@ -80,7 +80,7 @@ class RouterChecks:
         node, kind = self._node(), RecoveryKind.SWITCHOVER
         record = node.state.primaries.get(cluster_id)
         answers = await self._ask_all(cluster_id, record.epoch, successor, within) if record else []
-        after_promotion = Hooks((*parallel_hooks(hooks, kind), *hooks_after(hooks, kind, succeeded=True)))
+        after_promotion = Hooks((*list_parallel_hooks(hooks, kind), *list_hooks_after(hooks, kind, succeeded=True)))
         return [
             *find_route_refusals(answers, successor, is_promoted=False),
             *find_immovable_addresses(self._agents(cluster_id), primary, successor),

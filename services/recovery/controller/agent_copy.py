@@ -21,12 +21,12 @@ from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.step import StepState
 from services.recovery.core.servers.agents import AgentFailed, AgentRefused
 from services.recovery.core.servers.copies import (
-    gtid_list,
-    history_before,
-    progress_text,
+    format_copy_progress,
+    list_earlier_primaries_gtids,
+    split_gtid_list,
     why_agents_cannot_copy,
 )
-from services.recovery.core.servers.replicate_from import endpoint_for
+from services.recovery.core.servers.replicate_from import choose_source_endpoint
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.rebuild import MAX_RESTART_S, CopyCommand, build_skipped_copy_result
 from services.shared.mapping import duration_to_proto
@@ -106,8 +106,8 @@ class AgentCopy:
         position = await executor.gtid_position_at(donor, BinlogPosition(copy.log_file, copy.log_position))
         if position is None:
             raise _CopyFailed(f"{donor.key} does not respond, or has purged {copy.log_file} during the copy")
-        history = history_before(position, donor.mariadb_gtid_state.binlog_state)
-        await self._order(server, finish=CopyOrder.Finish(position=gtid_list(position), history=history))
+        history = list_earlier_primaries_gtids(position, donor.mariadb_gtid_state.binlog_state)
+        await self._order(server, finish=CopyOrder.Finish(position=split_gtid_list(position), history=history))
         while (await self._poll(server)).busy:
             pass
         return f"it is a copy of {donor.key}: {size_text(copy.received_bytes)} in {monotonic_s() - began_s:.1f} s"
@@ -125,11 +125,13 @@ class AgentCopy:
             recipient_certificate=receiving.certificate, user=user, password=password, stall_timeout=stall
         )
         sending, began_s = await self._order(donor, send=send), monotonic_s()
-        host = endpoint_for(server, donor.key, self._node.state.snapshot).host
+        host = choose_source_endpoint(server, donor.key, self._node.state.snapshot).host
         receive = CopyOrder.Receive(host=host, port=sending.port, donor_certificate=sending.certificate)
         receiving = await self._order(server, receive=receive)
         while sending.busy:
-            self.progress = progress_text(receiving.received_bytes, sending.report.data_bytes, monotonic_s() - began_s)
+            self.progress = format_copy_progress(
+                receiving.received_bytes, sending.report.data_bytes, monotonic_s() - began_s
+            )
             sending, receiving = await _both(self._poll(donor), self._poll(server))
         while receiving.busy:
             self.progress = f"copied {size_text(receiving.received_bytes)}; applying the redo log"

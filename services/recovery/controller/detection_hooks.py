@@ -89,7 +89,7 @@ class DetectionHooks:
     async def _tried(self, hook: Hook, finding: Finding) -> HookOutcome:
         outcome = HookOutcome(False, "it was not called")
         for attempt in range(1, hook.max_attempts + 1):
-            await asyncio.sleep(hook.pause_before(attempt).total_seconds())
+            await asyncio.sleep(hook.compute_pause(attempt).total_seconds())
             guard = self._node.lease.guard()
             if guard is None:
                 raise LeaseLost("the lease expired before the hook was called")

@@ -39,7 +39,7 @@ from services.recovery.core.procedures.planned_work.moves import (
     Switchover,
     Waiting,
 )
-from services.recovery.core.servers.inventory import restart_warning
+from services.recovery.core.servers.inventory import describe_restart_risk
 from services.recovery.core.servers.record import ClusterRecord, RecordUpdate
 from services.recovery.ports import AdminLogin, ClusterStore, JournalRefused, JournalUnavailable, Monitoring, Provision
 from services.shared.advice.advice import by_hand
@@ -213,7 +213,7 @@ class PlannedWorkRequests:
         if dry_run or terms.begin:
             place, planned = await self._checked(job, partial(roll.begin_roll, options=terms))
             await self._require_writer(place, planned.work.roll.remaining if planned.work.roll else (), terms.drain)
-            warning = restart_warning(await self._node.executor.uncloned_tables(place.primary))
+            warning = describe_restart_risk(await self._node.executor.uncloned_tables(place.primary))
             progress.effects += [f"warning: {warning}"] if warning else []
             if dry_run:
                 return Progress([*progress.effects, *planned.effects]), planned.work.roll

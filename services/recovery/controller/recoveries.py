@@ -30,7 +30,7 @@ from services.recovery.core.model.recovery import (
     JournalRecord,
     Recovery,
     RecoveryOptions,
-    trace_ids,
+    derive_trace_ids,
 )
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.promotion import enable_wait_before_publication
@@ -75,7 +75,7 @@ Work = Callable[[], Awaitable[None]]
 
 def _join(recovery: Recovery) -> None:
     """Attach the ID and the trace of a recovery to the log lines and RPCs of the current task."""
-    trace_id, span_id = trace_ids(recovery)
+    trace_id, span_id = derive_trace_ids(recovery)
     log_with(recovery_id=recovery.recovery_id, trace_id=f"{trace_id:032x}")
     continue_trace(trace_id, span_id)
 

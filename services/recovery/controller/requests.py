@@ -67,7 +67,7 @@ from services.recovery.core.procedures.reconcile import must_reconcile_before_co
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.safety.durability import list_failover_warnings, why_unattainable
 from services.recovery.core.safety.loss import describe_read_only_bypass
-from services.recovery.core.servers.inventory import restart_warning, why_not_cloned
+from services.recovery.core.servers.inventory import describe_restart_risk, why_not_cloned
 from services.recovery.core.servers.record import ClusterRecord
 from services.shared.advice.login import ROUTER_FAILING
 from services.shared.mysql.privileges import Task
@@ -371,11 +371,11 @@ class Requests:
         primary, situation = self._state.primaries.get(cluster_id), replace(situation, kind=RecoveryKind.REBUILD)
         plan = await self._plan_attachment(situation, primary.endpoint if primary else None)
         for step in plan.steps if plan.refusal is None else ():
-            if step.source is not None and step.operations_of(Clone):
+            if step.source is not None and step.get_operations(Clone):
                 tables = await self._node.executor.uncloned_tables(self._instance(step.source))
                 if reason := why_not_cloned(tables):
                     return refuse_plan(situation, (), PlanRefusal.NOT_SUPPORTED, reason)
-                return replace(plan, warning="; ".join(filter(None, (plan.warning, restart_warning(tables)))))
+                return replace(plan, warning="; ".join(filter(None, (plan.warning, describe_restart_risk(tables)))))
         return plan
 
     async def _plan_attachment(self, situation: Situation, target: InstanceKey | None) -> Plan:

@@ -469,7 +469,7 @@ class RecoveryRunner:
         )
         if forbidden:
             return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {forbidden}")
-        if step.operations_of(WriteOptionFile):
+        if step.get_operations(WriteOptionFile):
             return await self._unless_cancelled(step, write_option_file(command, guard, self._node.agents))
         if recovery.kind.reconciles and step.kind is not StepKind.UNDO:
             # A failover must not wait for a statement on a hung server. The end of this recovery aborts its sessions.
@@ -483,7 +483,7 @@ class RecoveryRunner:
         if command.is_dispensable:
             refusal = None if isinstance(command, FreezeCommand) else await self._guard_refusal(step)
             return refusal or await self._unless_needless(command, guard)
-        if step.kind is StepKind.BLOCK and (waits := step.operations_of(WaitForClients)):
+        if step.kind is StepKind.BLOCK and (waits := step.get_operations(WaitForClients)):
             # A pool would replace its closed sessions through a router that does not hold connections yet.
             await self._node.side_effects.routers.await_drain(recovery.cluster_id, recovery.failed, waits[0].timeout)
         result = await self._guard_refusal(step) or await self._node.executor.execute(command, guard)

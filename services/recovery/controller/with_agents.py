@@ -16,8 +16,13 @@ from typing import Any, Final
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.operations import WriteOptionFile
 from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.agents import AgentFailed, AgentRefused, search_start, tail_export_command
-from services.recovery.core.servers.positions import executed, own_transactions, union
+from services.recovery.core.servers.agents import (
+    AgentFailed,
+    AgentRefused,
+    find_search_start,
+    format_tail_export_command,
+)
+from services.recovery.core.servers.positions import find_own_transactions, get_executed, union
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import FenceCommand, FenceResult
 from services.recovery.core.steps.rescue import RescueCommand, RescueResult
@@ -66,11 +71,11 @@ async def rescue(command: RescueCommand, guard: LeaseGuard, agents: Agents, exec
     assert command.instance is not None
     began_s, number, primary = monotonic_s(), command.step.number, command.primary
     replica = await executor.read(command.instance)
-    has, start = executed(replica), search_start(replica, primary)
+    has, start = get_executed(replica), find_search_start(replica, primary)
     if not replica.reading.last_check_valid or has is None or start is None:
         error = replica.reading.error or "its position is not known"
         return RescueResult(number, StepState.FAILED, error=error, reading=replica)
-    if replica.flavor is Flavor.MARIADB and own_transactions(replica, primary) != Same():
+    if replica.flavor is Flavor.MARIADB and find_own_transactions(replica, primary) != Same():
         error = "its own transactions have sequence numbers that the primary may have used too"
         return RescueResult(number, StepState.FAILED, error=error, reading=replica)
     try:
@@ -116,7 +121,7 @@ async def rewind(command: RewindCommand, guard: LeaseGuard, agents: Agents, _: E
         file = await agents.rewind(recovery.failed, recovery.recovery_id, recovery.rewound, guard)
     except AgentFailed as failure:
         return StepResult(command.step.number, StepState.FAILED, error=f"its agent has confirmed no rewind: {failure}")
-    export = tail_export_command(recovery.failed, recovery.recovery_id)
+    export = format_tail_export_command(recovery.failed, recovery.recovery_id)
     return command.done(f"cut {recovery.rewound} from its binary log; {export} fetches them from {file}")
 
 
@@ -136,7 +141,7 @@ async def write_option_file(command: Command, guard: LeaseGuard, agents: Agents)
     """Run a step whose only operation is `WriteOptionFile`."""
     step = command.step
     assert step.instance is not None
-    (write,) = step.operations_of(WriteOptionFile)
+    (write,) = step.get_operations(WriteOptionFile)
     try:
         return command.done(await agents.write_option_file(step.instance, write.options, guard))
     except AgentFailed as failure:

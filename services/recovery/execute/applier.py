@@ -27,14 +27,14 @@ from services.recovery.core.model.operations import ChangeSource, SetSemiSync
 from services.recovery.core.model.recovery import PromotionPosition
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.servers.positions import (
-    applied_all,
-    by_position,
-    channel_from,
-    executed,
+    find_channel,
+    get_executed,
+    get_received_position,
+    get_unapplied,
+    has_applied_relay_log,
     has_received,
-    missing,
-    received_position,
-    unapplied,
+    subtract,
+    uses_file_position,
 )
 from services.recovery.core.steps.applier import ApplierCommand, ApplierResult, SlowApplierResult
 from services.recovery.core.steps.command import StepResult
@@ -92,12 +92,12 @@ class ApplierWatch:
             self._changed_rows = work.session.uncommitted_applier_rows() if work.command.resets_on_progress else 0
             self._activity = work.session.applier_activity()
             self._next_sample_s = monotonic_s() + _SAMPLE_PAUSE_S
-        activity, channel = self._activity, channel_from(state, source)
+        activity, channel = self._activity, find_channel(state, source)
         if work.command.resets_on_progress:
             position = position, channel and channel.read_position, self._changed_rows
         executes = self._deadline.note(position, now_s, busy=bool(activity)) and not why_not_applying(state, source)
         doing = f"is busy ({activity or 'applying changes'})" if executes else "is idle"
-        backlog = abbreviated(str(unapplied(state, source) or "an unknown amount"))
+        backlog = abbreviated(str(get_unapplied(state, source) or "an unknown amount"))
         work.session.progress = (
             f"after {now_s - self._began_s:.0f} s, its SQL thread {doing}; still to apply: {backlog}"
         )
@@ -142,7 +142,7 @@ def await_applied(work: Work[ApplierCommand], state: Instance, target: GtidSet, 
         work.guard.check_wait()
         if work.session.wait_for_gtids(awaited, min(wait, watch.left)):
             state = work.read()
-            end = received_position(state, source) if work.command.step.kind is StepKind.APPLY else None
+            end = get_received_position(state, source) if work.command.step.kind is StepKind.APPLY else None
             state, problem = await_file_position(work, state, source, end, watch)
             if problem:
                 return watch.failed(problem)
@@ -152,8 +152,8 @@ def await_applied(work: Work[ApplierCommand], state: Instance, target: GtidSet, 
             work.send_all((start,))
         problem = watch.why_stop(state, source, state.executed_gtid_set) or _why_not_receiving(work, state)
         if problem:
-            applied = executed(state)
-            left_over = missing(target, applied) if applied is not None else target
+            applied = get_executed(state)
+            left_over = subtract(target, applied) if applied is not None else target
             return watch.failed(f"{problem}; still to apply: {left_over}")
         if MIN_LONG_BACKLOG <= (left := _count_missing(target, state)) < backlog:
             left_s = (monotonic_s() - started) * left / (backlog - left)
@@ -174,7 +174,7 @@ def await_file_position(
     if end is None or not work.session.dialect.mariadb:
         return state, ""
     rest, was_idle = pauses(), False
-    while (channel := channel_from(state, source)) is not None and not has_reached(state, source, end):
+    while (channel := find_channel(state, source)) is not None and not has_reached(state, source, end):
         is_idle = has_received(state, source, end) and work.session.is_applier_idle(channel.name)
         if is_idle and was_idle:  # A parallel worker also looks idle just before it wakes up.
             break
@@ -189,19 +189,19 @@ def await_file_position(
 
 def _count_missing(target: GtidSet, replica: Instance) -> int:
     """Return how many transactions of a set a replica has not executed; 0 if that is not known."""
-    applied = executed(replica)
-    return 0 if applied is None else missing(target, applied).count()
+    applied = get_executed(replica)
+    return 0 if applied is None else subtract(target, applied).count()
 
 
 def with_gtid_set(work: AnyWork, outcome: str, state: Instance) -> StepResult:
-    channel = channel_from(state, work.command.step.source) if work.command.step.source else None
+    channel = find_channel(state, work.command.step.source) if work.command.step.source else None
     position = channel.executed_position if channel else None
     return ApplierResult(work.number, StepState.DONE, outcome, gtid_set=state.executed_gtid_set, position=position)
 
 
 def _awaited(work: Work[ApplierCommand], state: Instance, target: GtidSet) -> str:
     """Return the set to wait for: MariaDB can wait only for replicated transactions, not for those the server wrote."""
-    channel = channel_from(state, work.command.source)
+    channel = find_channel(state, work.command.source)
     if not isinstance(target, MariadbGtidSet) or channel is None or work.command.step.kind is StepKind.CATCH_UP:
         return str(target)
     return channel.received_gtid_set
@@ -210,7 +210,7 @@ def _awaited(work: Work[ApplierCommand], state: Instance, target: GtidSet) -> st
 def _why_not_receiving(work: AnyWork, state: Instance) -> str:
     """Return why a replica does not receive from its catch-up source; other replicas need not receive."""
     source = work.command.step.source
-    channel = channel_from(state, source) if source is not None else None
+    channel = find_channel(state, source) if source is not None else None
     if channel is not None and channel.io_state is ThreadState.CONNECTING and channel.io_errno in ACCOUNT_ERRORS:
         return f"it cannot log in at {source}, with error {channel.io_errno}: {channel.io_error}"
     if channel is None or channel.io_state is not ThreadState.OFF or not channel.io_errno:
@@ -225,7 +225,7 @@ def with_checkpoint(
 
     Its applier stays stopped if it has; otherwise it is started again.
     """
-    channel = channel_from(state, source)
+    channel = find_channel(state, source)
     if channel is None or channel.sql_state is not ThreadState.ON or is_there(state):
         return state
     if not work.session.dialect.names_transactions or not is_there(as_if_applied(state, channel)):
@@ -248,7 +248,7 @@ def as_if_applied(state: Instance, channel: ReplicationChannel) -> Instance:
 
 def may_have_partial_transaction(work: AnyWork, state: Instance, source: InstanceKey) -> bool:
     """Return whether a replica without GTID may have received half a transaction at the end."""
-    if applied_all(state, source):
+    if has_applied_relay_log(state, source):
         return False
     return not work.session.dialect.names_transactions or work.session.has_half_transaction()
 
@@ -262,8 +262,8 @@ def trim_relay_log(work: AnyWork, state: Instance, source: InstanceKey) -> Insta
     Returns:
         The replica afterwards. A later call may be necessary, when its applier has made progress.
     """
-    channel = channel_from(state, source)
-    if channel is None or not by_position(state, source) or applied_all(state, source):
+    channel = find_channel(state, source)
+    if channel is None or not uses_file_position(state, source) or has_applied_relay_log(state, source):
         return state
     if channel.io_state is not ThreadState.OFF or channel.sql_state is not ThreadState.ON:
         return state
@@ -271,7 +271,7 @@ def trim_relay_log(work: AnyWork, state: Instance, source: InstanceKey) -> Insta
     if alone is None:
         return state
     work.send(sequences.stop_applying(state, source))
-    stands = channel_from(work.read(), source)
+    stands = find_channel(work.read(), source)
     if alone and stands is not None and stands.executed_position is not None:
         work.send(ChangeSource.of(stands, source, stands.executed_position))
     with suppress(StepFailed):
@@ -316,7 +316,7 @@ def await_position(
         state = with_checkpoint(work, state, source, is_there) if exact else state
         if is_there(state):
             return state, ""
-        channel = channel_from(state, source)
+        channel = find_channel(state, source)
         problem = watch.why_stop(state, source, channel and channel.executed_position)
         if problem:
             return state, problem
@@ -328,7 +328,7 @@ def promotion_position_of(work: Work[ApplierCommand], state: Instance) -> Promot
 
     None if one of them is not known, or if the server is writable: then its log has changes that its source lacks.
     """
-    channel = channel_from(state, work.command.source)
+    channel = find_channel(state, work.command.source)
     if channel is None or channel.executed_position is None or state.read_only is not True:
         return None
     own = work.session.end_of_log()
@@ -336,7 +336,7 @@ def promotion_position_of(work: Work[ApplierCommand], state: Instance) -> Promot
 
 
 def has_reached(replica: Instance, source: InstanceKey, place: BinlogPosition) -> bool:
-    channel = channel_from(replica, source)
+    channel = find_channel(replica, source)
     stands = channel.executed_position if channel is not None else None
     return stands is not None and not place.follows(stands)
 
@@ -346,9 +346,9 @@ def is_exactly_at(work: AnyWork, replica: Instance, source: InstanceKey, place: 
 
     Events after it that change no data are allowed; the source's log is checked for this.
     """
-    channel = channel_from(replica, source)
+    channel = find_channel(replica, source)
     stands = channel.executed_position if channel is not None else None
-    if stands is None or not applied_all(replica, source) or place.follows(stands):
+    if stands is None or not has_applied_relay_log(replica, source) or place.follows(stands):
         return False
     if stands == place:
         return True

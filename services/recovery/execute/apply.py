@@ -6,13 +6,13 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.servers.positions import (
-    applied_all,
-    by_position,
-    channel_from,
-    executed,
+    find_channel,
+    get_executed,
+    get_received,
+    has_applied_relay_log,
     may_have_backlog,
-    missing,
-    received,
+    subtract,
+    uses_file_position,
 )
 from services.recovery.core.steps.apply import ApplyCommand
 from services.recovery.core.steps.command import StepResult
@@ -37,23 +37,23 @@ def apply(work: Work[ApplyCommand]) -> StepResult:
     """Wait until the candidate has applied its relay log, by GTID or by position."""
     if may_have_backlog(work.instance, work.command.source):
         release_read_lock(work)  # A backup that holds the read lock also keeps the applier from committing.
-    return _apply_by_position(work) if by_position(work.instance, work.command.source) else _apply_by_gtid(work)
+    return _apply_by_position(work) if uses_file_position(work.instance, work.command.source) else _apply_by_gtid(work)
 
 
 def _apply_by_gtid(work: Work[ApplyCommand]) -> StepResult:
     """Wait until the candidate has applied its relay log, and watch its progress."""
     state = work.instance if _has_no_backlog(work) else work.read()
-    source, has, applied = work.command.source, received(state, work.command.source), executed(state)
+    source, has, applied = work.command.source, get_received(state, work.command.source), get_executed(state)
     if has is None or applied is None:
         return work.failed("its position could not be read")
     # The journal shortens a long set. The replica has received nothing since, so its current set is the target.
     target = has if is_abbreviated(work.command.target) else target_of(work, state)
     if target is None:
         return work.failed(f"its target, {work.command.target!r}, is not a GTID set of its flavor")
-    if missing(target, has):
-        return ApplierWatch(work).failed(f"it no longer has {missing(target, has)}, which it had received")
-    is_applied = not missing(target, applied) and applied_all(state, source)
-    channel = channel_from(state, source)
+    if subtract(target, has):
+        return ApplierWatch(work).failed(f"it no longer has {subtract(target, has)}, which it had received")
+    is_applied = not subtract(target, applied) and has_applied_relay_log(state, source)
+    channel = find_channel(state, source)
     is_stopped = work.session.dialect.mariadb and channel and channel.io_state is channel.sql_state is ThreadState.OFF
     if is_applied and (is_stopped or not may_have_backlog(state, source)):  # The stated loss covers a stopped one.
         return work.done("its relay log had already been applied")
@@ -66,7 +66,7 @@ def _apply_by_gtid(work: Work[ApplyCommand]) -> StepResult:
 def _has_no_backlog(work: Work[ApplyCommand]) -> bool:
     """Return whether a reading that was made a moment ago shows a frozen replica without a backlog."""
     replica, source = work.instance, work.command.source
-    channel, seen_time = channel_from(replica, source), replica.reading.last_seen_time
+    channel, seen_time = find_channel(replica, source), replica.reading.last_seen_time
     is_recent = seen_time is not None and timedelta() <= utc_now() - seen_time < _RECENT
     is_frozen = channel is not None and channel.io_state is ThreadState.OFF
     return is_recent and is_frozen and not may_have_backlog(replica, source) and not work.session.has_ended
@@ -75,11 +75,13 @@ def _has_no_backlog(work: Work[ApplyCommand]) -> bool:
 def _apply_by_position(work: Work[ApplyCommand]) -> StepResult:
     """Wait until a replica without GTID has applied its relay log: then both threads have one position."""
     source, state = work.command.source, work.read()
-    if applied_all(state, source):
+    if has_applied_relay_log(state, source):
         return at_promotion_position(work, "its relay log had already been applied", promotion_position_of(work, state))
     work.send_all(work.command.step.operations)
     watch = ApplierWatch(work)
-    state, problem = await_position(work, lambda replica: bool(applied_all(replica, source)), watch, exact=True)
+    state, problem = await_position(
+        work, lambda replica: bool(has_applied_relay_log(replica, source)), watch, exact=True
+    )
     if problem:
         return watch.failed(f"{problem}; not all changes are applied")
     return at_promotion_position(work, "applied its relay log", promotion_position_of(work, state))

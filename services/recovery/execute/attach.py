@@ -20,8 +20,8 @@ from services.recovery.core.model.operations import (
 )
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
-from services.recovery.core.servers.positions import channel_from, received
-from services.recovery.core.servers.replicate_from import configured_delay
+from services.recovery.core.servers.positions import find_channel, get_received
+from services.recovery.core.servers.replicate_from import get_configured_delay
 from services.recovery.core.steps.attach import AttachCommand, ChannelCommand, attach_operations
 from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.accounts import ReplicationAccount
@@ -62,16 +62,16 @@ def attach(work: Work[AttachCommand]) -> StepResult:
     if work.command.recovery.kind is RecoveryKind.REBUILD or not any(
         channel.source == source and channel.replicating for channel in state.channels
     ):
-        matches = bool(work.command.step.operations_of(ChangeSourceByCommitTimes))
+        matches = bool(work.command.step.get_operations(ChangeSourceByCommitTimes))
         operations = planned if _fits(planned, state) else attach_operations(state, source, needs_match=matches)
         *stop, change, start = operations
         assert isinstance(change, ChangeSource)
         try:
             if state.channels:
-                work.send_all(stop, (change.keeping(state), start))
+                work.send_all(stop, (change.with_current_heartbeat(state), start))
                 _require_no_new_transactions(work, source)
                 change = matched(work, change, start) if matches else change
-                work.send_all((change.keeping(state),), (start,))
+                work.send_all((change.with_current_heartbeat(state),), (start,))
             else:
                 _create_channel(work, state, matched(work, change, start) if matches else change, start)
             kept_out = _resume(work, as_found, start)
@@ -80,7 +80,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
                 raise
             # Not `renew_relay_log`: a clone or a damaged `master.info` may have left a channel without an account.
             reset = sequences.remove_channels(state) or (ResetReplica(),)
-            change, start = sequences.new_channel(state, source), StartReplica(channel="")
+            change, start = sequences.create_channel(state, source), StartReplica(channel="")
             operations = (*reset, change, start)
             _create_channel(work, state, change, start, reset)
             kept_out = _resume(work, as_found, start)
@@ -89,7 +89,7 @@ def attach(work: Work[AttachCommand]) -> StepResult:
     if result.done and (problem := _why_not_applying(work, state, source)):
         result = work.failed(problem)
     if operations != planned:
-        result = replace(result, operations=(*work.command.step.operations_of(SetSemiSync), *operations))
+        result = replace(result, operations=(*work.command.step.get_operations(SetSemiSync), *operations))
     if not result.done and work.command.recovery.kind is RecoveryKind.REJOIN:
         return replace(result, error=f"{result.error}; {rejoin_remedy(state.key, channel)}")
     return replace(result, outcome=f"{result.outcome}{kept_out}")
@@ -113,7 +113,7 @@ def _fits(planned: Operations, state: Instance) -> bool:
     assert isinstance(change, ChangeSource)
     if not stop or not state.channels:
         return not stop and not state.channels
-    return change.keeping(state) == ChangeSource.of(state.channels[0], change.config.source)
+    return change.with_current_heartbeat(state) == ChangeSource.of(state.channels[0], change.config.source)
 
 
 def _require_no_new_transactions(work: Work[AttachCommand], primary: InstanceKey) -> None:
@@ -125,7 +125,7 @@ def _require_no_new_transactions(work: Work[AttachCommand], primary: InstanceKey
     if compared is None or not compared.sources or (former := compared.sources[0]) == primary:
         return
     stopped = work.read()
-    if received(stopped, former) == received(compared, former):
+    if get_received(stopped, former) == get_received(compared, former):
         return
     try:
         with work.reader(primary) as session:
@@ -140,8 +140,8 @@ def _create_channel(
     work: Work[AttachCommand], state: Instance, change: ChangeSource, start: Operation, reset: Operations = ()
 ) -> None:
     like, account = channel_to_copy(work, state, work.command.successor)
-    change = change.copying(like)
-    if delay := configured_delay(state):
+    change = change.with_settings_from(like)
+    if delay := get_configured_delay(state):
         change = ChangeSource(replace(change.config, sql_delay=delay))
     work.send_all(reset, (change, start))
     work.send_all((change,), (start,), account.password)
@@ -200,14 +200,14 @@ def _why_not_applying(work: AnyWork, before: Instance, source: InstanceKey) -> s
     for _ in polls(_TRIAL):
         work.guard.check_wait()
         state = work.read()
-        channel = channel_from(state, source)
+        channel = find_channel(state, source)
         if channel is None or ThreadState.OFF in (channel.io_state, channel.sql_state):
             return f"its replication has stopped: {thread_errors(channel)}"
         if has_executed(state, target):
             return ""
     if (
         state.executed_gtid_set != before.executed_gtid_set
-        or configured_delay(state)
+        or get_configured_delay(state)
         or work.session.applier_activity()
     ):
         return ""

@@ -41,7 +41,7 @@ _LAST_CHECK: Final = timedelta(seconds=2)
 
 def await_writes(work: Work[AwaitWritesCommand]) -> StepResult:
     """Wait until a primary has no long write, and its old sessions are known."""
-    (wait,) = work.command.step.operations_of(WaitForLongWrites)
+    (wait,) = work.command.step.get_operations(WaitForLongWrites)
     last_old_id = find_last_old_session(work, work.command.young_for) if work.command.young_for else None
     if refusal := await_long_writes(work, wait):
         return work.failed(_left_alone(work, refusal))
@@ -71,7 +71,7 @@ def block(work: Work[BlockCommand]) -> StepResult:
         return StepResult(work.number, StepState.SKIPPED, behind)
     work.session.take(work.guard)
     note_privileged_clients(work)
-    waits = () if state.read_only else work.command.step.operations_of(WaitForClients)
+    waits = () if state.read_only else work.command.step.get_operations(WaitForClients)
     try:
         drained = [drain_clients(work, wait.timeout, work.command.last_old_id) for wait in waits]
     except GivenUp as given_up:
@@ -83,7 +83,7 @@ def block(work: Work[BlockCommand]) -> StepResult:
         _block_every_account(work)
         outcome = "read-only for every account; application sessions were closed"
     else:
-        closed = close_sessions(work) if work.command.step.operations_of(KillSessions) else 0
+        closed = close_sessions(work) if work.command.step.get_operations(KillSessions) else 0
         outcome = f"read-only; application sessions closed: {closed + force_read_only(work, work.limits.block_wait)}"
     if mariadb:
         work.session.read_ahead(Ahead.SERVER, Ahead.END_OF_LOG)
@@ -106,7 +106,7 @@ def _block_every_account(work: AnyWork) -> None:
     except StatementFailed as error:
         if error.number != LOCK_WAIT_TIMEOUT:
             raise  # Otherwise the next statements kill a session that blocks it.
-    for operation in (*work.command.step.operations_of(RefuseAllWrites), SetReadLock(True)):
+    for operation in (*work.command.step.get_operations(RefuseAllWrites), SetReadLock(True)):
         work.send(operation, progress_deadline)
 
 

@@ -13,7 +13,13 @@ from datetime import timedelta
 
 from services.recovery.core.model.operations import StartReplica
 from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.positions import applied_all, by_position, channel_from, executed, missing
+from services.recovery.core.servers.positions import (
+    find_channel,
+    get_executed,
+    has_applied_relay_log,
+    subtract,
+    uses_file_position,
+)
 from services.recovery.core.steps.applier import ApplierResult
 from services.recovery.core.steps.catch_up import CatchUpCommand
 from services.recovery.core.steps.command import StepResult
@@ -44,7 +50,7 @@ from services.shared.topology.key import InstanceKey
 def catch_up(work: Work[CatchUpCommand]) -> StepResult:
     """Wait until a replica has applied its target set and, if its source is writable, keeps up with the source."""
     source = work.command.step.source
-    positions = source == work.command.source and by_position(work.instance, source)
+    positions = source == work.command.source and uses_file_position(work.instance, source)
     if source == work.command.source and not work.command.keeps_up and not positions:
         return _catch_up_with_blocked(work, source)
     result = _catch_up_by_position(work) if positions else _catch_up_by_gtid(work)
@@ -129,18 +135,18 @@ def _catch_up_by_gtid(work: Work[CatchUpCommand]) -> StepResult:
     assert interim is not None
     work = _while_writes_wait(work) if interim == work.command.source and not work.command.keeps_up else work
     state = work.read()
-    target, applied = target_of(work, state), executed(state)
+    target, applied = target_of(work, state), get_executed(state)
     if target is None or applied is None:
         return work.failed(f"its target, {work.command.target!r}, or its own position is not known")
-    channel = channel_from(state, interim)
-    if not missing(target, applied):
+    channel = find_channel(state, interim)
+    if not subtract(target, applied):
         result = with_gtid_set(work, f"it has all transactions of {interim}", state)
         return _with_log_of_donor(work, result, None) if channel else result
     if channel is None:
         release_read_lock(work)  # A change of the source would wait for a backup that holds it.
         work.send_all(work.planned(work.session.read_settings(state)))
     elif not channel.replicating:
-        work.send_all(work.command.step.operations_of(StartReplica))
+        work.send_all(work.command.step.get_operations(StartReplica))
     end = _end_of_donor(work, interim)  # The login of the replica takes longer than this reading.
     return _with_log_of_donor(work, await_applied(work, work.read(), target, interim), end)
 
@@ -180,7 +186,7 @@ def _catch_up_by_position(work: Work[CatchUpCommand]) -> StepResult:
 
 
 def _is_there(replica: Instance, source: InstanceKey, place: BinlogPosition, *, blocked: bool) -> bool:
-    return has_reached(replica, source, place) and (not blocked or applied_all(replica, source) is True)
+    return has_reached(replica, source, place) and (not blocked or has_applied_relay_log(replica, source) is True)
 
 
 def _source_position(work: AnyWork, source: InstanceKey, *, blocked: bool) -> tuple[BinlogPosition | None, str]:
@@ -223,7 +229,7 @@ def _why_behind(work: AnyWork, source: Session, replica: Session, timeout: timed
         work.guard.check_wait()
         position = source.read_server(Instance(source.key)).executed_gtid_set
         state = replica.read_server(Instance(replica.key))
-        if by_position(state, source.key):
+        if uses_file_position(state, source.key):
             keeps_up = _reaches(work, replica, source, short)
         else:
             keeps_up = _soon_has(replica, state, position, short)

@@ -11,7 +11,7 @@ from services.recovery.core.model.operations import (
     SetSemiSync,
     Wait,
     WaitForClients,
-    channel_named,
+    find_channel_by_name,
 )
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.steps.command import StepResult
@@ -27,14 +27,14 @@ def change(work: AnyWork) -> StepResult:
     """Run the operations of a step, or of its rollback, in order."""
     step, before = work.command.step, work.session.read_settings(work.read())
     restarts_wait = all(SetSemiSync(source=is_on) in step.operations for is_on in (False, True))
-    if restarts_wait or step.operations_of(SetChannelTimers):
+    if restarts_wait or step.get_operations(SetChannelTimers):
         return configure(work)  # It guards released commits and the relay log.
-    if step.operations_of(PurgeBinaryLogs):
+    if step.get_operations(PurgeBinaryLogs):
         return purge(work)
-    for wait in step.operations_of(WaitForClients):
+    for wait in step.get_operations(WaitForClients):
         return work.done(drain_readers(work, wait.timeout))
-    for expected in step.operations_of(ExpectSource):
-        channel = channel_named(before, expected.channel)
+    for expected in step.get_operations(ExpectSource):
+        channel = find_channel_by_name(before, expected.channel)
         if channel is None or channel.source not in (expected.source, step.source):
             now = "no server" if channel is None else channel.source
             problem = (
@@ -52,6 +52,6 @@ def change(work: AnyWork) -> StepResult:
         if step.repeatable or lost.endpoint != str(work.session.key):
             raise
         return replace(work.failed(f"no answer: {describe(lost)}", step.operations), state=StepState.UNKNOWN)
-    if waits := step.operations_of(Wait):
+    if waits := step.get_operations(Wait):
         return work.done(waits[-1].goal)
     return work.done("nothing was changed" if step.kind is StepKind.UNDO else step.purpose)

@@ -8,8 +8,8 @@ from typing import Final
 
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import ChangeSource, StartReplica
-from services.recovery.core.servers.positions import applied_all, channel_from, executed, missing
-from services.recovery.core.servers.replicate_from import UNKNOWN_HOST, endpoint_for
+from services.recovery.core.servers.positions import find_channel, get_executed, has_applied_relay_log, subtract
+from services.recovery.core.servers.replicate_from import UNKNOWN_HOST_ERROR, choose_source_endpoint
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
 from services.shared.advice.login import refused_login_remedy
@@ -22,17 +22,17 @@ _FATAL: Final = 13117
 
 
 def receives(replica: Instance, source: InstanceKey) -> bool:
-    channel = channel_from(replica, source)
+    channel = find_channel(replica, source)
     return channel is not None and channel.io_state is not ThreadState.OFF
 
 
 def has_executed(replica: Instance, position: str) -> bool:
-    wanted, applied = executed(replace(replica, executed_gtid_set=position)), executed(replica)
-    return wanted is not None and applied is not None and not missing(wanted, applied)
+    wanted, applied = get_executed(replace(replica, executed_gtid_set=position)), get_executed(replica)
+    return wanted is not None and applied is not None and not subtract(wanted, applied)
 
 
 def why_not_applying(state: Instance, source: InstanceKey) -> str:
-    channel = channel_from(state, source)
+    channel = find_channel(state, source)
     if channel is None:
         return "its channel no longer exists"
     if channel.sql_state is ThreadState.ON:
@@ -70,9 +70,9 @@ def when_applied(
     for _ in polls(work.limits.freeze):
         work.guard.check_wait()
         state = work.read()
-        channel = channel_from(state, source)
+        channel = find_channel(state, source)
         applies = channel is not None and channel.sql_state is ThreadState.ON
-        if applied_all(state, source) or not applies or is_enough(state):
+        if has_applied_relay_log(state, source) or not applies or is_enough(state):
             break
     return state
 
@@ -83,11 +83,11 @@ def change_to_address(work: AnyWork, state: Instance, source: InstanceKey) -> St
     Returns:
         None if nothing was changed: the channel has another problem, its relay log is needed, or no address would help.
     """
-    channel = channel_from(state, source)
-    if channel is None or channel.io_errno != UNKNOWN_HOST or not applied_all(state, source):
+    channel = find_channel(state, source)
+    if channel is None or channel.io_errno != UNKNOWN_HOST_ERROR or not has_applied_relay_log(state, source):
         return None
     state = work.session.read_settings(state)
-    channel, address = channel_from(state, source), endpoint_for(state, source, work.session.servers())
+    channel, address = find_channel(state, source), choose_source_endpoint(state, source, work.session.servers())
     if channel is None or address in (source, channel.endpoint):
         return None
     stop, start = sequences.stop_and_start(state, channel)

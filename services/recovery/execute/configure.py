@@ -17,10 +17,10 @@ from services.recovery.core.model.operations import (
     StartReplica,
     StopReplica,
     Threads,
-    started_threads,
+    find_started_threads,
 )
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
-from services.recovery.core.servers.positions import applied_all, has_received
+from services.recovery.core.servers.positions import has_applied_relay_log, has_received
 from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.channels import when_applied
 from services.recovery.execute.interpreter import await_replicating
@@ -37,7 +37,7 @@ from services.shared.topology.key import InstanceKey
 def configure(work: AnyWork) -> StepResult:
     """Send the operations of a step without deleting a relay log; return the server as it is afterwards."""
     step = work.command.step
-    for ending in step.operations_of(EndDegradation):  # Commits must not wait while a replica catches up.
+    for ending in step.get_operations(EndDegradation):  # Commits must not wait while a replica catches up.
         _await_receipt(work, ending.replicas)
     for index, operation in enumerate(step.operations):
         if risk := _risk_to_relay_log(work, operation) or _risk_to_released_commits(work, operation):
@@ -59,9 +59,9 @@ def configure(work: AnyWork) -> StepResult:
             if isinstance(operation, ReleaseCommits | InjectEmpty):  # A repetition would only add a waiting commit.
                 raise StepFailed(f"commits still wait: {describe(silent)}") from None
             raise
-    if step.operations_of(RelaxFlushing):  # A failed reading would be mistaken for a refusal.
+    if step.get_operations(RelaxFlushing):  # A failed reading would be mistaken for a refusal.
         return work.done(step.purpose)
-    if Threads.IO in started_threads(step.operations):
+    if Threads.IO in find_started_threads(step.operations):
         await_replicating(work, work.instance.sources[0], work.limits.connect_wait)
     return work.done(step.purpose, work.session.read_configuration(work.read()))
 
@@ -112,12 +112,12 @@ def _risk_to_relay_log(work: AnyWork, operation: Operation) -> str:
     """Return why an operation could delete received transactions; they may be the only acknowledged copy."""
     if not isinstance(operation, StopReplica | StartReplica | SetChannelTimers):
         return ""
-    if work.command.step.operations_of(SetBinlogFormat):  # MySQL keeps its relay log when the applier restarts.
+    if work.command.step.get_operations(SetBinlogFormat):  # MySQL keeps its relay log when the applier restarts.
         return ""
     state, source = work.read(), work.instance.sources[0]
     applies = all(channel.sql_state is ThreadState.ON for channel in state.channels)
     if operation == StopReplica() or (isinstance(operation, SetChannelTimers) and not applies):
-        return "" if applied_all(when_applied(work, source), source) else "it has not applied its relay log"
+        return "" if has_applied_relay_log(when_applied(work, source), source) else "it has not applied its relay log"
     return why_not_reconnect(state, source)
 
 
@@ -136,7 +136,7 @@ def _risk_to_released_commits(work: AnyWork, operation: Operation) -> str:
 
 def semi_sync(work: AnyWork) -> StepResult:
     """Set the variables on a new primary, or on an old one that does not replicate yet."""
-    switches = work.command.step.operations_of(SetSemiSync)
+    switches = work.command.step.get_operations(SetSemiSync)
     work.send_all(switches)
     return work.done(
         "waits for acknowledgements of replicas" if switches[-1].source else "does not wait for acknowledgements"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from services.recovery.core.model.operations import ChangeSource
-from services.recovery.core.servers.positions import channel_from
+from services.recovery.core.servers.positions import find_channel
 from services.recovery.core.steps.command import StepResult
 from services.recovery.execute.interpreter import copied_channel
 from services.recovery.execute.work import AnyWork
@@ -13,7 +13,7 @@ def demote(work: AnyWork) -> StepResult:
     """Configure the old primary's channel from the new one, like the existing one in reverse, without starting it."""
     successor = work.command.successor
     state, outcome = work.read(), f"its channel from {successor} is configured"
-    if channel_from(state, successor) is None:
+    if find_channel(state, successor) is None:
         like, account = copied_channel(work, successor, work.instance.key)
         if like is None or account is None:
             outcome = f"no channel or replication account to copy is known: it has no channel from {successor}"
@@ -21,5 +21,5 @@ def demote(work: AnyWork) -> StepResult:
             *removal, change = work.command.step.operations
             assert isinstance(change, ChangeSource)
             work.send_all(removal if state.channels else (), (change,))
-            work.send(change.copying(like, account.user), password=account.password)
+            work.send(change.with_settings_from(like, account.user), password=account.password)
     return work.done(outcome)

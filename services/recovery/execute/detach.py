@@ -7,7 +7,7 @@ from typing import Final
 
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import ChangeSource, EnableEvent
-from services.recovery.core.servers.positions import channel_from, kept, salvage
+from services.recovery.core.servers.positions import build_salvage_statements, describe_kept_relay_log, find_channel
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.detach import detach_operations
 from services.recovery.execute.channels import when_applied
@@ -41,22 +41,22 @@ def _finish_promotion(work: AnyWork) -> StepResult:
 def _detach(work: AnyWork, source: InstanceKey) -> StepResult:
     """Keep a replica from connecting to its source, and preserve its relay log if that is not applied."""
     state = work.read()
-    channel = channel_from(state, source)
+    channel = find_channel(state, source)
     if channel is None:
         return work.done(f"it does not replicate from {source}")
     if channel.io_state is not ThreadState.OFF:
         work.send_all(sequences.stop_receiving(state, source))
     state = when_applied(work, source)
-    if outcome := kept(state, source):
-        return work.done(outcome, remaining=salvage(state, source))
+    if outcome := describe_kept_relay_log(state, source):
+        return work.done(outcome, remaining=build_salvage_statements(state, source))
     planned, amended = work.planned(state), None
-    if not work.command.step.operations_of(ChangeSource):  # It had a backlog when the step was planned.
+    if not work.command.step.get_operations(ChangeSource):  # It had a backlog when the step was planned.
         planned = detach_operations(state, source)
         amended = (*work.command.step.operations, *planned)
     stop, change = planned
     assert isinstance(change, ChangeSource)
     work.send_all((stop,), (change,))
-    channel = channel_from(work.read(), source)
+    channel = find_channel(work.read(), source)
     if channel is not None and channel.executed_position is not None and change.needs_position:
         change = change.at(channel.executed_position)
     work.send_all((change,))

@@ -30,7 +30,7 @@ from services.recovery.core.model.software import Software
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.changes.context import ServerDetails
 from services.recovery.core.servers.inventory import Table
-from services.recovery.core.servers.positions import by_position
+from services.recovery.core.servers.positions import uses_file_position
 from services.recovery.core.steps.applier import ApplierCommand
 from services.recovery.core.steps.apply import ApplyCommand
 from services.recovery.core.steps.attach import AttachCommand
@@ -376,7 +376,7 @@ class StepExecutor:
         if isinstance(command, FreezeCommand):
             assert command.instance is not None
             # Without GTID, half a transaction can be found only after the IO thread has stopped.
-            waits = by_position(command.instance, command.source)
+            waits = uses_file_position(command.instance, command.source)
             return limits.replica + (limits.stopping if waits else timedelta())
         return limits.replica if command.promotes else None
 

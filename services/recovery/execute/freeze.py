@@ -13,7 +13,13 @@ from typing import Final
 from services.recovery.core.model.operations import Operation
 from services.recovery.core.model.sequences import stop_receiving
 from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.positions import applied_all, by_position, channel_from, received, received_position
+from services.recovery.core.servers.positions import (
+    find_channel,
+    get_received,
+    get_received_position,
+    has_applied_relay_log,
+    uses_file_position,
+)
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.freeze import FreezeCommand
 from services.recovery.execute.applier import may_have_partial_transaction, trim_relay_log
@@ -37,26 +43,26 @@ request after each event.
 def freeze(work: Work[FreezeCommand]) -> StepResult:
     """Stop a replica from receiving, and read its GTID set or position."""
     source, before = work.command.source, None if work.command.current else work.read()
-    if before is not None and channel_from(before, source) is None:
+    if before is not None and find_channel(before, source) is None:
         # It was re-pointed since discovery read it. Frozen, it would stay behind, because no later step includes it.
         outcome = f"left unchanged: it now replicates from {', '.join(map(str, before.sources)) or 'no server'}"
         return StepResult(work.number, StepState.SKIPPED, outcome, reading=before)
-    if by_position(work.instance, source):
+    if uses_file_position(work.instance, source):
         return _freeze_by_position(work, source, before)
     # MariaDB keeps its relay log only while a thread runs, and an applier with a backlog may still fail. So the IO
     # thread of a replica that does not replicate is stopped only when the promotion is next.
     if work.session.dialect.mariadb and work.command.recovery.successor is None:
         state = before or work.read()
-        channel = channel_from(state, source)
-        if channel and receives(state, source) and not channel.replicating and not applied_all(state, source):
+        channel = find_channel(state, source)
+        if channel and receives(state, source) and not channel.replicating and not has_applied_relay_log(state, source):
             return work.done("still applying: its IO thread is stopped later", state, work.command.step.statements)
     state = _stopped(work, before)
-    return _frozen(work, f"received {_shown(received(state, source))}", state)
+    return _frozen(work, f"received {_shown(get_received(state, source))}", state)
 
 
 def _freeze_by_position(work: Work[FreezeCommand], source: InstanceKey, before: Instance | None) -> StepResult:
     state = _without_partial_transaction(work, _stopped(work, before), source)
-    place = received_position(state, source)
+    place = get_received_position(state, source)
     shown = "an unknown position" if place is None else f"{place.file}:{place.position}"
     return _frozen(work, f"received up to {shown}", state)
 
@@ -71,7 +77,7 @@ def _frozen(work: Work[FreezeCommand], outcome: str, state: Instance) -> StepRes
 def _stop_of(work: Work[FreezeCommand], state: Instance | None) -> Operation:
     """Return the stop of the channel as a reading shows it, which may be with another name than in the plan."""
     source = work.command.source
-    if state is None or channel_from(state, source) is None:
+    if state is None or find_channel(state, source) is None:
         return work.command.step.operations[0]
     return stop_receiving(state, source)[0]
 
@@ -112,7 +118,7 @@ def _at_rest(work: AnyWork, source: InstanceKey) -> Instance:
 
 
 def _place(state: Instance, source: InstanceKey) -> tuple[object, ...]:
-    channel = channel_from(state, source)
+    channel = find_channel(state, source)
     return () if channel is None else (channel.received_gtid_set, channel.read_position)
 
 

@@ -35,11 +35,11 @@ from services.recovery.core.model.operations import (
     WaitForReplication,
     WaitForSource,
     WaitForTransactions,
-    channel_named,
+    find_channel_by_name,
 )
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.servers.positions import applied_all, channel_from
-from services.recovery.core.servers.replicate_from import UNKNOWN_HOST, changed_settings
+from services.recovery.core.servers.positions import find_channel, has_applied_relay_log
+from services.recovery.core.servers.replicate_from import UNKNOWN_HOST_ERROR, describe_changed_settings
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import has_reached
 from services.recovery.execute.channels import change_to_address, has_executed, thread_errors, why_not_applying
@@ -81,7 +81,7 @@ def interpret(work: AnyWork, operations: Operations, before: Instance) -> None:
         LeaseLost, MysqlError: See `Session.send`.
     """
     rest = tuple(
-        operation.keeping(before) if isinstance(operation, ChangeSource) else operation
+        operation.with_current_heartbeat(before) if isinstance(operation, ChangeSource) else operation
         for operation in operations
         if not isinstance(operation, ExpectSource)
     )
@@ -118,10 +118,10 @@ def _repoint(work: AnyWork, stop: StopReplica, repoint: ChangeSource, start: Sta
     except StepFailed as failed:
         if failed.refusal is None or failed.refusal.number != BACKED_UP:
             raise
-        channel = channel_named(work.read(), name)
+        channel = find_channel_by_name(work.read(), name)
         if channel is None or not channel.gtid_positioning:  # The positioning changes only while both are stopped.
             raise
-        _change_receiver(work, name, repoint.of_receiver())
+        _change_receiver(work, name, repoint.for_io_thread_only())
         return
     with work.attempt(repoint, start):
         _send(work, repoint)
@@ -135,7 +135,7 @@ def _start(work: AnyWork, start: StartReplica) -> None:
     except StepFailed as failed:
         if not is_damaged(failed):
             raise
-        channel = channel_named(work.session.read_settings(work.read()), start.channel)
+        channel = find_channel_by_name(work.session.read_settings(work.read()), start.channel)
         if channel is None or not channel.gtid_positioning:
             raise
         renew_relay_log(work, channel)
@@ -168,7 +168,7 @@ def _send(work: AnyWork, operation: Operation) -> None:
 
 def _keeps_source(work: AnyWork, change: ChangeSource) -> bool:
     """Return whether a channel already has the source of a change, as in the undo of a refused one."""
-    channel = channel_named(work.read(), change.config.name)
+    channel = find_channel_by_name(work.read(), change.config.name)
     return channel is not None and change.config.source in (channel.source, channel.endpoint)
 
 
@@ -190,7 +190,7 @@ def _position(work: AnyWork, of: PositionOf, channel_name: str | None = None) ->
         if of.own_log:
             position = session.end_of_log()
         else:
-            channel = channel_named(session.read_server(Instance(of.instance)), channel_name)
+            channel = find_channel_by_name(session.read_server(Instance(of.instance)), channel_name)
             position = channel.executed_position if channel is not None else None
     if position is None:
         raise StepFailed(f"{of.instance} reports no position: try again after it has received an event")
@@ -199,7 +199,7 @@ def _position(work: AnyWork, of: PositionOf, channel_name: str | None = None) ->
 
 def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
     """Return when the server has reached the goal of a wait, or raise `StepFailed`."""
-    channel = channel_named(before, wait.channel)
+    channel = find_channel_by_name(before, wait.channel)
     if isinstance(wait, WaitForReplication):
         _await_replication(work, wait, channel)
         return
@@ -218,7 +218,7 @@ def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
         state = work.read()
         if is_reached(state):
             return
-        channel = channel_named(state, wait.channel)
+        channel = find_channel_by_name(state, wait.channel)
         if channel is not None and channel.sql_errno:
             break
     cause, late = thread_errors(channel), f"not within {wait.timeout.total_seconds():g} s"
@@ -233,7 +233,7 @@ def _await_login(work: AnyWork, wait: WaitForLogin, before: ReplicationChannel |
     """Wait for the result of the first attempt that cannot be corrected here; commits may be waiting meanwhile."""
 
     def has_result(channel: ReplicationChannel) -> bool:
-        return _has_logged_in(channel) or channel.io_errno not in (0, NO_PUBLIC_KEY, UNKNOWN_HOST)
+        return _has_logged_in(channel) or channel.io_errno not in (0, NO_PUBLIC_KEY, UNKNOWN_HOST_ERROR)
 
     def start(work: AnyWork, starts: Operations) -> None:
         """Start a channel that got another address; the applier of the old primary stays off."""
@@ -251,7 +251,7 @@ def _has_logged_in(channel: ReplicationChannel) -> bool:
 
 
 def _await_source(work: AnyWork, wait: WaitForSource) -> None:
-    channel = channel_named(work.read(), wait.channel)
+    channel = find_channel_by_name(work.read(), wait.channel)
     if channel is None:
         raise StepFailed(thread_errors(None))
     received = channel.received_gtid_set
@@ -280,9 +280,9 @@ def _await_replication(work: AnyWork, wait: WaitForReplication, before: Replicat
     after = await_replicating(work, wait.source, wait.timeout)
     if after is None or not after.replicating:
         raise StepFailed(f"it does not replicate from {wait.source}: {thread_errors(after)}")
-    if before is None or not work.command.step.operations_of(ChangeSource):
+    if before is None or not work.command.step.get_operations(ChangeSource):
         return
-    if before.gtid_positioning and after.gtid_positioning and (changed := changed_settings(before, after)):
+    if before.gtid_positioning and after.gtid_positioning and (changed := describe_changed_settings(before, after)):
         raise StepFailed(f"it replicates from {wait.source}, but its settings changed: {', '.join(changed)}")
 
 
@@ -297,7 +297,7 @@ def _condition(work: AnyWork, wait: Wait, channel: ReplicationChannel | None) ->
     if channel is None:
         raise StepFailed(thread_errors(None))
     if not isinstance(wait, WaitForPosition):
-        return lambda state: applied_all(state, channel.source) is True
+        return lambda state: has_applied_relay_log(state, channel.source) is True
     position = _position(work, wait.position_of)
     if wait.exact:
         stopped = position, ThreadState.OFF
@@ -320,9 +320,9 @@ def await_replicating(
     channel, may_request_key = None, work.settings.connection.channels_may_request_keys
     for _ in polls(timeout):
         state = work.read()
-        channel = channel_from(state, source)
+        channel = find_channel(state, source)
         if channel is not None and is_reached(channel):
-            return channel_from(work.session.read_settings(state), source)
+            return find_channel(work.session.read_settings(state), source)
         if channel is None or why_not_applying(state, source):
             break
         # A cancellation rolls a step back, or ends a change that has sent its statements; any other step is completed.
@@ -342,7 +342,7 @@ def copied_channel(
     """Return the channel of a replica from a source, and a replication account."""
     with work.reader(replica) as session:
         state = session.read_settings(session.read_server(Instance(replica)))
-        channel = channel_from(state, source)
+        channel = find_channel(state, source)
         if channel is None:
             return None, None
         account = session.replication_account(channel.name)

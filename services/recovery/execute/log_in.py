@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from services.recovery.core.model.operations import WaitForTransactions
 from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.positions import channel_from
+from services.recovery.core.servers.positions import find_channel
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.log_in import is_visit
 from services.recovery.execute.interpreter import interpret
@@ -17,7 +17,7 @@ def log_in(work: AnyWork) -> StepResult:
     """Connect a server to the target. A replica whose applier is held up is skipped: it could not be stopped."""
     operations, before = work.command.step.operations, work.session.read_settings(work.read())
     try:
-        interpret(work, work.command.step.operations_of(WaitForTransactions), before)
+        interpret(work, work.command.step.get_operations(WaitForTransactions), before)
     except StepFailed:
         return StepResult(work.number, StepState.SKIPPED, "its applier lags, or waits for a lock")
     try:
@@ -28,6 +28,6 @@ def log_in(work: AnyWork) -> StepResult:
                 interpret(work, work.command.step.undo, work.session.read_settings(work.read()))
         return work.failed(failed.error, reading=work.read())
     state, successor = work.read(), work.command.successor
-    channel = channel_from(state, successor)
+    channel = find_channel(state, successor)
     at = f" at {channel.endpoint}" if channel is not None and channel.endpoint != successor else ""
     return work.done(f"has logged in to {successor}{at}", state)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from services.recovery.core.model.step import StepState
 from services.recovery.core.safety.loss import describe_read_only_bypass
-from services.recovery.core.servers.positions import channel_from
+from services.recovery.core.servers.positions import find_channel
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.preflight import PreflightResult
 from services.recovery.execute.privileged_clients import note_privileged_clients
@@ -22,7 +22,7 @@ def preflight(work: AnyWork) -> StepResult:
         return work.failed(f"primacy's account lacks {', '.join(lacking)} there: grant it", reading=state)
     if state.key == work.command.recovery.failed:
         return _preflight_primary(work, state)
-    channel = channel_from(state, work.command.recovery.failed)
+    channel = find_channel(state, work.command.recovery.failed)
     has_account = channel is not None and work.session.replication_account(channel.name) is not None
     refused = _refused_logins(work, state)
     outcome = refused or "ready"

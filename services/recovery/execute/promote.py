@@ -39,7 +39,7 @@ _AFTER_WRITES: Final = (Ahead.REFUSING_VARIABLES, Ahead.READ_LOCK, Ahead.STORED_
 def promote(work: Work[PromoteCommand]) -> StepResult:
     """Remove replication from a server, or keep only that of its co-primary; open it unless writes are closed."""
     step, opens = work.command.step, not work.command.writes_closed
-    switches, writable = step.operations_of(SetSemiSync), step.operations_of(SetReadOnly)
+    switches, writable = step.get_operations(SetSemiSync), step.get_operations(SetReadOnly)
     work.session.read_ahead(Ahead.SERVER, *(() if switches else _BEFORE_WRITES))
     state, in_pair = work.read(), step.source is not None
     settled = all(
@@ -82,7 +82,7 @@ def _do_commits_wait_for_repoints(work: AnyWork, state: Instance) -> bool:
 
     To stop the applier and delete the relay log takes 40 to 120 ms. A channel that receives nothing can wait for that.
     """
-    waits = any(switch.source for switch in work.command.step.operations_of(SetSemiSync))
+    waits = any(switch.source for switch in work.command.step.get_operations(SetSemiSync))
     is_frozen = all(channel.io_state is ThreadState.OFF for channel in state.channels)
     return waits and is_frozen and work.command.recovery.kind.begins_with_freeze
 
@@ -126,7 +126,7 @@ def send_events(work: AnyWork, within_s: float) -> None:
     Raises:
         StepFailed: One was refused, or the time is over.
     """
-    events = work.command.step.operations_of(EnableEvent)
+    events = work.command.step.get_operations(EnableEvent)
     disabled = work.session.disabled_events() if events else set()
     remaining = [event for event in events if (event.database, event.name, event.definer) in disabled]
     began_s = monotonic_s()

@@ -29,7 +29,7 @@ def purge(work: AnyWork) -> StepResult:
 def _purge(work: AnyWork) -> StepResult:
     """A server keeps a file that is in use, and all later ones, without an error."""
     step = work.command.step
-    last, before = step.operations_of(PurgeBinaryLogs)[-1], _names(work)
+    last, before = step.get_operations(PurgeBinaryLogs)[-1], _names(work)
     work.send_all(step.operations)
     for _ in polls(_IN_USE_FOR):
         after = _names(work)

@@ -11,20 +11,20 @@ from typing import Final
 from services.recovery.core.model.errors import HoldOver
 from services.recovery.core.model.operations import PLUGIN_LIBRARIES, AllowDonor, Clone, InstallPlugin, SetReadOnly
 from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.agents import tail_export_command
+from services.recovery.core.servers.agents import format_tail_export_command
 from services.recovery.core.servers.copies import (
     BY_AGENTS,
-    progress_text,
+    format_copy_progress,
     why_files_unusable,
 )
 from services.recovery.core.servers.inventory import (
     Inventory,
     Table,
-    differences,
-    listed,
-    stores_rows,
-    unexplained,
-    volatile_tables,
+    filter_unexplained,
+    find_table_differences,
+    format_table_names,
+    has_persistent_rows,
+    list_volatile_tables,
     why_not_cloned,
     with_parents,
 )
@@ -69,7 +69,7 @@ def _inventory(work: AnyWork, session: Session) -> Inventory:
     session.limit_lock_waits(_LOCK_WAIT)
     before, engines = session.read_server(Instance(session.key)), session.table_engines()
     has_rows: dict[Table, bool] = {}
-    tables = [table for table, engine in engines.items() if stores_rows(engine)]
+    tables = [table for table, engine in engines.items() if has_persistent_rows(engine)]
     for start in range(0, len(tables), _TABLES_AT_ONCE):
         work.guard.check_wait()
         work.session.progress = f"read {start} of {len(tables)} tables on {session.key}"
@@ -88,27 +88,34 @@ def compare_copy(work: Work[CompareCommand]) -> StepResult:
     if command.is_clone and (reason := why_not_cloned(copy.engines)):
         return work.failed(reason)  # They were created during the clone.
 
-    faults, doubt = [with_parents(fault, work.session.referenced_tables) for fault in differences(copy, donor)], ""
+    faults, doubt = (
+        [with_parents(fault, work.session.referenced_tables) for fault in find_table_differences(copy, donor)],
+        "",
+    )
     work.session.progress = f"reading the binary log of {command.successor}"
     for since, until, are_newer in ((donor.before, copy.after, True), (copy.before, donor.after, False)):
         try:
             with closing(work.adapter.table_changes(command.successor, since, until, work.guard.check_wait)) as changes:
-                faults = unexplained(faults, changes, are_newer=are_newer)
+                faults = filter_unexplained(faults, changes, are_newer=are_newer)
         except ExportFailed as unread:
             doubt = f" (the transactions between the two could not be read: {unread})"
     if faults:
-        listing = listed([fault.text for fault in faults])
+        listing = format_table_names([fault.text for fault in faults])
         error = f"the copy differs from {command.step.source}, and stays detached: {listing}{doubt}"
         return work.failed(error)
-    volatile = volatile_tables(copy.engines)
-    note = f"; MEMORY tables were not compared, and a restart empties them: {listed(volatile)}" if volatile else ""
+    volatile = list_volatile_tables(copy.engines)
+    note = (
+        f"; MEMORY tables were not compared, and a restart empties them: {format_table_names(volatile)}"
+        if volatile
+        else ""
+    )
     return work.done(f"it has the tables of {command.step.source}{note}")
 
 
 def prepare(work: Work[PrepareCommand]) -> StepResult:
     """Check both servers before either is changed, and load the plugins for a clone; also runs on the donor."""
     step, state = work.command.step, work.read()
-    plugins = {install.name for install in step.operations_of(InstallPlugin)}
+    plugins = {install.name for install in step.get_operations(InstallPlugin)}
     if step.source is not None:
         _require_member_or_blank(work, state)
         _, account = channel_to_copy(work, state, work.command.successor)
@@ -175,7 +182,8 @@ def export(work: Work[ExportCommand]) -> StepResult:
         outcome += f"; no client saw them committed: {errant.reason}"
     if work.command.rewound:
         outcome += (
-            f"; what its rewind has cut is exported by {tail_export_command(result.server, work.command.rewind_id)}"
+            "; what its rewind has cut is exported by"
+            f" {format_tail_export_command(result.server, work.command.rewind_id)}"
         )
     return work.done(outcome)
 
@@ -266,6 +274,6 @@ def _show_progress(work: AnyWork, copying: Future[None]) -> None:
         with suppress(MysqlError), work.adapter.session(work.session.key) as session:
             (copied_bytes, total_bytes), seen_s = session.clone_progress(), monotonic_s()
             if total_bytes:
-                work.session.progress = progress_text(copied_bytes, total_bytes, seen_s - began_s)
+                work.session.progress = format_copy_progress(copied_bytes, total_bytes, seen_s - began_s)
         if monotonic_s() > seen_s + _MAX_SILENCE_S:
             raise StepFailed(f"it has not responded for {_MAX_SILENCE_S:g} s")

@@ -14,11 +14,18 @@ from services.recovery.core.model.operations import (
     StartReplica,
     StopReplica,
     Threads,
-    started_threads,
+    find_started_threads,
 )
 from services.recovery.core.model.step import StepState
-from services.recovery.core.servers.positions import applied_all, channel_from, executed, received, unapplied, without
-from services.recovery.core.servers.replicate_from import changed_settings, configured_delay
+from services.recovery.core.servers.positions import (
+    find_channel,
+    get_executed,
+    get_received,
+    get_unapplied,
+    has_applied_relay_log,
+    subtract_if_known,
+)
+from services.recovery.core.servers.replicate_from import describe_changed_settings, get_configured_delay
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.repoint import BacklogResult, ErrantResult, RepointCommand, UnfencedResult
 from services.recovery.execute.applier import MIN_LONG_BACKLOG, await_position, has_reached, is_exactly_at
@@ -61,7 +68,7 @@ def repoint(work: Work[RepointCommand]) -> StepResult:
 
 
 def _repoint_old_primary(work: Work[RepointCommand]) -> StepResult:
-    start = work.command.step.operations_of(StartReplica)
+    start = work.command.step.get_operations(StartReplica)
     extra = _errant_gtids(work)
     if extra:
         end_application_sessions(work)
@@ -83,11 +90,11 @@ def _repoint_old_primary(work: Work[RepointCommand]) -> StepResult:
 def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
     """Re-point a replica to the new primary, or to the step's source, and wait until it connects."""
     source, successor = work.command.source, work.command.step.source or work.command.successor
-    switches = (Ahead.SEMI_SYNC,) if work.command.step.operations_of(SetSemiSync) else ()
+    switches = (Ahead.SEMI_SYNC,) if work.command.step.get_operations(SetSemiSync) else ()
     halves = (Ahead.HALF_TRANSACTION,) if work.session.dialect.names_transactions else ()
     work.session.read_ahead(Ahead.SERVER, Ahead.SETTINGS, *switches, Ahead.WAITING_APPLIERS, *halves)
     state = work.session.read_settings(work.read())
-    before, channel = channel_from(state, source), channel_from(state, successor)
+    before, channel = find_channel(state, source), find_channel(state, successor)
     if channel is not None and channel.replicating:
         return work.done(f"it already replicated from {successor}")
     keeps_applier = _can_keep_applier(work, state, source, successor)
@@ -99,7 +106,7 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
     )
     try:
         match planned:
-            case _ if started_threads(planned) != Threads.BOTH:
+            case _ if find_started_threads(planned) != Threads.BOTH:
                 return _repoint_stopped(work, planned, state, successor)
             case (*_, start) if channel is not None:
                 work.send_all((start,))
@@ -108,10 +115,10 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
             case (StopReplica() as stop, ChangeSourceByCommitTimes(), StartReplica()):
                 _repoint_by_commit_times(work, planned, state, stop.undo(state))
             case (StopReplica() as stop, ChangeSource(needs_position=True) as change, StartReplica() as start):
-                _repoint_from_promotion_position(work, stop, change.keeping(state), start)
+                _repoint_from_promotion_position(work, stop, change.with_current_heartbeat(state), start)
             case (StopReplica(), ChangeSource() as change, StartReplica() as start) if keeps_applier:
                 freeze = sequences.stop_receiving(state, source) if receives(state, source) else ()
-                sent = *freeze, change.of_receiver(), start
+                sent = *freeze, change.for_io_thread_only(), start
                 interpret(work, sent, state)
                 settings = (operation for operation in work.command.step.operations if operation not in planned)
                 return replace(await_connected(work, successor, before), operations=(*settings, *sent))
@@ -130,13 +137,13 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
 def _repoint_stopped(work: AnyWork, planned: Operations, replica: Instance, source: InstanceKey) -> StepResult:
     """Re-point a replica with a thread that stays stopped."""
     interpret(work, planned, replica)
-    receives_again = Threads.IO in started_threads(planned)
+    receives_again = Threads.IO in find_started_threads(planned)
 
     def is_in_place(channel: ReplicationChannel) -> bool:
         return channel.io_state is ThreadState.ON or not receives_again
 
     def start(work: AnyWork, _: Operations) -> None:
-        work.send_all(work.command.step.operations_of(StartReplica))
+        work.send_all(work.command.step.get_operations(StartReplica))
 
     channel = await_replicating(work, source, work.limits.connect_wait, start, is_in_place)
     if channel is None or not is_in_place(channel):
@@ -150,7 +157,7 @@ def _await_backlog(work: Work[RepointCommand], connected: StepResult) -> StepRes
         return connected
     with suppress(MysqlError):  # It is re-pointed in any case.
         for _ in polls(work.limits.connect_wait):
-            if not without(backlog, received(replica := work.read(), work.command.successor)):
+            if not subtract_if_known(backlog, get_received(replica := work.read(), work.command.successor)):
                 return connected
             if not replica.replicating:
                 break
@@ -165,10 +172,10 @@ def _can_keep_applier(work: AnyWork, replica: Instance, source: InstanceKey, new
     start a parallel applier, in which the IO thread does not complete its login. MariaDB changes a source only while
     both threads are stopped.
     """
-    channel = channel_from(replica, source)
+    channel = find_channel(replica, source)
     if channel is None or not channel.gtid_positioning or not work.session.dialect.names_transactions:
         return False
-    backlog = unapplied(replica, source)
+    backlog = get_unapplied(replica, source)
     if backlog is None or channel.sql_state is not ThreadState.ON or work.session.has_half_transaction():
         return False
     if not backlog:
@@ -176,7 +183,7 @@ def _can_keep_applier(work: AnyWork, replica: Instance, source: InstanceKey, new
     if channel.sql_delay:  # A stop interrupts the delay.
         return False
     present = _read_other(work, new_source)
-    return present is not None and not without(backlog, executed(present))
+    return present is not None and not subtract_if_known(backlog, get_executed(present))
 
 
 def _end_blockers(work: AnyWork) -> None:
@@ -192,7 +199,7 @@ def _end_blockers(work: AnyWork) -> None:
 def _do_commits_wait(work: Work[RepointCommand]) -> bool:
     """Return whether commits on the new source wait for an acknowledgement that this replica can send."""
     acknowledges = work.session.read_semi_sync(work.instance).semi_sync.replica_enabled
-    if not acknowledges and not any(switch.replica for switch in work.command.step.operations_of(SetSemiSync)):
+    if not acknowledges and not any(switch.replica for switch in work.command.step.get_operations(SetSemiSync)):
         return False
     semi_sync = _semi_sync_of(work, work.command.step.source or work.command.successor)
     return semi_sync.lacks_replicas and bool(semi_sync.source_status)
@@ -206,7 +213,9 @@ def _delays_semi_sync(work: Work[RepointCommand]) -> bool:
     if work.command.recovery.semi_sync_source is None:
         return False
     replica, source = work.read(), work.command.source
-    has_work = is_applying(replica) and applied_all(replica, source) is False and not configured_delay(replica)
+    has_work = (
+        is_applying(replica) and has_applied_relay_log(replica, source) is False and not get_configured_delay(replica)
+    )
     return has_work and _semi_sync_of(work, work.command.successor).source_enabled is False
 
 
@@ -237,7 +246,7 @@ def set_replica_side(work: AnyWork, replica: Instance | None = None) -> None:
     # While it replicates, a reading shows the setting as on only if the IO thread has adopted it.
     is_exact = replica is not None and not replica.replicating
     step = work.command.step
-    for switch in step.operations_of(SetSemiSync):
+    for switch in step.get_operations(SetSemiSync):
         state = work.session.read_semi_sync(replica or work.instance).semi_sync
         is_set = state.replica_enabled is None or (is_exact and state.replica_enabled is switch.replica)
         needed = SetSemiSync(switch.source if state.source_enabled else None, None if is_set else switch.replica)
@@ -255,14 +264,14 @@ def _apply_relay_log(work: Work[RepointCommand], state: Instance, new_source: In
     source, sender = work.command.source, work.session.servers().instances.get(new_source)
 
     def can_fetch_again(replica: Instance) -> bool:
-        backlog, advances = unapplied(replica, source), replica.executed_gtid_set != state.executed_gtid_set
+        backlog, advances = get_unapplied(replica, source), replica.executed_gtid_set != state.executed_gtid_set
         is_long = backlog is not None and backlog.count() >= MIN_LONG_BACKLOG
         return advances and is_long and sender is not None and bool(sender.log_replica_updates)
 
-    if not receives(state, source) and not applied_all(state, source):
+    if not receives(state, source) and not has_applied_relay_log(state, source):
         after = when_applied(work, source, can_fetch_again)
-        has_stalled = after.executed_gtid_set == state.executed_gtid_set and not applied_all(after, source)
-        if has_stalled and not configured_delay(state) and _do_commits_wait(work):
+        has_stalled = after.executed_gtid_set == state.executed_gtid_set and not has_applied_relay_log(after, source)
+        if has_stalled and not get_configured_delay(state) and _do_commits_wait(work):
             _end_blockers(work)
 
 
@@ -293,7 +302,7 @@ def _repoint_from_promotion_position(
     others = change.at(position.successor), start
     await_position(work, lambda replica: not receives(replica, source) or has_reached(replica, source, position.failed))
     work.send_all(sequences.stop_receiving(work.instance, source), (stop, *others))
-    await_position(work, lambda replica: applied_all(replica, source) is True)
+    await_position(work, lambda replica: has_applied_relay_log(replica, source) is True)
     work.send_all((stop,), others)
     if not is_exactly_at(work, work.read(), source, position.failed):
         at = f"{position.failed.file}:{position.failed.position}"
@@ -316,9 +325,9 @@ def connection_result(
     """Return the result of a re-point, given the channel at the end of the wait."""
     if channel is None or not channel.replicating:
         return work.failed(f"it was re-pointed to {source} but does not replicate: {thread_errors(channel)}")
-    changed = changed_settings(before, channel) if before is not None else ()
+    changed = describe_changed_settings(before, channel) if before is not None else ()
     at = "" if channel.endpoint == source else f" at {channel.endpoint}"
-    if work.command.step.operations_of(ChangeSourceByCommitTimes):
+    if work.command.step.get_operations(ChangeSourceByCommitTimes):
         at += ", from a position that was found by commit times (experimental)"
     return work.done(
         f"replicates from {source}{at}" + (f"; settings that changed: {', '.join(changed)}" if changed else "")
@@ -343,11 +352,14 @@ def _place(work: Work[RepointCommand]) -> None:
     """
     position, successor = work.command.recovery.promotion_position, work.command.successor
     state = work.session.read_settings(work.read())
-    channel = channel_from(state, successor)
+    channel = find_channel(state, successor)
     begins = channel.read_position if channel is not None else None
     if position is None or channel is None or begins is None or begins.file != sequences.NOT_YET_KNOWN.file:
         return
-    planned = [change.keeping(state).at(position.successor) for change in work.command.step.operations_of(ChangeSource)]
+    planned = [
+        change.with_current_heartbeat(state).at(position.successor)
+        for change in work.command.step.get_operations(ChangeSource)
+    ]
     end = work.session.end_of_log()
     if end is None or work.session.changes_data(position.failed, end):
         at = f"{position.failed.file}:{position.failed.position}"
@@ -358,8 +370,8 @@ def _place(work: Work[RepointCommand]) -> None:
 
 def _follow_and_unblock(work: Work[RepointCommand]) -> StepResult:
     """Start replication from the new primary on the old one, with its configured channel."""
-    successor, start = work.command.successor, work.command.step.operations_of(StartReplica)
-    channel = channel_from(state := work.read(), successor)
+    successor, start = work.command.successor, work.command.step.get_operations(StartReplica)
+    channel = find_channel(state := work.read(), successor)
     if channel is None:
         keep_read_lock(work)
         return work.failed(f"its channel from {successor} no longer exists", start)

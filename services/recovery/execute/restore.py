@@ -11,7 +11,7 @@ from services.recovery.execute.work import AnyWork
 def restore(work: AnyWork) -> StepResult:
     """Undo the changes of earlier steps, with the operations recorded in their intents."""
     outcome, operations = "as before the recovery", work.command.step.operations
-    if work.session.dialect.mariadb and work.command.step.operations_of(ChangeSource):
+    if work.session.dialect.mariadb and work.command.step.get_operations(ChangeSource):
         work.read()  # The start of its applier then keeps the fence of a former primary.
     for connection_id in pending_fences(work) if work.instance.stalled else ():
         work.session.kill(connection_id, work.guard)

@@ -28,7 +28,7 @@ def change_upstreams(work: AnyWork) -> StepResult:
     """Send those operations of a step that the server still needs. It does not wait for a connection."""
     step = work.command.step
     _send(work, work.read(), step.operations)
-    return work.done(step.purpose, reading=work.read() if step.operations_of(ResetReplica) else None)
+    return work.done(step.purpose, reading=work.read() if step.get_operations(ResetReplica) else None)
 
 
 def remove_upstreams(work: AnyWork, state: Instance) -> Instance:

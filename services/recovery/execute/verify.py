@@ -7,9 +7,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.model.operations import Threads, started_threads
+from services.recovery.core.model.operations import Threads, find_started_threads
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
-from services.recovery.core.servers.positions import channel_from, received, without
+from services.recovery.core.servers.positions import find_channel, get_received, subtract_if_known
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.verify import DifferenceResult, Transfer, VerifyCommand, VerifyResult
 from services.recovery.execute.channels import thread_errors
@@ -90,7 +90,7 @@ async def _await_transfer(
 
 def _has_received(replica: Instance, transactions: GtidSet, source: InstanceKey) -> bool:
     """Return whether a replica lacks none of these, except its own ones: its IO thread discards those."""
-    return not without(without_writer(transactions, replica), received(replica, source))
+    return not subtract_if_known(without_writer(transactions, replica), get_received(replica, source))
 
 
 def _errant(former: Instance, primary: Instance) -> str:
@@ -101,16 +101,16 @@ def _errant(former: Instance, primary: Instance) -> str:
 
 def _what_differs(state: Instance, command: VerifyCommand) -> str:
     """Return how a server differs from the expected state: a writable new primary, and replicas with their sources."""
-    source = command.recovery.source_after(state.key)
+    source = command.recovery.get_new_source(state.key)
     if command.instance is not None and state.key == command.instance.key:
         alone = all(channel.source == source for channel in state.channels)  # Only a co-primary has one.
         is_top = alone or command.recovery.kind in _ABOUT_ANOTHER_SERVER
         if command.writes_closed:
             return "" if is_top else f"{state.key} still has a source"
         return "" if is_top and state.read_only is False else f"{state.key} is not writable as a primary"
-    channel = channel_from(state, source) if source is not None else None
+    channel = find_channel(state, source) if source is not None else None
     repoint = command.recovery.last_step(StepKind.REPOINT, state.key)
-    stays_stopped = repoint is not None and started_threads(repoint.operations) != Threads.BOTH
+    stays_stopped = repoint is not None and find_started_threads(repoint.operations) != Threads.BOTH
     if channel is not None and (channel.replicating or stays_stopped):
         return ""
     return f"{state.key} does not replicate: {thread_errors(channel)}"

@@ -33,10 +33,10 @@ from services.recovery.core.model.operations import (
     StartRescue,
     StopReplica,
     Threads,
-    sql_of,
+    render_sql,
 )
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.servers.replicate_from import endpoint_for
+from services.recovery.core.servers.replicate_from import choose_source_endpoint
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.execute.accounts import Credentials
 from services.recovery.execute.adapter import Adapter
@@ -138,14 +138,14 @@ class Work(Generic[CommandT_co]):
             self.credentials.promoted[self.command.recovery.cluster_id] = account
 
     def planned(self, state: Instance) -> Operations:
-        """Return the operations of the step for a server as it is now: see `ChangeSource.keeping`."""
+        """Return the step's operations for the server's current state; see `ChangeSource.with_current_heartbeat`."""
         return tuple(
-            operation.keeping(state) if isinstance(operation, ChangeSource) else operation
+            operation.with_current_heartbeat(state) if isinstance(operation, ChangeSource) else operation
             for operation in self.command.step.operations
         )
 
     def sql(self, *operations: Operation) -> tuple[str, ...]:
-        return sql_of(operations, self.session.dialect)
+        return render_sql(operations, self.session.dialect)
 
     def send(
         self,
@@ -165,7 +165,7 @@ class Work(Generic[CommandT_co]):
             LeaseLost, MysqlError: See `Session.send`.
         """
         if isinstance(operation, ChangeSource) and not isinstance(operation, ConnectUpstream):
-            operation = operation.via(self.endpoint_of(operation.config.source))
+            operation = operation.with_endpoint(self.endpoint_of(operation.config.source))
             then_read = (*then_read, Ahead.START_ACCOUNT, Ahead.LOCK_OUT)
         if isinstance(operation, SetReadLock):
             self.session.has_state = True
@@ -199,7 +199,7 @@ class Work(Generic[CommandT_co]):
 
     def endpoint_of(self, source: InstanceKey) -> InstanceKey:
         """Return the endpoint at which this server is to connect to another one."""
-        return endpoint_for(self.instance, source, self.session.servers(), self.adapter.lookup_hangs)
+        return choose_source_endpoint(self.instance, source, self.session.servers(), self.adapter.lookup_hangs)
 
     def send_or_leave(
         self, operation: Operation, within: timedelta | None = None, then_read: Sequence[Ahead] = ()

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from primacy.analysis.v1.analysis_pb2 import Condition
 
-from services.recovery.core.servers.replicate_from import configured_delay
+from services.recovery.core.servers.replicate_from import get_configured_delay
 from services.recovery.health.group import report_not_ready
 from services.shared.advice.login import ENCRYPT_PASSWORD
 from services.shared.mysql.account_hosts import LOCAL_HOSTS, admits_host
@@ -195,7 +195,7 @@ def _find_tls_problems(
 def _may_become_source(replica: Instance) -> bool:
     """Return whether a replica's accounts matter. Those on a delayed replica are out of date on purpose."""
     is_allowed = replica.promotion_rule is not PromotionRule.MUST_NOT and len(replica.channels) == 1
-    return is_allowed and bool(replica.log_bin) and not configured_delay(replica)
+    return is_allowed and bool(replica.log_bin) and not get_configured_delay(replica)
 
 
 def _has_changed_since_login(user: ReplicationUser) -> bool:

@@ -12,7 +12,7 @@ from primacy.recovery.v1.health_pb2 import AgentReport
 
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.procedures.rebuild import may_use_agents, uses_clone_plugin
-from services.recovery.core.servers.agents import verification_of, why_cannot_fetch
+from services.recovery.core.servers.agents import get_tls_profile_for_agent, why_cannot_fetch
 from services.recovery.core.servers.copies import (
     CopyHosts,
     why_agents_cannot_copy,
@@ -119,7 +119,7 @@ def _why_no_rescue(replica: Instance, primary: InstanceKey, reports: Reports) ->
     primary_report, replica_report = reports[primary], reports.get(replica.key, AgentReport())
     if reason := why_cannot_fetch(replica, primary):
         return reason
-    if verification_of(replica) and not primary_report.has_rescue_certificate:
+    if get_tls_profile_for_agent(replica) and not primary_report.has_rescue_certificate:
         return f"verifies its source; set rescue_cert_file and rescue_key_file in agent.toml on {primary.host}"
     if replica_report.rescue_blocked and not replica_report.silent:
         return f"does not reach port {primary_report.rescue_port} of {primary.host}; open it in the firewall"

@@ -13,7 +13,7 @@ from __future__ import annotations
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.servers.positions import channel_from, executed, unapplied, without
+from services.recovery.core.servers.positions import find_channel, get_executed, get_unapplied, subtract_if_known
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -24,7 +24,7 @@ _MIN_WINDOW: Final = timedelta(seconds=2)
 
 def get_applier_lag(replica: Instance, source: InstanceKey) -> timedelta:
     """Return the lag that a replica reports, without its configured delay; zero if it reports none."""
-    channel = channel_from(replica, source)
+    channel = find_channel(replica, source)
     return timedelta() if channel is None or channel.lag is None else max(channel.lag - channel.sql_delay, timedelta())
 
 
@@ -37,7 +37,7 @@ class ApplierSpeed:
 
     def estimate_apply_time(self, replica: Instance, source: InstanceKey) -> timedelta | None:
         """Record a lagging replica's reading, and return its catch-up time, or None if its rate is unknown."""
-        backlog, earlier, read_time = unapplied(replica, source), self._earlier, replica.reading.last_seen_time
+        backlog, earlier, read_time = get_unapplied(replica, source), self._earlier, replica.reading.last_seen_time
         if backlog is None or read_time is None:
             return None
         if not backlog:
@@ -45,6 +45,11 @@ class ApplierSpeed:
             return timedelta()
         if earlier is None or earlier.key != replica.key or earlier.reading.last_seen_time is None:
             self._earlier, self._per_s = replica, 0.0
-        elif (window := read_time - earlier.reading.last_seen_time) >= _MIN_WINDOW and (applied := executed(replica)):
-            self._earlier, self._per_s = replica, without(applied, executed(earlier)).count() / window.total_seconds()
+        elif (window := read_time - earlier.reading.last_seen_time) >= _MIN_WINDOW and (
+            applied := get_executed(replica)
+        ):
+            self._earlier, self._per_s = (
+                replica,
+                subtract_if_known(applied, get_executed(earlier)).count() / window.total_seconds(),
+            )
         return timedelta(seconds=min(backlog.count() / self._per_s, 1e9)) if self._per_s else None

@@ -34,10 +34,10 @@ from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.decision.decision import Wait
 from services.recovery.core.decision.standbys import describe_standbys
 from services.recovery.core.model.finding import BlockedFinding
-from services.recovery.core.model.hooks import HookPoint, hooks_after, parallel_hooks
+from services.recovery.core.model.hooks import HookPoint, list_hooks_after, list_parallel_hooks
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.procedures.relocate import is_group_member
-from services.recovery.core.servers.positions import read_from
+from services.recovery.core.servers.positions import get_failover_source
 from services.recovery.health import readiness
 from services.recovery.health.agents import (
     Reports,
@@ -393,7 +393,7 @@ class HealthMonitor:
         successor = self._state.snapshot.at(plan.successor) if plan and plan.successor else None
         if plan is None or successor is None or not successor.reading.last_check_valid:
             return None
-        source = read_from(successor, plan.failed)
+        source = get_failover_source(successor, plan.failed)
         return (successor, source) if get_applier_lag(successor, source) > MIN_NOTABLE_WAIT else None
 
     def _add_apply_time(self, health: pb.ClusterHealth) -> None:
@@ -587,7 +587,10 @@ class HealthMonitor:
 
     def _describe_installation(self, cluster_id: str) -> Installation:
         handlers = self._app.node.side_effects
-        hooks = (*parallel_hooks(handlers.hooks, _FAILOVER), *hooks_after(handlers.hooks, _FAILOVER, succeeded=True))
+        hooks = (
+            *list_parallel_hooks(handlers.hooks, _FAILOVER),
+            *list_hooks_after(handlers.hooks, _FAILOVER, succeeded=True),
+        )
         return Installation(
             self._shared.voter_count, bool(hooks or handlers.stores or handlers.routers.exist(cluster_id))
         )

@@ -15,7 +15,7 @@ from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model import advised
 from services.recovery.core.safety.durability import RECOMMENDED_DEGRADE_AFTER, why_unattainable
 from services.recovery.core.safety.startup_options import get_writable_option_file
-from services.recovery.core.servers.option_files import roll_advice
+from services.recovery.core.servers.option_files import advise_rolling_restart
 from services.shared.advice.advice import NO_ADVICE, Advice, by_hand
 from services.shared.group_version import GroupVersion
 from services.shared.registry.items import Scope
@@ -67,7 +67,7 @@ def _list_missing_steps(
     if situation.policy.durability is None:
         yield from _list_durability_steps(situation, cluster_name)
     if any(file.needs_restart(server) for server in servers if (file := get_writable_option_file(cluster, server))):
-        yield roll_advice(cluster_name)
+        yield advise_rolling_restart(cluster_name)
     if installation.voter_count is not None and installation.voter_count < 3:
         yield by_hand(
             "add nodes until there are three, so that failovers survive the loss of one: `primacy access invite`"

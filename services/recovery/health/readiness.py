@@ -25,7 +25,7 @@ from services.recovery.core.model.finding import BlockedFinding, BlockerKind
 from services.recovery.core.model.operations import (
     EnableEvent,
     dialect_of,
-    sql_of,
+    render_sql,
 )
 from services.recovery.core.model.plan import LOST_BECAUSE, Loss, LossState, Plan
 from services.recovery.core.model.planned_work import PlannedWork
@@ -34,7 +34,7 @@ from services.recovery.core.procedures.planning import choose_kind_if_dead
 from services.recovery.core.procedures.relocate import is_group_member
 from services.recovery.core.procedures.side_effects import SideEffects
 from services.recovery.core.safety.startup_options import STARTS_WRITABLE, is_ended_by_restart
-from services.recovery.core.servers.option_files import roll_advice
+from services.recovery.core.servers.option_files import advise_rolling_restart
 from services.recovery.health.group import report_not_ready
 from services.recovery.health.replicas import check_for_ready_replica, find_server_problems
 from services.recovery.health.verdict import combine_problems
@@ -312,7 +312,7 @@ def report_writable_start(server: InstanceKey) -> Condition:
     evidence = f"{server} starts writable, so after a restart it may acknowledge commits without a replica"
     advice = by_hand(
         f"give it `read_only = ON` and the other options of the policy with `primacy preflight {server} --apply`",
-    ).then(*roll_advice(str(server)).steps)
+    ).then(*advise_rolling_restart(str(server)).steps)
     return report_not_ready(STARTS_WRITABLE, evidence, advice, server)
 
 
@@ -323,7 +323,7 @@ def add_restart_advice(condition: Condition, cluster: Cluster, name: str) -> Con
     condition = deepcopy(condition)
     for cause in (condition, *condition.further_causes):
         if is_ended_by_restart(cause.reason, cause.instance, cluster):
-            advice = roll_advice(name)
+            advice = advise_rolling_restart(name)
             cause.advice.CopyFrom(advice_to_proto(advice))
     return condition
 
@@ -366,7 +366,7 @@ def report_events_would_stop(primary: Instance, cluster_name: str, event: str, g
 def report_stopped_events(primary: Instance, events: Sequence[EnableEvent]) -> Condition:
     first, more = events[0], and_more(len(events) - 1)
     evidence = f"scheduled events are still disabled on {primary.key} as on a replica: {first.database}.{first.name}"
-    enable = RunSql(primary.key, sql_of(events[:_MAX_EVENTS], dialect_of(primary)))
+    enable = RunSql(primary.key, render_sql(events[:_MAX_EVENTS], dialect_of(primary)))
     advice = Advice.of(enable, when="they are meant to run")
     advice |= by_hand("disable or drop it on the primary").when("one is not meant to run")
     return report_not_ready("events-stopped", evidence + more, advice, primary.key)

@@ -20,7 +20,7 @@ from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.model.finding import Finding
 from services.recovery.core.model.hooks import HookCall, HookOutcome
 from services.recovery.core.model.plan import LossState
-from services.recovery.core.model.recovery import JournalRecord, Recovery, trace_ids
+from services.recovery.core.model.recovery import JournalRecord, Recovery, derive_trace_ids
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.integrations.notifications.messages import of_recovery
@@ -112,7 +112,7 @@ class Reporter:
             return
         self._count(recovery)
         if self._tracing is not None and (trace := trace_of(recovery, detection)) is not None:
-            self._tracing.record(*trace_ids(recovery), trace, int(recovery.parent_span_id or "0", 16))
+            self._tracing.record(*derive_trace_ids(recovery), trace, int(recovery.parent_span_id or "0", 16))
         notification = of_recovery(recovery, self._policies.policy(recovery.cluster_id).block_period)
         if notification is not None:
             self._notifier.send(notification)

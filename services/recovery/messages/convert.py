@@ -28,7 +28,7 @@ from services.recovery.core.decision.standbys import Standby
 from services.recovery.core.engine.lease import LeaseState
 from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.finding import BlockedFinding, ConsensusLeader, Finding, GateState
-from services.recovery.core.model.operations import Operation, Operations, Wait, sql_of
+from services.recovery.core.model.operations import Operation, Operations, Wait, render_sql
 from services.recovery.core.model.plan import (
     AcknowledgedTransactions,
     CandidateVerdict,
@@ -126,14 +126,14 @@ def step_to_proto(step: Step, *, journal: bool = False) -> pb.Step:
     else:
         message.statements.extend(_shown_statements(step.operations, step.dialect))
         message.undo_statements.extend(_shown_statements(step.undo, step.dialect))
-        message.wait = " and ".join(wait.goal for wait in step.operations_of(Wait))
+        message.wait = " and ".join(wait.goal for wait in step.get_operations(Wait))
     return message
 
 
 def _shown_statements(operations: Operations, dialect: Dialect) -> tuple[str, ...]:
     """Return SQL for people. A stored step that cannot be written must not hide its recovery, or a list of them."""
     try:
-        return sql_of(operations, dialect)
+        return render_sql(operations, dialect)
     except ValueError as error:
         return (f"-- cannot be written as SQL: {error}",)
 

@@ -18,7 +18,7 @@ from typing import Any, Final, TypeVar
 
 from services.recovery.core.decision.verification import shares_gtids
 from services.recovery.core.model.verification import MAX_KEYS, Chunk, TableCursor, TableResult
-from services.recovery.core.servers.inventory import Table, stores_rows, volatile_tables
+from services.recovery.core.servers.inventory import Table, has_persistent_rows, list_volatile_tables
 from services.recovery.ports import ComparisonFailed, ComparisonWaits
 from services.recovery.verify import statements
 from services.recovery.verify.statements import Definition, Key, Range, key_of
@@ -309,10 +309,10 @@ class MysqlComparer:
                 await _require_logged(source, table)
             if definition is None:
                 raise _Incomparable(_MEANWHILE)
-            if volatile_tables({table: definition.engine}):
+            if list_volatile_tables({table: definition.engine}):
                 result = TableResult(str(table), False, "a restart empties a MEMORY table", transient_rows=True)
                 return dict.fromkeys(pairs, Chunk(result=result))
-            if not (definition.engine and stores_rows(definition.engine)):
+            if not (definition.engine and has_persistent_rows(definition.engine)):
                 return dict.fromkeys(pairs, Chunk())
             groups = defaultdict[Definition, dict[InstanceKey, _Pair]](dict)
             for key, pair in pairs.items():

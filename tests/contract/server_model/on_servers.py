@@ -310,7 +310,7 @@ class RealServers:
         operations = op.AllowWriteTransactions(), op.SetSemiSync(source=False), op.StopReplica(), op.ResetReplica()
         await server.execute(
             f"SET SESSION {dialect.transaction_read_only_variable} = OFF",
-            *op.sql_of(operations, dialect),
+            *op.render_sql(operations, dialect),
             timeout_s=_PATIENCE_S,
         )
 

@@ -16,10 +16,10 @@ from pymysql.constants.COMMAND import COM_QUERY
 from lab import Flavor, Lab, LabInstance
 from lab.eventually import eventually
 from lab.replication import executed_gtids, has_applied, replicate
-from services.recovery.core.model.operations import Operation, SetReadOnly, SetSemiSync, dialect_of, sql_of
+from services.recovery.core.model.operations import Operation, SetReadOnly, SetSemiSync, dialect_of, render_sql
 from services.recovery.core.model.recovery import RecoveryOptions
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
-from services.recovery.core.servers.positions import executed
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, make_step
+from services.recovery.core.servers.positions import get_executed
 from services.recovery.core.steps.block import block_step
 from services.recovery.core.steps.catalogue import get_command_class
 from services.recovery.core.steps.command import StepResult
@@ -54,7 +54,7 @@ def known(world: LabWorld, server: LabInstance) -> Instance:
 
 
 async def by_hand(world: LabWorld, server: LabInstance, *operations: Operation) -> None:
-    await server.execute(*sql_of(operations, dialect_of(known(world, server))))
+    await server.execute(*render_sql(operations, dialect_of(known(world, server))))
     world.snapshot = world.snapshot.with_instances([await world.executor.read(known(world, server), settings=True)])
 
 
@@ -85,10 +85,10 @@ async def test_wait_is_enabled_again_only_after_the_released_commits_have_ended(
         release, wait = SetSemiSync(source=False), SetSemiSync(source=True, timeout=timedelta(seconds=10))
 
         # In this order, the commit is still in its wait, like one that was released and has not run yet.
-        early = await run_on_primary(world, step_on(known(world, primary), StepKind.CONFIGURE, (wait, release)))
+        early = await run_on_primary(world, make_step(known(world, primary), StepKind.CONFIGURE, (wait, release)))
         assert ("have not ended yet" in early.error, commit.done()) == (True, False)
 
-        result = await run_on_primary(world, step_on(known(world, primary), StepKind.CONFIGURE, (release, wait)))
+        result = await run_on_primary(world, make_step(known(world, primary), StepKind.CONFIGURE, (release, wait)))
         assert result.done, result.error
         await commit
 
@@ -238,7 +238,7 @@ async def test_promotion_during_a_physical_backup_removes_the_channel(lab: Lab, 
 async def test_promotion_ends_the_sessions_that_lock_tables_or_rows(lab: Lab, flavor: Flavor) -> None:
     server = (fleet := await lab.deploy("p", flavor=flavor)).primary
     world = await LabWorld.of(fleet)
-    promotion = step_on(known(world, server), StepKind.PROMOTE, [SetReadOnly(False)])
+    promotion = make_step(known(world, server), StepKind.PROMOTE, [SetReadOnly(False)])
     dumping = ["LOCK TABLES app.writes READ /*!32311 LOCAL */"]  # As mysqldump sends it.
     sleeping = "SELECT 1 FROM information_schema.processlist WHERE STATE = 'User sleep'"
     idle = "SELECT 1 FROM information_schema.processlist WHERE COMMAND = 'Sleep'"
@@ -278,7 +278,7 @@ async def test_verification_fails_while_commits_would_wait(flavor: Flavor) -> No
     async with semi_synchronous("p", flavor) as world:
         p = world.fleet.primary
         world.limit(connect_wait=timedelta(milliseconds=100))
-        verify = partial(run_on_primary, world, step_on(known(world, p), StepKind.VERIFY))
+        verify = partial(run_on_primary, world, make_step(known(world, p), StepKind.VERIFY))
         assert "acknowledging replicas: 0" in (await verify()).error
         await by_hand(world, p, SetSemiSync(source=False))
         assert (await verify()).state is StepState.DONE
@@ -298,7 +298,7 @@ async def test_verification_times_the_transfer_that_commits_wait_for(flavor: Fla
         await insert(p, 1)
         await world.look()
         primary, replica = known(world, p), known(world, r1)
-        transactions = executed(primary)
+        transactions = get_executed(primary)
         assert transactions
 
         async def transfer_time(timeout: timedelta | None = None) -> timedelta | None:

@@ -61,7 +61,7 @@ async def test_next_leader_finishes_either_transition_from_before_and_after_ever
                 await world.look()
                 world.know(primary, binlog_position=world.snapshot.instances[key_of(replica)].channels[0].read_position)
                 done = await by_two(RecoveryKind.RECONCILE, *cut, record=replace(record, degrade_time=earlier))
-                assert any(step.operations_of(EndDegradation) for step in done)
+                assert any(step.get_operations(EndDegradation) for step in done)
                 assert await shows("status", "ON")
         finally:
             world.executor.stop()

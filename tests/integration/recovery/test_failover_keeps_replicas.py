@@ -15,7 +15,7 @@ from lab.replication import check_privileges, is_replicating
 from services.recovery.core.model.plan import AcknowledgedState, AcknowledgedTransactions, Loss, LossState
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState
-from services.recovery.core.servers.positions import received
+from services.recovery.core.servers.positions import get_received
 from services.recovery.execute.accounts import Credentials, ReplicationAccount
 from services.shared.mysql.privileges import Task
 from tests.support.recovery.lab_world import PATIENT, LabWorld, executor_for, insert, key_of, new_recovery, rows, told
@@ -91,7 +91,7 @@ async def test_replica_applies_its_relay_log_before_it_follows_a_fresh_clone(lab
         await clone.execute(f"PURGE BINARY LOGS TO '{(await clone.query('SHOW BINARY LOGS'))[-1]['Log_name']}'")
         await node_state.look()
         known = node_state.snapshot.instances
-        return known[key_of(clone)].purged_gtid_set == str(received(known[key_of(r)], key_of(p)))
+        return known[key_of(clone)].purged_gtid_set == str(get_received(known[key_of(r)], key_of(p)))
 
     try:
         await eventually(has_purged_all, within=10)

@@ -8,7 +8,13 @@ from dataclasses import replace
 import pytest
 
 from lab import Flavor, Lab
-from services.recovery.core.servers.inventory import Inventory, differences, stores_rows, unexplained, with_parents
+from services.recovery.core.servers.inventory import (
+    Inventory,
+    filter_unexplained,
+    find_table_differences,
+    has_persistent_rows,
+    with_parents,
+)
 from services.recovery.execute.mysql.adapter import MysqlSession
 from services.recovery.export.table_changes import table_changes
 from services.shared.mysql.connect import ConnectionSettings
@@ -29,7 +35,7 @@ async def test_only_logged_changes_explain_a_difference(lab: Lab, flavor: Flavor
     def inventory() -> Inventory:
         with MysqlSession(key, connection) as session:
             state, engines = session.read_server(Instance(key)), session.table_engines()
-            tables = [table for table, engine in engines.items() if stores_rows(engine)]
+            tables = [table for table, engine in engines.items() if has_persistent_rows(engine)]
             return Inventory(engines, session.have_rows(tables), state, state)
 
     names = ("Filled", "deleted", "truncated", "renamed", "converted", "lost", "`it's\\é`")
@@ -66,9 +72,13 @@ async def test_only_logged_changes_explain_a_difference(lab: Lab, flavor: Flavor
 
     for copy, donor, is_newer, fault in ((later, earlier, True, "is empty"), (earlier, later, False, "has rows")):
         with MysqlSession(key, connection) as session:
-            suspects = [with_parents(suspect, session.referenced_tables) for suspect in differences(copy, donor)]
+            suspects = [
+                with_parents(suspect, session.referenced_tables) for suspect in find_table_differences(copy, donor)
+            ]
         assert len(suspects) == 12
         with closing(table_changes(key, earlier.before, later.after, connection, lambda: None)) as changes:
-            (left,) = unexplained(suspects, changes, are_newer=is_newer)
+            (left,) = filter_unexplained(suspects, changes, are_newer=is_newer)
         assert left.text.startswith(f"app.lost {fault}")
-    assert all("cannot be read" in difference.text for difference in differences(replace(later, has_rows={}), later))
+    assert all(
+        "cannot be read" in difference.text for difference in find_table_differences(replace(later, has_rows={}), later)
+    )

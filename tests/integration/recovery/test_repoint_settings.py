@@ -15,7 +15,7 @@ from services.ctl.certificates import Authority
 from services.recovery.core.model.operations import StopReplica
 from services.recovery.core.model.recovery import RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepState
-from services.recovery.core.servers.positions import executed
+from services.recovery.core.servers.positions import get_executed
 from services.recovery.core.steps.repoint import BacklogResult, RepointCommand, repoint_step
 from services.shared.runtime.clock import utc_now
 from services.shared.topology.server import Flavor
@@ -131,7 +131,7 @@ async def test_repoint_reports_a_backlog_that_has_not_arrived(lab: Lab, flavor: 
     try:
         servers = (await snapshot_of(executor, tuple(fleet))).instances
         step = repoint_step(servers[key_of(r2)], key_of(p), key_of(r1), successor=key_of(r1))
-        recovery, backlog = replace(RECOVERY, failed=key_of(p), successor=key_of(r1)), executed(servers[key_of(p)])
+        recovery, backlog = replace(RECOVERY, failed=key_of(p), successor=key_of(r1)), get_executed(servers[key_of(p)])
 
         async def is_behind(number: int) -> bool:
             command = RepointCommand(replace(step, number=number), recovery, servers[key_of(r2)], backlog=backlog)
@@ -167,7 +167,7 @@ async def test_frozen_replica_keeps_its_applier_and_its_settings(lab: Lab) -> No
             result = await executor.execute(command, FakeLease(7).guard())
             assert result.done, result
             assert (await shown(replica), await replica.query(appliers)) == before
-            assert not command.finish_step(result, utc_now()).operations_of(StopReplica)
+            assert not command.finish_step(result, utc_now()).get_operations(StopReplica)
     finally:
         executor.stop()
 

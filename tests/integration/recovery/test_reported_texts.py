@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given, settings
 
 from lab import Flavor, Lab, LabInstance
-from services.recovery.core.model.operations import ConnectUpstream, ResetReplica, SetFilters, sql_of
+from services.recovery.core.model.operations import ConnectUpstream, ResetReplica, SetFilters, render_sql
 from services.recovery.execute.mysql.adapter import MysqlSession
 from services.recovery.execute.waiting import RetryPolicy
 from services.shared.mysql.change_source import ChannelConfig
@@ -95,7 +95,7 @@ def _recreate(server: LabInstance, text: str) -> bool:
         for channel, rules in zip(channels, filters, strict=True):
             config = ChannelConfig(channel.source, channel.name, settings=channel.settings)
             operations = ConnectUpstream(config, password_name=""), SetFilters(channel.name, rules)
-            session.query(*sql_of(operations, session.dialect))
+            session.query(*render_sql(operations, session.dialect))
         assert _as_reported(session) == reported, text
         for channel in channels:
             session.query(*ResetReplica(channel.name).sql(session.dialect))

@@ -297,7 +297,7 @@ class Checker:
         is_fence = (recovery.kind, recovery.started_by, recovery.failed) == (RecoveryKind.FENCE, AUTOMATIC, server.key)
         if is_fence and self._awaits_adoption(cluster, server) and not self.orders.may_be_closed:
             self.violate(Violation.POLICY_IGNORED, f"{server} is fenced, although a person has promoted it")
-        if op.Threads.SQL in op.started_threads((operation,)):
+        if op.Threads.SQL in op.find_started_threads((operation,)):
             self._gates.before_applier_starts(server, recovery)
         if operation.enables_writes and self.orders.is_surely_closed and cluster is self._clusters[0]:
             self.violate(Violation.POLICY_IGNORED, f"{server} is made writable, although writes are closed")

@@ -8,7 +8,7 @@ from datetime import timedelta
 from services.recovery.core.model.operations import ChangeSource, StartReplica, apply_all
 from services.recovery.core.model.recovery import PromotionPosition
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.servers.positions import received, received_position
+from services.recovery.core.servers.positions import get_received, get_received_position
 from services.recovery.core.steps.applier import ApplierCommand, ApplierResult
 from services.recovery.core.steps.block import BlockResult
 from services.recovery.core.steps.command import Command, StepResult
@@ -135,7 +135,7 @@ class FakeFleet:
                 if command.step.source is not None:
                     self._thread(key, source=command.step.source, io_state=ThreadState.ON)
                 return StepResult(number, StepState.DONE)
-            case StepKind.DETACH if not command.step.operations_of(ChangeSource):
+            case StepKind.DETACH if not command.step.get_operations(ChangeSource):
                 self._thread(key, io_state=ThreadState.OFF)
                 return StepResult(number, StepState.DONE, command.step.outcome, remaining=("START REPLICA SQL_THREAD",))
             case StepKind.DETACH:
@@ -190,11 +190,11 @@ class FakeFleet:
         if key in self.stuck:
             return ApplierResult(number, StepState.FAILED, error="nothing was applied for 10 s")
         if self.servers[key].channels:
-            everything = received(self.servers[key], command.source)
+            everything = get_received(self.servers[key], command.source)
             self._change(key, executed_gtid_set=str(everything))
         if command.target != self.servers[key].executed_gtid_set and not self.servers[key].uptime:
             return ApplierResult(number, StepState.FAILED, error="it has lost transactions in a restart")
-        where = received_position(self.servers[key], command.source)
+        where = get_received_position(self.servers[key], command.source)
         by_gtid = where is None or self.servers[key].channels[0].gtid_positioning
         own = self.servers[key].binlog_position
         promotion_position = None if by_gtid or where is None or own is None else PromotionPosition(where, own)
@@ -227,7 +227,7 @@ class FakeFleet:
         number, instance = command.step.number, command.instance
         reading = self.servers.get(instance.key) if instance is not None else None
         for follower in command.followers:
-            source = command.recovery.source_after(follower.key)
+            source = command.recovery.get_new_source(follower.key)
             if source not in self.servers[follower.key].sources:
                 return StepResult(number, StepState.FAILED, error=f"{follower.key} does not follow {source}")
         return StepResult(number, StepState.DONE, reading=reading)
@@ -242,10 +242,10 @@ class FakeFleet:
         promotion_position, successor = command.recovery.promotion_position, command.successor
         if key not in self.refuse_repoint and (command.step.source or successor) not in self.refuse_repoint:
             if promotion_position is not None and successor not in self.servers[key].sources:
-                assert received_position(self.servers[key], command.source) == promotion_position.failed
+                assert get_received_position(self.servers[key], command.source) == promotion_position.failed
             if promotion_position is not None:
                 self._thread(key, read_position=promotion_position.successor)
-            if not command.step.operations_of(StartReplica):
+            if not command.step.get_operations(StartReplica):
                 return StepResult(command.step.number, StepState.DONE)
             if key == command.source and promotion_position is not None:
                 reading = [each for each in self.servers.values() if key in each.sources]

@@ -15,7 +15,7 @@ from services.recovery.core.advice.replica import why_not_start
 from services.recovery.core.cluster.errant import ErrantContent, has_unread_errant
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model import advised
-from services.recovery.core.servers.positions import own_transactions
+from services.recovery.core.servers.positions import find_own_transactions
 from services.shared.advice.advice import NO_ADVICE, Advice, StopClients, WaitUntil, by_hand
 from services.shared.advice.replication import DATA_CONFLICTS, GTID_OUT_OF_ORDER, stopped_thread_remedy
 from services.shared.mysql.extra_transactions import Has, has_unreplicated_write
@@ -58,7 +58,11 @@ def _has_unreported_errant(replica: Instance, inputs: DecisionInput) -> bool:
     source = inputs.cluster.snapshot.at(replica.channels[0].source)
     if replica.flavor is not Flavor.MYSQL or replica.errant_gtid_set or replica.co_primary:
         return False
-    return source is not None and source.reading.last_check_valid and isinstance(own_transactions(replica, source), Has)
+    return (
+        source is not None
+        and source.reading.last_check_valid
+        and isinstance(find_own_transactions(replica, source), Has)
+    )
 
 
 def advise_conflict(problem: Problem, replica: Instance, inputs: DecisionInput) -> Advice:

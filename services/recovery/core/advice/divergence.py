@@ -16,7 +16,7 @@ from services.recovery.core.decision import verification
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.decision.declarations import why_drift_returns
 from services.recovery.core.model import advised
-from services.recovery.core.servers.inventory import listed
+from services.recovery.core.servers.inventory import format_table_names
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
@@ -149,7 +149,10 @@ def _advise_uncompared_tables(cluster: Cluster, member: Member) -> Advice:
     """Advise a manual check if drift remains only because some tables could not be compared."""
     if not (tables := verification.find_drift_tables(cluster, member)):
         return NO_ADVICE
-    check = f"compare {listed(tables)} on {member.key} with the primary by other means; all other tables are equal"
+    check = (
+        f"compare {format_table_names(tables)} on {member.key} with the primary by other means;"
+        " all other tables are equal"
+    )
     again = Advice.of(_build_verify_request(cluster, member), when="these tables can be compared now")
     return Advice.of(ByHand(check, cost=Cost.TIME), advised.confirm_data(member.key)) | again
 

@@ -16,7 +16,7 @@ from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.safety.degradation import find_replicas_in_service
 from services.recovery.core.safety.durability import find_awaited_servers, why_unattainable
-from services.recovery.core.servers.positions import by_position
+from services.recovery.core.servers.positions import uses_file_position
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
@@ -87,7 +87,7 @@ def advise_unattainable_durability(situation: Situation) -> Advice:
         return by_hand("remove the durability from its policy")
     if primary.co_primary:
         return by_hand(f"make the co-primary of {primary.key} an ordinary replica")
-    if any(replica.replicating and by_position(replica, primary.key) for replica in situation.direct_replicas):
+    if any(replica.replicating and uses_file_position(replica, primary.key) for replica in situation.direct_replicas):
         return Advice.of(advised.enable_gtid(str(primary.key)))
     if situation.policy.durability is Durability.STRICT_CROSS_SITE:
         is_placed = bool(primary.data_center)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from services.recovery.core.decision.decision import DecisionInput
 from services.recovery.core.model import advised
-from services.recovery.core.model.operations import StartReplica, StopReplica, Threads, dialect_of, sql_of
+from services.recovery.core.model.operations import StartReplica, StopReplica, Threads, dialect_of, render_sql
 from services.shared.advice.advice import NO_ADVICE, Advice, RunSql
 from services.shared.advice.replication import DATA_CONFLICTS
 from services.shared.mysql.dialect import literal
@@ -42,12 +42,12 @@ def advise_discarding_gtids(replica: Instance, inputs: DecisionInput) -> Advice:
         return NO_ADVICE
     state = f"CONCAT({literal(earlier + ',')}, @@gtid_slave_pos)" if earlier else "@@gtid_slave_pos"
     statements = (
-        *sql_of([StopReplica(Threads.SQL, channel.name)], dialect_of(replica)),
+        *render_sql([StopReplica(Threads.SQL, channel.name)], dialect_of(replica)),
         "RESET MASTER",
         # MariaDB 10.11.18 hangs for good if the assignment of this variable reads a system variable.
         f"SET @state = {state}",
         "SET GLOBAL gtid_binlog_state = @state",
-        *sql_of([StartReplica(Threads.SQL, channel.name)], dialect_of(replica)),
+        *render_sql([StartReplica(Threads.SQL, channel.name)], dialect_of(replica)),
     )
     return Advice.of(
         advised.export_errant(replica.key).that("shows and saves its errant transactions"),

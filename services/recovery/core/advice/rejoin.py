@@ -26,7 +26,7 @@ from services.recovery.core.procedures.rejoin import why_data_differs, why_not_a
 from services.recovery.core.procedures.upstream import why_upstream_stays
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.servers.commit_times import why_cannot_match
-from services.recovery.core.servers.positions import channel_from, salvage
+from services.recovery.core.servers.positions import build_salvage_statements, find_channel
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
@@ -238,10 +238,10 @@ def _list_refusal_remedies(inputs: DecisionInput, server: Instance, primary: Ins
     replica = instance_of(as_read_before_primary(inputs.cluster, server.key).snapshot, server.key)
     for source in server.sources:
         if why_only_copy(replica, source, [primary]):
-            channel = channel_from(server, source)
+            channel = find_channel(server, source)
             if channel is not None and channel.sql_errno:  # Else the wait for its applier would never end.
                 yield ByHand(stopped_thread_remedy(server.key, channel))
-            yield RunSql(server.key, salvage(server, source), "apply its relay log")
+            yield RunSql(server.key, build_salvage_statements(server, source), "apply its relay log")
 
 
 def _list_upgrade_steps(inputs: DecisionInput, server: Instance) -> list[Upgrade]:

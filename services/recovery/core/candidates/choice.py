@@ -27,15 +27,15 @@ from services.recovery.core.cluster.situation import describe_unreachable
 from services.recovery.core.cluster.stops import STOPPED
 from services.recovery.core.model.plan import LOST_BECAUSE, CandidateVerdict, PromotionCandidate, Refusal
 from services.recovery.core.servers.positions import (
-    backlog,
-    missing,
-    read_from,
-    received_position,
+    count_unapplied,
+    get_failover_source,
+    get_received_position,
+    subtract,
+    subtract_if_known,
     union,
     union_all,
-    without,
 )
-from services.recovery.core.servers.replicate_from import binlog_format_rank, configured_delay
+from services.recovery.core.servers.replicate_from import get_configured_delay, rank_binlog_format
 from services.shared.mysql.gtid import GtidSet
 from services.shared.replication.readiness import MismatchSeverity, readiness_of, text_of
 from services.shared.topology.drift import Use, drift_text, handling_of
@@ -158,7 +158,7 @@ def _find_refusal(
     replica_set: ReplicaSet, replica: Instance, excluded: Mapping[InstanceKey, str]
 ) -> RefusedCandidate | None:
     """Return why a replica may not be promoted, or None if it may be."""
-    source = read_from(replica, replica_set.failed.key)
+    source = get_failover_source(replica, replica_set.failed.key)
     match replica_set.cluster.role_and_state(replica):
         case _, State.SILENT | State.UNREAD:
             return Refusal.UNREACHABLE, f"it {describe_unreachable(replica)}"
@@ -196,12 +196,14 @@ def _is_indirect_candidate(
         return False
     source = next(replica for replica in replica_set.replicas if replica.key in indirect_replica.sources)
     is_usable = source.key not in refusals or refusals[source.key][0].is_by_policy
-    return is_usable and not (why_no_source(source) or replica_set.cluster.drift_of(source) or configured_delay(source))
+    return is_usable and not (
+        why_no_source(source) or replica_set.cluster.drift_of(source) or get_configured_delay(source)
+    )
 
 
 def _compute_min_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
     """Return the cost of a replica if it lost nothing, and every replica that can change its source followed it."""
-    failed, rule, delay = replica_set.failed, replica.promotion_rule, configured_delay(replica)
+    failed, rule, delay = replica_set.failed, replica.promotion_rule, get_configured_delay(replica)
     holding, is_slow = replica_set.holdings.get(replica.key), replica_set.is_slow(replica)
     is_delayed = delay > (replica_set.policy.reasonable_maintenance_lag if rule in PREFERRED else timedelta())
     severity = readiness_of(replica).severity
@@ -232,11 +234,11 @@ def _compute_min_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
             (behind is None, behind or 0),
             not (replica.log_bin and replica.log_replica_updates),
             replica.version_numbers,
-            binlog_format_rank(replica),
+            rank_binlog_format(replica),
             replica_set.has_errant(replica),
             replica.promotion_rule.value,
             replica.downtime is not None,
-            backlog(replica, failed.key),
+            count_unapplied(replica, failed.key),
             replica.key,
         ),
     )
@@ -274,11 +276,11 @@ def explain_choice(choice: Choice, chosen: Outcome | None, why_chosen: str = "")
     unreachable_gtids = (
         holding.replicated for key, holding in replica_set.holdings.items() if key not in replica_set.histories
     )
-    only_on_unreachable = missing(
+    only_on_unreachable = subtract(
         union_all(replica_set.flavor, filter(None, unreachable_gtids)), replica_set.available_gtids
     )
     lacking = {
-        key: union(missing_gtids, without(only_on_unreachable, replica_set.holdings[key].everything))
+        key: union(missing_gtids, subtract_if_known(only_on_unreachable, replica_set.holdings[key].everything))
         if only_on_unreachable
         else missing_gtids
         for key, missing_gtids in replica_set.missing_gtids.items()
@@ -349,7 +351,7 @@ def _describe_replica(replica_set: ReplicaSet, replica: Instance, lacking: _Miss
     if holding is None:
         return f"replicates from {replica.sources[0]}"
     if not replica_set.by_gtid:
-        position = received_position(replica, replica_set.failed.key)
+        position = get_received_position(replica, replica_set.failed.key)
         facts = [
             f"received up to {position.file}:{position.position}"
             if position is not None

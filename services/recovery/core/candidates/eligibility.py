@@ -11,7 +11,7 @@ from typing import Final
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import describe_unreachable
 from services.recovery.core.model.plan import Loss, LossState, Refusal
-from services.recovery.core.servers.positions import applied_all, channel_from, lag_at_failure
+from services.recovery.core.servers.positions import estimate_lag_at_failure, find_channel, has_applied_relay_log
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.replication.readiness import (
     FailedCheck,
@@ -36,12 +36,12 @@ _BROKEN: Final[Mapping[FailedCheck | Lack, Refusal]] = {
 
 
 def why_applier_failed(replica: Instance, source: InstanceKey) -> str:
-    return applier_failure(filter(None, [channel_from(replica, source)]))
+    return applier_failure(filter(None, [find_channel(replica, source)]))
 
 
 def why_no_gtid(replica: Instance, source: InstanceKey, flavor: Flavor) -> str:
     """Return why a replica cannot change its source by GTID; empty if it can."""
-    return why_without_gtids(replica, filter(None, [channel_from(replica, source)]), flavor)
+    return why_without_gtids(replica, filter(None, [find_channel(replica, source)]), flavor)
 
 
 def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) -> RefusedCandidate | None:
@@ -52,7 +52,7 @@ def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) ->
     """
     if unreachable := describe_unreachable(replica):
         return Refusal.UNREACHABLE, f"it {unreachable}"
-    channel = channel_from(replica, source)
+    channel = find_channel(replica, source)
     reasons = readiness_of(replica, by_gtid=flavor is not None, flavor=flavor, channel=channel).reasons
     return next(((_BROKEN[reason.kind], reason.text) for reason in reasons if reason.kind in _BROKEN), None)
 
@@ -106,17 +106,17 @@ def _check_lag(replica: Instance, failed: Instance, source: InstanceKey, policy:
     limit = policy.fail_promotion_on_lag
     if limit is None:
         return None
-    lag = lag_at_failure(replica, failed, source)
+    lag = estimate_lag_at_failure(replica, failed, source)
     limit_text = f"fail_promotion_on_lag is {limit.total_seconds():g} s"
     if lag is not None and lag >= limit:
         return Refusal.LAGGING, f"it lagged {lag.total_seconds():g} s when the primary was last seen, and {limit_text}"
-    if lag is None and not applied_all(replica, source):
+    if lag is None and not has_applied_relay_log(replica, source):
         return Refusal.LAGGING, f"its lag is unknown and it has not applied its relay log, and {limit_text}"
     return None
 
 
 def _check_applier(replica: Instance, source: InstanceKey, policy: Policy) -> RefusedCandidate | None:
-    if not policy.fail_promotion_if_applier_behind or applied_all(replica, source):
+    if not policy.fail_promotion_if_applier_behind or has_applied_relay_log(replica, source):
         return None
     reason = "it has not applied its relay log, and fail_promotion_if_applier_behind is set"
     return Refusal.APPLIER_BEHIND, reason

@@ -30,28 +30,28 @@ from services.recovery.core.cluster.stops import STOPPED
 from services.recovery.core.model.operations import Threads
 from services.recovery.core.servers.commit_times import why_cannot_match
 from services.recovery.core.servers.positions import (
-    Held,
-    applied_all,
-    common,
-    empty_set,
-    executed,
-    held,
-    lag_of,
-    missing,
-    own_transactions,
-    purged,
-    read_from,
-    received,
-    received_position,
-    unapplied,
+    ReplicaTransactions,
+    classify_transactions,
+    find_own_transactions,
+    get_executed,
+    get_failover_source,
+    get_lag,
+    get_purged,
+    get_received,
+    get_received_position,
+    get_unapplied,
+    has_applied_relay_log,
+    intersect,
+    make_empty_set,
+    subtract,
+    subtract_if_known,
     union,
     union_all,
-    without,
 )
 from services.recovery.core.servers.replicate_from import (
-    configured_delay,
-    filters_of,
+    get_configured_delay,
     has_filters,
+    list_filters,
     rejects_row_events,
     why_not_replicate_from,
 )
@@ -136,7 +136,7 @@ class ReplicaSet:
         return not reachable or any(not why_no_gtid(replica, self.failed.key, self.flavor) for replica in reachable)
 
     @cached_property
-    def holdings(self) -> Mapping[InstanceKey, Held]:
+    def holdings(self) -> Mapping[InstanceKey, ReplicaTransactions]:
         """The transactions of each direct replica."""
         replicas, failed = self.replicas, self.failed
         uuids = [replica.server_uuid for replica in replicas]
@@ -144,14 +144,14 @@ class ReplicaSet:
             len(replica.channels) > 1 for replica in replicas
         )  # Only multi-source replicas need this.
         single_source_gtids = (
-            [received(replica, failed.key) for replica in replicas if len(replica.channels) == 1]
+            [get_received(replica, failed.key) for replica in replicas if len(replica.channels) == 1]
             if has_multi_source
             else ()
         )
         return {
-            replica.key: held(replica, failed, uuids, single_source_gtids)
+            replica.key: classify_transactions(replica, failed, uuids, single_source_gtids)
             if replica.flavor is self.flavor
-            else Held(None, None)
+            else ReplicaTransactions(None, None)
             for replica in replicas
         }
 
@@ -198,7 +198,7 @@ class ReplicaSet:
     def missing_gtids(self) -> Mapping[InstanceKey, GtidSet]:
         """The available transactions that each direct replica lacks, if its position is known."""
         gtids_by_replica = ((key, holding.everything) for key, holding in self.holdings.items())
-        return {key: missing(self.available_gtids, gtids) for key, gtids in gtids_by_replica if gtids is not None}
+        return {key: subtract(self.available_gtids, gtids) for key, gtids in gtids_by_replica if gtids is not None}
 
     def measure_gap(self, replica: Instance) -> int | None:
         """Return how far a direct replica is behind the most advanced one; None = unknown.
@@ -209,10 +209,10 @@ class ReplicaSet:
             missing_gtids = self.missing_gtids.get(replica.key)
             if missing_gtids is None or self.available_gtids:
                 return None if missing_gtids is None else missing_gtids.count()
-        position = received_position(replica, self.failed.key)
+        position = get_received_position(replica, self.failed.key)
         if position is None:
             return 0 if self.by_gtid else None  # No replica received anything, so none is behind.
-        other_positions = (received_position(other, self.failed.key) for other in self.reachable)
+        other_positions = (get_received_position(other, self.failed.key) for other in self.reachable)
         return sum(1 for other in other_positions if other is not None and other.follows(position))
 
     def has_errant(self, replica: Instance) -> bool:
@@ -225,9 +225,11 @@ class ReplicaSet:
 
     def is_slow(self, replica: Instance) -> bool:
         """Return whether a replica needs a long time to apply its relay log; an unknown lag counts as long."""
-        source = read_from(replica, self.failed.key)
-        lag = lag_of(replica, source)
-        return (lag is None or lag > self.policy.reasonable_maintenance_lag) and applied_all(replica, source) is False
+        source = get_failover_source(replica, self.failed.key)
+        lag = get_lag(replica, source)
+        return (lag is None or lag > self.policy.reasonable_maintenance_lag) and has_applied_relay_log(
+            replica, source
+        ) is False
 
     def is_worth_waiting_for(self, replica: Instance) -> bool:
         """Return whether a failover should wait for a replica to apply its relay log, however long that takes.
@@ -288,7 +290,7 @@ def predict_outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
                 del lost[replica.key]
 
     if gtids is not None and replica_set.by_gtid and replica_set.available_gtids:
-        behind = missing(replica_set.available_gtids, gtids).count()
+        behind = subtract(replica_set.available_gtids, gtids).count()
     else:
         behind = (replica_set.measure_gap(donor or candidate) or 0) if not replica_set.is_switchover else 0
     is_slow = replica_set.is_slow(candidate) or (
@@ -309,7 +311,7 @@ def _choose_donor(replica_set: ReplicaSet, candidate: Instance) -> tuple[Instanc
     """Return the donor that gives a candidate the most, and the transactions that the candidate then has."""
     if candidate.key not in replica_set.holdings:  # An indirect replica continues to read from its source.
         source = next(replica for replica in replica_set.replicas if replica.key in candidate.sources)
-        own_gtids = executed(candidate)
+        own_gtids = get_executed(candidate)
         return source, _add_donor_gtids(replica_set, candidate, own_gtids, source) if own_gtids is not None else None
     own_gtids = replica_set.holdings[candidate.key].everything
     if own_gtids is None or not replica_set.by_gtid or not replica_set.missing_gtids[candidate.key]:
@@ -320,7 +322,7 @@ def _choose_donor(replica_set: ReplicaSet, candidate: Instance) -> tuple[Instanc
         return None, own_gtids
 
     def rank_donor(donor: Instance) -> tuple[object, ...]:
-        gain = missing(replica_set.histories[donor.key], own_gtids).count()
+        gain = subtract(replica_set.histories[donor.key], own_gtids).count()
         has_drift = bool(get_drift_from_donor(donor, candidate, replica_set.cluster))
         has_errant, is_stopped = bool(replica_set.holdings[donor.key].errant), donor.key in replica_set.stopped
         return -gain, has_drift, has_errant, is_stopped, replica_set.is_slow(donor), donor.key
@@ -329,15 +331,15 @@ def _choose_donor(replica_set: ReplicaSet, candidate: Instance) -> tuple[Instanc
     ahead = (
         replica
         for replica in replica_set.reachable
-        if missing(replica_set.histories.get(replica.key, own_gtids), own_gtids)
+        if subtract(replica_set.histories.get(replica.key, own_gtids), own_gtids)
     )
     for donor in sorted(ahead, key=rank_donor):
-        missing_count = missing(replica_set.available_gtids, best[1]).count()
+        missing_count = subtract(replica_set.available_gtids, best[1]).count()
         if not missing_count:
             break
         if not why_no_donor(donor, candidate, replica_set.failed, replica_set.cluster):
             combined_gtids = _add_donor_gtids(replica_set, candidate, own_gtids, donor)
-            if missing(replica_set.available_gtids, combined_gtids).count() < missing_count:
+            if subtract(replica_set.available_gtids, combined_gtids).count() < missing_count:
                 best = donor, combined_gtids
     return best
 
@@ -351,7 +353,7 @@ def _add_donor_gtids(replica_set: ReplicaSet, candidate: Instance, own_gtids: Gt
     combined_gtids = union(own_gtids, donor_gtids)
     if _waits_for_relay_log(replica_set, donor) and not _why_lost(replica_set, donor, candidate, combined_gtids):
         return combined_gtids
-    return union(own_gtids, without(donor_gtids, unapplied(donor, replica_set.failed.key)))
+    return union(own_gtids, subtract_if_known(donor_gtids, get_unapplied(donor, replica_set.failed.key)))
 
 
 def can_pass_on_last_write(replica_set: ReplicaSet, replica: Instance, outcome: Outcome) -> bool:
@@ -379,7 +381,7 @@ def _waits_for_relay_log(replica_set: ReplicaSet, donor: Instance) -> bool:
 
 def _why_not_applied(replica_set: ReplicaSet, replica: Instance) -> str:
     """Return why a server that stays a replica does not apply its relay log now; empty if it does."""
-    if configured_delay(replica):
+    if get_configured_delay(replica):
         return "it is a delayed replica"
     if replica.key in replica_set.stopped:
         return STOPPED
@@ -407,14 +409,14 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
     new_drift = (drift for drift in get_drift_from_donor(donor, candidate, cluster) if drift.cause not in own_causes)
     if forbidden := drift_text(drift for drift in new_drift if drift.handling.donor is Use.NEVER):
         return forbidden
-    if has_filters(donor) and filters_of(donor) != filters_of(candidate):
+    if has_filters(donor) and list_filters(donor) != list_filters(candidate):
         return "its replication filters exclude some changes"
     # A promotion of the donor would have spread its errant transactions too, unless policy forbids that promotion.
     # If errant transactions are only suspected, the donor is used: it may have the only copy of other transactions.
-    if cluster.why_banned(donor) and (donor.errant_gtid_set or isinstance(own_transactions(donor, primary), Has)):
+    if cluster.why_banned(donor) and (donor.errant_gtid_set or isinstance(find_own_transactions(donor, primary), Has)):
         return "its errant transactions would spread"
-    candidate_gtids = received(candidate, candidate.channels[0].source)
-    if purged_gtids := without(purged(donor) or empty_set(Flavor.MYSQL), candidate_gtids):
+    candidate_gtids = get_received(candidate, candidate.channels[0].source)
+    if purged_gtids := subtract_if_known(get_purged(donor) or make_empty_set(Flavor.MYSQL), candidate_gtids):
         return f"it has purged {purged_gtids}"
     if cluster.group_version >= GroupVersion.V0_3 or not rejects_row_events(candidate):
         donor = altered(donor, binlog_format=candidate.binlog_format)
@@ -422,7 +424,7 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
 
 
 def _without_delay(replica: Instance) -> Instance:
-    if not configured_delay(replica):
+    if not get_configured_delay(replica):
         return replica
     return altered(replica, channels=tuple(altered(channel, sql_delay=timedelta()) for channel in replica.channels))
 
@@ -450,10 +452,10 @@ def _why_lost(
         return f"cannot replicate from {source.key}: {refusal}"
     if not replica_set.by_gtid:
         return "" if replica_set.is_switchover else _why_no_file_position(replica_set, replica, source)
-    if diverged := why_diverged(replica_set.holdings[replica.key], Held(source_gtids, None), source):
+    if diverged := why_diverged(replica_set.holdings[replica.key], ReplicaTransactions(source_gtids, None), source):
         return diverged
     if only_relayed := find_only_in_relay_log(replica, failed, source if source.log_replica_updates else None):
-        lag, limit = lag_of(replica, failed), replica_set.policy.reasonable_maintenance_lag
+        lag, limit = get_lag(replica, failed), replica_set.policy.reasonable_maintenance_lag
         is_late = lag is not None and lag > limit
         if why := _why_not_applied(replica_set, replica) or ("it lags too much to apply them first" if is_late else ""):
             return f"{source.key} cannot send {only_relayed}, which are only in its relay log, and {why}"
@@ -466,12 +468,12 @@ def find_only_in_relay_log(replica: Instance, old_source: InstanceKey, new_sourc
     Args:
         new_source: None if the next source has logged none of these transactions.
     """
-    purged_gtids = purged(new_source) if new_source is not None else None
+    purged_gtids = get_purged(new_source) if new_source is not None else None
     if new_source is not None and not purged_gtids:
         return None
-    unapplied_gtids = unapplied(replica, old_source)
+    unapplied_gtids = get_unapplied(replica, old_source)
     return (
-        common(unapplied_gtids, purged_gtids)
+        intersect(unapplied_gtids, purged_gtids)
         if unapplied_gtids and purged_gtids is not None and type(purged_gtids) is type(unapplied_gtids)
         else unapplied_gtids
     )
@@ -480,7 +482,7 @@ def find_only_in_relay_log(replica: Instance, old_source: InstanceKey, new_sourc
 def _why_no_file_position(replica_set: ReplicaSet, replica: Instance, chosen: Instance) -> str:
     """Return why a replica without GTIDs has no matching position in the binary log of `chosen`, or "" if it has."""
     source = replica_set.failed.key
-    position, chosen_position = received_position(replica, source), received_position(chosen, source)
+    position, chosen_position = get_received_position(replica, source), get_received_position(chosen, source)
     if position is not None and position == chosen_position:
         return ""
     if position is None or chosen_position is None:
@@ -492,19 +494,19 @@ def _why_no_file_position(replica_set: ReplicaSet, replica: Instance, chosen: In
     return why and f"is at a different position than {chosen.key}, and cannot follow it without GTID: {why}"
 
 
-def why_diverged(replica_holding: Held, source_holding: Held, source: Instance) -> str:
+def why_diverged(replica_holding: ReplicaTransactions, source_holding: ReplicaTransactions, source: Instance) -> str:
     """Return why a replica's GTIDs keep it from replicating from `source`, or "" if they do not."""
     if replica_holding.everything is None or replica_holding.replicated is None or source_holding.everything is None:
         return "its position could not be read"
-    extra_gtids = missing(replica_holding.replicated, source_holding.everything)
+    extra_gtids = subtract(replica_holding.replicated, source_holding.everything)
     if extra_gtids:
         return f"it has transactions that {source.key} lacks: {extra_gtids}"
     unlogged = bool(source.channels_in_use) and not source.log_replica_updates
-    unavailable_gtids = source_holding.everything if unlogged else purged(source)
-    if unavailable_gtids is None or missing(unavailable_gtids, replica_holding.everything):
+    unavailable_gtids = source_holding.everything if unlogged else get_purged(source)
+    if unavailable_gtids is None or subtract(unavailable_gtids, replica_holding.everything):
         why = "does not log replicated changes, such as" if unlogged else "has purged transactions it lacks"
         missing_text = (
-            f" {missing(unavailable_gtids, replica_holding.everything)}, which it lacks"
+            f" {subtract(unavailable_gtids, replica_holding.everything)}, which it lacks"
             if unlogged and unavailable_gtids is not None
             else ""
         )
@@ -556,7 +558,7 @@ def why_no_acknowledger(replica: Instance, primary: Instance, siblings: Iterable
         return "its semi-sync priority is 0"
     if policy.durability is Durability.STRICT_CROSS_SITE and not is_remote(replica, primary):
         return "it is not known to be in another data centre"
-    if configured_delay(replica):
+    if get_configured_delay(replica):
         return "it is a delayed replica"
     if len(replica.channels) > 1:
         return "it has several sources"

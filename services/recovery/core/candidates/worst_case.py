@@ -19,8 +19,8 @@ from services.recovery.core.candidates.outcome import Outcome, ReplicaSet, can_p
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT
-from services.recovery.core.servers.positions import as_applied, channel_from
-from services.recovery.core.servers.replicate_from import configured_delay
+from services.recovery.core.servers.positions import find_channel, with_relay_log_applied
+from services.recovery.core.servers.replicate_from import get_configured_delay
 from services.shared.mysql.gtid import difference
 from services.shared.registry.durability import may_acknowledge, never_falls_back
 from services.shared.topology.channel import ThreadState
@@ -95,7 +95,7 @@ def _generate_weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
 
 def _stays_delayed(candidate: Instance) -> bool:
     """Return whether a failover would give up on a candidate: MariaDB deletes its relay log if the delay is removed."""
-    return candidate.flavor is Flavor.MARIADB and configured_delay(candidate) > DEFAULT_APPLY_TIMEOUT
+    return candidate.flavor is Flavor.MARIADB and get_configured_delay(candidate) > DEFAULT_APPLY_TIMEOUT
 
 
 def _has_no_spare_acknowledger(replica_set: ReplicaSet, receiving: Sequence[Instance]) -> bool:
@@ -124,13 +124,13 @@ def _find_outcome_weaknesses(replica_set: ReplicaSet, outcome: Outcome, ahead: I
 
 
 def _is_receiving_from(replica: Instance, primary: InstanceKey) -> bool:
-    channel = channel_from(replica, primary)
+    channel = find_channel(replica, primary)
     return channel is not None and channel.io_state is ThreadState.ON
 
 
 def _with_last_write(replica_set: ReplicaSet, ahead: Instance) -> ReplicaSet:
     """Return the cluster after one replica has received a further transaction, and has not applied it yet."""
-    channel = channel_from(ahead, replica_set.failed.key)
+    channel = find_channel(ahead, replica_set.failed.key)
     assert channel is not None
     received = ",".join(filter(None, (channel.received_gtid_set, _LAST_WRITE[replica_set.flavor])))
     channels = tuple(
@@ -151,8 +151,10 @@ def _without_short_backlogs(situation: Situation) -> Situation:
         return situation
     replica_set = ReplicaSet.of(situation)
     running = (replica for replica in situation.direct_replicas if replica.replicating)
-    fast_replicas = (replica for replica in running if not (configured_delay(replica) or replica_set.is_slow(replica)))
-    return situation.with_readings(map(as_applied, fast_replicas))
+    fast_replicas = (
+        replica for replica in running if not (get_configured_delay(replica) or replica_set.is_slow(replica))
+    )
+    return situation.with_readings(map(with_relay_log_applied, fast_replicas))
 
 
 def _as_read_at_once(situation: Situation) -> Situation:
@@ -165,7 +167,7 @@ def _as_read_at_once(situation: Situation) -> Situation:
         (replica, channel)
         for replica in situation.direct_replicas
         if replica.reading.last_check_valid and replica.flavor is situation.primary.flavor
-        if (channel := channel_from(replica, situation.failed)) and channel.io_state is ThreadState.ON
+        if (channel := find_channel(replica, situation.failed)) and channel.io_state is ThreadState.ON
     ]
     positions = dict.fromkeys(channel.read_position for _, channel in connected if channel.read_position)
     if len(positions) < 2:

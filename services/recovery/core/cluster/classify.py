@@ -12,7 +12,7 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from services.recovery.core.servers.positions import executed, parsed, without
+from services.recovery.core.servers.positions import get_executed, subtract_if_known, try_parse_gtids
 from services.recovery.core.servers.record import MemberRecord
 from services.shared.mysql.extra_transactions import overtaken
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
@@ -89,11 +89,11 @@ def _is_setback_handled(setback_process: int, confirmed_process: int, server: In
 def find_lost_from_record(record: MemberRecord, reading: Instance) -> GtidSet | None:
     """Return the part of the primary's recorded GTID position that it now lacks; None if no position is recorded."""
     recorded_gtids = (
-        parsed(reading.flavor, record.position) if record.role is Role.PRIMARY and record.position else None
+        try_parse_gtids(reading.flavor, record.position) if record.role is Role.PRIMARY and record.position else None
     )
     if recorded_gtids is None:
         return None
-    executed_gtids = executed(reading)
+    executed_gtids = get_executed(reading)
     if isinstance(recorded_gtids, MariadbGtidSet) and isinstance(executed_gtids, MariadbGtidSet):
         return (recorded_gtids - executed_gtids) | MariadbGtidSet.parse(overtaken(reading, record.position))
-    return without(recorded_gtids, executed_gtids)
+    return subtract_if_known(recorded_gtids, executed_gtids)

@@ -164,7 +164,9 @@ class Cluster:
         reading = instance if instance is not None and self.is_current(instance) else None
         is_other = instance is None and at_address is not None and at_address.server_uuid != record.server_uuid
         other_server = at_address if at_address is not None and is_other and self.is_current(at_address) else None
-        other_server = None if other_server is None or record.is_known_otherwise(other_server) else other_server
+        other_server = (
+            None if other_server is None or record.has_other_uuid_in_discovery(other_server) else other_server
+        )
         state = classify_member(record, instance, reading, other_server)
         return Member(record, key if instance is None else instance.key, state, instance, reading, other_server)
 

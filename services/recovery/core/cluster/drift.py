@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 
 from services.recovery.core.cluster.classify import find_new_setback
 from services.recovery.core.cluster.stops import has_passed_conflict
-from services.recovery.core.servers.positions import parsed, received, without
+from services.recovery.core.servers.positions import get_received, subtract_if_known, try_parse_gtids
 from services.recovery.core.servers.record import MemberRecord
 from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.mysql.extra_transactions import has_unreplicated_write, written_past
@@ -83,8 +83,10 @@ def select_spreading_drift(drifts: Iterable[Drift], candidate: Instance | None =
 
 
 def _has_received_affected_gtids(candidate: Instance, drift: Drift) -> bool:
-    affected_gtids = parsed(candidate.flavor, drift.gtid_set) if drift.gtid_set and candidate.sources else None
-    return affected_gtids is not None and not without(affected_gtids, received(candidate, candidate.sources[0]))
+    affected_gtids = try_parse_gtids(candidate.flavor, drift.gtid_set) if drift.gtid_set and candidate.sources else None
+    return affected_gtids is not None and not subtract_if_known(
+        affected_gtids, get_received(candidate, candidate.sources[0])
+    )
 
 
 def spread_primary_drift(primary: MemberRecord) -> Drifts:

@@ -17,22 +17,22 @@ from typing import Any, Final
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import is_receiving
 from services.recovery.core.cluster.stops import is_backup_stop
-from services.recovery.core.model.operations import NO_THREADS, Threads, apply_all, started_threads
+from services.recovery.core.model.operations import NO_THREADS, Threads, apply_all, find_started_threads
 from services.recovery.core.model.plan import ExtraTransactions, Loss, Plan
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind, numbered
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, number_steps
 from services.recovery.core.servers.copies import (
     CopyHosts,
     no_copy_host,
 )
 from services.recovery.core.servers.positions import (
-    channel_from,
-    executed,
-    held,
-    own_transactions,
-    read_from,
-    received,
+    classify_transactions,
+    find_channel,
+    find_own_transactions,
+    get_executed,
+    get_failover_source,
+    get_received,
+    subtract_if_known,
     union,
-    without,
 )
 from services.recovery.core.steps.command import StepResult
 from services.recovery.core.steps.fence import FenceResult
@@ -105,7 +105,7 @@ def as_read_bottom_up(cluster: Cluster, *replicas: InstanceKey) -> Cluster:
         if len(replica.sources) != 1 or replica.errant_gtid_set:
             continue
         source = instance_of(cluster.snapshot, replica.sources[0])
-        source_gtids, replica_gtids = executed(source), executed(replica)
+        source_gtids, replica_gtids = get_executed(source), get_executed(replica)
         if source_gtids is not None and replica_gtids is not None and replica.flavor is source.flavor:
             cluster = cluster.with_readings(
                 [replace(source, executed_gtid_set=str(union(source_gtids, replica_gtids)))]
@@ -291,7 +291,10 @@ class Situation:
         the new primary. It may also start the IO threads if they were stopped on all replicas, because every manual
         failover begins with that.
         """
-        channel, is_failover = channel_from(replica, read_from(replica, self.failed)), self.kind.begins_with_freeze
+        channel, is_failover = (
+            find_channel(replica, get_failover_source(replica, self.failed)),
+            self.kind.begins_with_freeze,
+        )
         if channel is None or (is_failover and replica.key == self.target):
             return NO_THREADS
         if ThreadState.OFF not in (channel.io_state, channel.sql_state) and not channel.runs_until:
@@ -299,7 +302,7 @@ class Situation:
         stopped_threads = self.cluster.get_threads_stopped_by_hand(replica, channel)
         for step in (step for step in self.steps if step.instance == replica.key):  # Ignore this recovery's stops.
             stopped_threads = Threads.BOTH if step.kind is StepKind.REPOINT else stopped_threads
-            stopped_threads &= ~started_threads((*step.operations, *step.undo))
+            stopped_threads &= ~find_started_threads((*step.operations, *step.undo))
         is_frozen = (
             is_failover and stopped_threads == Threads.IO and not channel.sql_delay and not self._had_running_io_thread
         )
@@ -307,7 +310,10 @@ class Situation:
 
     def is_stopped_for_backup(self, replica: Instance) -> bool:
         """Return whether a backup tool may have stopped a replica's SQL thread; a failover may then start it again."""
-        record, channel = self.cluster.record_at(replica.key), channel_from(replica, read_from(replica, self.failed))
+        record, channel = (
+            self.cluster.record_at(replica.key),
+            find_channel(replica, get_failover_source(replica, self.failed)),
+        )
         return (
             record is not None
             and channel is not None
@@ -340,7 +346,7 @@ class Situation:
         """The final GTID set of the fenced primary; None: it was not read after a fence that blocks every account."""
         fence = self.fence
         return (
-            executed(fence.reading)
+            get_executed(fence.reading)
             if isinstance(fence, FenceResult) and fence.reading and not fence.still_written
             else None
         )
@@ -376,7 +382,7 @@ class Situation:
 
     def as_writer(self, server: Instance) -> Instance:
         """Return `server` with an executed GTID set that omits transactions replicated from outside the cluster."""
-        executed_gtids = executed(server) if self.cluster.upstreams or self.primary.upstreams else None
+        executed_gtids = get_executed(server) if self.cluster.upstreams or self.primary.upstreams else None
         return (
             server
             if executed_gtids is None
@@ -390,7 +396,7 @@ class Situation:
         primary's `gtid_executed`, so the replica would seem to have errant transactions. `primary` is returned
         unchanged if it has enough semi-sync replicas, or may have lost transactions in a restart.
         """
-        member, primary_gtids, replica_gtids = self.cluster.primary, executed(primary), executed(replica)
+        member, primary_gtids, replica_gtids = self.cluster.primary, get_executed(primary), get_executed(replica)
         if (
             member is None
             or member.has_restarted
@@ -424,7 +430,7 @@ class Situation:
             ThreadState.OFF in (channel.io_state, channel.sql_state) and not channel.sql_errno
             for channel in before_freeze.channels
         )
-        return is_stopped and own_transactions(server, self.primary) != Same()
+        return is_stopped and find_own_transactions(server, self.primary) != Same()
 
     def find_complete_alternatives(self, writer: Instance) -> list[InstanceKey]:
         """Return the servers that would be a better primary than `writer`, a writable replica that may lack rows.
@@ -478,13 +484,13 @@ class Situation:
 
     def _is_ahead(self, descendant: Instance, replicas: Iterable[Instance]) -> bool:
         """Return whether `descendant` has transactions of the primary that none of `replicas` has."""
-        extra_gtids = held(
+        extra_gtids = classify_transactions(
             as_direct_replica(descendant, self.failed),
             self.primary,
             (member.server_uuid for member in self.servers if member.key != self.failed),
         ).replicated
         for replica in replicas:
-            extra_gtids = extra_gtids and without(extra_gtids, received(replica, self.failed))
+            extra_gtids = extra_gtids and subtract_if_known(extra_gtids, get_received(replica, self.failed))
         return bool(extra_gtids) and descendant.key != self.failed
 
     def _mark_unreachable_if_excluded(self, replica: Instance) -> Instance:
@@ -499,7 +505,7 @@ class Situation:
         """Return a plan for this situation, with numbered steps; `details` are further fields of the plan."""
         details = {"candidates": (), **details}
         return Plan(
-            self.cluster_id, self.failed, successor, steps=numbered(steps), loss=loss, kind=self.kind, **details
+            self.cluster_id, self.failed, successor, steps=number_steps(steps), loss=loss, kind=self.kind, **details
         )
 
     @property

@@ -45,7 +45,7 @@ def with_admissions(inputs: DecisionInput) -> DecisionInput:
 
 def _is_known_otherwise(server: Instance, cluster: Cluster) -> bool:
     member = cluster.record_at(server.key)
-    return member is not None and member.is_known_otherwise(server)
+    return member is not None and member.has_other_uuid_in_discovery(server)
 
 
 def _choose_role_of_new(server: Instance, record: ClusterRecord, inputs: DecisionInput) -> Role | None:

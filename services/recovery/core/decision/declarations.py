@@ -18,7 +18,7 @@ from services.recovery.core.model.errors import DeclarationRefused
 from services.recovery.core.model.plan import Loss, LossState, RivalTransactions
 from services.recovery.core.model.step import RecoveryKind
 from services.recovery.core.safety.single_writer import why_never_writable
-from services.recovery.core.servers.positions import applied_all
+from services.recovery.core.servers.positions import has_applied_relay_log
 from services.recovery.core.servers.record import ClusterRecord, RecordUpdate
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.extra_transactions import Has, Unknown, compare
@@ -110,7 +110,7 @@ def declare_resume(record: ClusterRecord, servers: Sequence[Instance]) -> Declar
         elif role is Role.REPLICA and declaration.primary is not None:
             role = Role.LEFT
         position = "" if member.role is Role.PRIMARY else member.position
-        notes.append(replace(member.without_back_off().unconfirmed(), role=role, position=position))
+        notes.append(replace(member.without_back_off().without_confirmed_process(), role=role, position=position))
     update = RecordUpdate(notes=tuple(notes), resume=True)
     return replace(declaration, effects=(*declaration.effects, "automatic recovery is on again"), update=update)
 
@@ -278,7 +278,7 @@ def declare_same_data(record: ClusterRecord, servers: Sequence[Instance], server
     if reason := why_drift_returns(record, servers, server):
         raise DeclarationRefused(reason)
     confirmed = replace(member.with_data_of_primary(), process=server.process)
-    note = confirmed if server.read_only else confirmed.unconfirmed()
+    note = confirmed if server.read_only else confirmed.without_confirmed_process()
     effect = f"{server.key} counts as having the rows of {record.endpoint}, as far as it has the same GTIDs"
     return Declaration((effect,), RecordUpdate(notes=(note,)))
 
@@ -350,7 +350,11 @@ def declare_upstream_removed(
     """
     upstream = _find_upstream(record, name)
     channel = channel_of(primary, upstream) if primary is not None else None
-    if primary is not None and channel is not None and not (accept_loss or applied_all(primary, channel.source)):
+    if (
+        primary is not None
+        and channel is not None
+        and not (accept_loss or has_applied_relay_log(primary, channel.source))
+    ):
         raise DeclarationRefused(
             f"{primary.key} has not applied all that it has received on {described(channel)}:"
             " stop the writes there and try again; --accept-loss discards the rest"

@@ -16,11 +16,11 @@ from services.recovery.core.safety.no_avoidable_loss import (
     is_connected_to_current_process,
 )
 from services.recovery.core.servers.positions import (
-    executed,
-    parsed,
-    received,
-    shared,
-    without,
+    get_executed,
+    get_received,
+    intersect_if_known,
+    subtract_if_known,
+    try_parse_gtids,
 )
 from services.shared.mysql.extra_transactions import why_cannot_catch_up
 from services.shared.mysql.gtid import GtidSet
@@ -166,15 +166,17 @@ def find_lost_and_not_reused(holder: Member, inputs: DecisionInput) -> GtidSet |
     if reading is None or holder.reading is None:
         return None
     lost_gtids = _find_newly_lost(primary)
-    not_reused = lost_gtids and without(lost_gtids, executed(reading))
-    holder_gtids = received(holder.reading, primary.key)
-    return shared(find_lost_from_record(primary.record, reading), holder_gtids) or shared(not_reused, holder_gtids)
+    not_reused = lost_gtids and subtract_if_known(lost_gtids, get_executed(reading))
+    holder_gtids = get_received(holder.reading, primary.key)
+    return intersect_if_known(find_lost_from_record(primary.record, reading), holder_gtids) or intersect_if_known(
+        not_reused, holder_gtids
+    )
 
 
 def _find_newly_lost(primary: Member) -> GtidSet | None:
     assert primary.reading is not None
     setback = find_new_setback(primary.record, primary.reading)
-    return None if setback is None else parsed(primary.reading.flavor, setback.gtid_set)
+    return None if setback is None else try_parse_gtids(primary.reading.flavor, setback.gtid_set)
 
 
 def find_unreachable_holders(inputs: DecisionInput) -> list[Member]:

@@ -28,7 +28,7 @@ from services.recovery.core.model.operations import (
     SkipEventGroup,
     StartReplica,
     Threads,
-    sql_of,
+    render_sql,
 )
 from services.recovery.core.model.plan import ExtraTransactions
 from services.recovery.core.model.recovery import AUTOMATIC, PREEMPTED_BY, Recovery
@@ -37,7 +37,7 @@ from services.recovery.core.procedures.discarded_gtids import get_gtids_discarde
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.safety.loss import find_unacknowledged_at_fence
 from services.recovery.core.servers.commit_times import why_cannot_match
-from services.recovery.core.servers.positions import executed, own_transactions
+from services.recovery.core.servers.positions import find_own_transactions, get_executed
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, StopCause
 from services.recovery.core.steps.catalogue import get_command_class
 from services.recovery.core.steps.restore import restore_steps
@@ -126,7 +126,7 @@ def _with_changed_data(subject: MemberRecord, recovery: Recovery) -> MemberRecor
     """
     change = recovery.change and recovery.change.kind
     for step in (step for step in recovery.steps if step.state is not StepState.PLANNED):
-        gtid_set = ",".join(operation.gtid for operation in step.operations_of(InjectEmpty))
+        gtid_set = ",".join(operation.gtid for operation in step.get_operations(InjectEmpty))
         if step.kind is StepKind.COMPARE and step.state is StepState.DONE:
             subject = subject.with_data_of_primary()
         elif step.kind is StepKind.REWIND:
@@ -134,7 +134,7 @@ def _with_changed_data(subject: MemberRecord, recovery: Recovery) -> MemberRecor
             subject = replace(subject, rewind_id=recovery.recovery_id, discarded=recovery.rewound)
         elif step.kind is StepKind.COPY:
             subject = replace(subject, discarded=get_gtids_discarded_by_copy(recovery) or subject.discarded)
-        elif change is ChangeKind.SKIP_TRANSACTION and (gtid_set or step.operations_of(SkipEventGroup)):
+        elif change is ChangeKind.SKIP_TRANSACTION and (gtid_set or step.get_operations(SkipEventGroup)):
             subject = subject.without_conflict().with_drift(Drift(Cause.SKIPPED, gtid_set))
         elif change is ChangeKind.INJECT_EMPTY and step.source is not None:
             subject = subject.with_drift(Drift(Cause.INJECTED, gtid_set))
@@ -150,12 +150,12 @@ def build_step_notes(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
     """
     record, notes = run.cluster.record, list[MemberRecord]()
     for step in steps if record is not None else ():
-        key = run.recovery.failed if step.operations_of(InjectEmpty) else step.instance
+        key = run.recovery.failed if step.get_operations(InjectEmpty) else step.instance
         if key is None:
             continue
         member = _get_member_record(record, run.server(key))
         changes_flushing = any(isinstance(operation, RelaxFlushing | RestoreFlushing) for operation in step.operations)
-        if run.recovery.change is not None and step.operations_of(PurgeBinaryLogs):
+        if run.recovery.change is not None and step.get_operations(PurgeBinaryLogs):
             given_up = filter(None, map(run.cluster.record_at, run.recovery.change.given_up))
             notes += (replace(other, is_given_up=True) for other in given_up if not other.is_given_up)
         elif step.kind is StepKind.CONFIGURE and changes_flushing:
@@ -240,7 +240,7 @@ def _get_inherited_gtids(successor: Instance, replaced: MemberRecord) -> str:
     """
     if successor.mariadb_gtid_state is not None:
         return successor.mariadb_gtid_state.binlog_state
-    executed_gtids = executed(successor)
+    executed_gtids = get_executed(successor)
     return str(executed_gtids.only_uuids([replaced.server_uuid])) if isinstance(executed_gtids, MysqlGtidSet) else ""
 
 
@@ -271,7 +271,7 @@ def build_final_notes(record: ClusterRecord | None, run: Run) -> list[MemberReco
         changed = with_back_off(_with_privileged_clients(changed, run), run.recovery, run.now)
         if changed != subject:
             notes[subject.server_uuid] = changed
-    started = {step.instance for step in run.recovery.steps if step.operations_of(StartReplica)}
+    started = {step.instance for step in run.recovery.steps if step.get_operations(StartReplica)}
     matched = {
         run.server(step.instance).server_uuid
         for step in run.recovery.steps
@@ -296,7 +296,7 @@ def _may_have_matched(step: Step) -> bool:
     if step.kind is StepKind.UNDO or step.state in (StepState.PLANNED, StepState.SKIPPED):
         return False
     unsent = step.remaining_statements if step.state is StepState.FAILED else ()
-    return any(sql not in unsent for sql in sql_of(step.operations_of(ChangeSourceByCommitTimes), step.dialect))
+    return any(sql not in unsent for sql in render_sql(step.get_operations(ChangeSourceByCommitTimes), step.dialect))
 
 
 def _find_waiting_commits(
@@ -365,7 +365,7 @@ def _assign_final_roles(record: ClusterRecord, run: Run) -> Iterator[MemberRecor
     elif run.is_done(StepKind.COMPARE):
         # A donor can send back the transactions that the rebuild was to remove.
         # As `left`, the server would then be taken for a rival.
-        if not server.channels_in_use and own_transactions(server, run.successor) != Same():
+        if not server.channels_in_use and find_own_transactions(server, run.successor) != Same():
             yield replace(subject, role=Role.DIVERGED)
     elif recovery.change is not None and recovery.change.kind is not ChangeKind.PURGE_BINARY_LOGS:
         is_moved = recovery.change.kind is not ChangeKind.SET_READ_ONLY and run.is_done(StepKind.CHANGE, server.key)
@@ -397,7 +397,7 @@ def _mark_incomplete_rollback(record: ClusterRecord, run: Run) -> Iterator[Membe
         member = record.member_at(run.snapshot, restore.instance)
         if member is None or run.is_done(StepKind.RESTORE, restore.instance):
             continue
-        if member.role is Role.PRIMARY and (restore.enables_writes or restore.operations_of(ResetReplica)):
+        if member.role is Role.PRIMARY and (restore.enables_writes or restore.get_operations(ResetReplica)):
             yield replace(member, owes_writes=True)
         elif member.role is Role.REPLICA and not run.recovery.last_step(StepKind.PROMOTE, restore.instance):
             yield replace(member.with_drift(*run.cluster.drift_of(run.server(restore.instance))), role=Role.LEFT)

@@ -19,9 +19,15 @@ from services.recovery.core.decision.decision import Action, DecisionInput, Row
 from services.recovery.core.model.errors import PlanRefused
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.step import RecoveryKind
-from services.recovery.core.servers.positions import channel_from, executed, lag_of, received, without
+from services.recovery.core.servers.positions import (
+    find_channel,
+    get_executed,
+    get_lag,
+    get_received,
+    subtract_if_known,
+)
 from services.recovery.core.servers.record import ClusterRecord
-from services.recovery.core.servers.replicate_from import configured_delay, why_not_replicate_from
+from services.recovery.core.servers.replicate_from import get_configured_delay, why_not_replicate_from
 from services.shared.registry.policy import Mode
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -71,7 +77,7 @@ def _can_lead(record: ClusterRecord | None, server: Instance) -> bool:
     """
     is_clean = server.read_only is True and not server.errant_gtid_set
     member = None if record is None else record.member(server.server_uuid)
-    return is_clean and not (why_no_source(server) or configured_delay(server) or drift_of(member, server))
+    return is_clean and not (why_no_source(server) or get_configured_delay(server) or drift_of(member, server))
 
 
 # The topology.
@@ -150,7 +156,7 @@ def describe_standbys(record: ClusterRecord, snapshot: TopologySnapshot, *, coun
 
 
 def _why_not_following(top: Instance, primary: Instance) -> str:
-    channel = channel_from(top, primary.key)
+    channel = find_channel(top, primary.key)
     if unreachable := describe_unreachable(top):
         return f"{top.key} {unreachable}"
     if channel is None:
@@ -162,10 +168,10 @@ def _why_not_following(top: Instance, primary: Instance) -> str:
 
 def _get_data_age(top: Instance, primary: Instance) -> timedelta | None:
     """Return the lag of a replica; without a connection, the time since its last heartbeat."""
-    channel = channel_from(top, primary.key)
+    channel = find_channel(top, primary.key)
     if channel is None or not top.reading.last_check_valid:
         return None
-    return lag_of(top, primary.key) if channel.io_state is ThreadState.ON else channel.heartbeat_age
+    return get_lag(top, primary.key) if channel.io_state is ThreadState.ON else channel.heartbeat_age
 
 
 def _count_missing_transactions(
@@ -179,14 +185,14 @@ def _count_missing_transactions(
     replaced = {snapshot.known_as(member.endpoint) for member in record.members if member.role in REPLACED}
     holders = (server for server in servers if server.reading.last_check_valid and server.key not in replaced)
     copies = [
-        gtids for server in holders if (gtids := received(server, next(iter(server.sources), primary))) is not None
+        gtids for server in holders if (gtids := get_received(server, next(iter(server.sources), primary))) is not None
     ]
     counts = []
     for server in list_subcluster_servers(record, snapshot, record.active_subcluster):
-        missing_gtids = executed(server) if server.key == primary or primary in server.sources else None
+        missing_gtids = get_executed(server) if server.key == primary or primary in server.sources else None
         if missing_gtids is not None and server.key not in replaced:
             for gtids in copies:
-                missing_gtids = without(missing_gtids, gtids)
+                missing_gtids = subtract_if_known(missing_gtids, gtids)
             counts.append(missing_gtids.count())
     return max(counts) if counts and copies else None
 

@@ -26,7 +26,7 @@ from services.recovery.core.model.verification import (
 )
 from services.recovery.core.servers.inventory import Table
 from services.recovery.core.servers.record import ClusterRecord, MemberRecord, RecordUpdate, StopCause
-from services.recovery.core.servers.replicate_from import configured_delay, filters_of
+from services.recovery.core.servers.replicate_from import get_configured_delay, list_filters
 from services.shared.registry.policy import Policy, matches_table
 from services.shared.topology.drift import Cause, Drift, handling_of
 from services.shared.topology.instance import Instance
@@ -187,7 +187,7 @@ def why_incomparable(cluster: Cluster, member: Member) -> str:
             return f"{subject} does not respond"
         if len(server.sources) != 1 or not server.replicating:
             return f"{subject} has several sources" if server.sources[1:] else f"{subject} does not replicate"
-        if configured_delay(server):
+        if get_configured_delay(server):
             return f"{subject} is a delayed replica"
     if not path or cluster.primary is None or cluster.primary.key not in path[-1].sources:
         return "it is not known to replicate from the primary"
@@ -292,7 +292,7 @@ def select_tables(
 def skip_filtered_table(cluster: Cluster, member: Member, table: Table) -> Chunk | None:
     """Return the result "not compared" if a replication filter keeps `table` from a replica; None = no filter does."""
     for server in _list_replication_chain(cluster, member):
-        if any(filters is not None and filters.exclude(*table) for filters in filters_of(server)):
+        if any(filters is not None and filters.exclude(*table) for filters in list_filters(server)):
             return Chunk(result=TableResult(str(table), False, f"a replication filter of {server.key} excludes it"))
     return None
 

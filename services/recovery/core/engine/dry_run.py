@@ -16,12 +16,12 @@ from services.recovery.core.cluster.situation import Situation, as_unreachable, 
 from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, Recovery, RecoveryOptions
-from services.recovery.core.model.step import RecoveryKind, StepState, numbered
+from services.recovery.core.model.step import RecoveryKind, StepState, number_steps
 from services.recovery.core.procedures.planning import plan_recovery
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.side_effects import NO_SIDE_EFFECTS, SideEffects
 from services.recovery.core.safety.no_avoidable_loss import find_abandoned
-from services.recovery.core.servers.positions import executed, missing, received, union, without
+from services.recovery.core.servers.positions import get_executed, get_received, subtract, subtract_if_known, union
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
@@ -70,7 +70,7 @@ def plan(
         )
         reason = str(run.abort or recovery.error)
         return refuse_plan(situation, candidates, (run.abort and run.abort.refusal) or PlanRefusal.VETO, reason)
-    steps = numbered(
+    steps = number_steps(
         replace(step, state=StepState.PLANNED, start_time=None, elapsed=None, hold=None, error="")
         for step in recovery.steps
         if step.state is not StepState.SKIPPED or step.remaining_statements
@@ -141,7 +141,7 @@ def _align_readings(situation: Situation, *, crashes: bool) -> Iterator[Instance
     Args:
         crashes: The dry run assumes that the primary crashes now.
     """
-    primary, primary_gtids = situation.primary, executed(situation.primary)
+    primary, primary_gtids = situation.primary, get_executed(situation.primary)
     is_replaced = situation.kind.begins_with_freeze or situation.kind is RecoveryKind.SWITCHOVER
     if not is_replaced or not (crashes or primary.takes_writes) or primary_gtids is None:
         return
@@ -158,10 +158,10 @@ def _align_readings(situation: Situation, *, crashes: bool) -> Iterator[Instance
     in_flight = primary_gtids
     for member in situation.servers:
         if primary.key in member.sources:
-            in_flight = without(in_flight, received(member, primary.key))
+            in_flight = subtract_if_known(in_flight, get_received(member, primary.key))
         elif member.sources and member.key != primary.key:  # An indirect replica cannot be ahead of its source.
             channels = tuple(replace(channel, received_gtid_set="") for channel in member.channels)
             yield replace(member, executed_gtid_set="", channels=channels)
     yield as_unreachable(
-        replace(primary, executed_gtid_set=str(missing(primary_gtids, in_flight))), "it is assumed to have crashed"
+        replace(primary, executed_gtid_set=str(subtract(primary_gtids, in_flight))), "it is assumed to have crashed"
     )

@@ -1,1 +1,1 @@
-"""Immutable values of recovery, which depend on no other package of it."""
+"""The immutable values of the recovery service. They depend on no other package of the service."""

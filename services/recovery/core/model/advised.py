@@ -1,6 +1,7 @@
-"""The requests that advice names, each with the command that sends it. Pure.
+"""Builds the API requests that advice recommends, each with the command line that sends it. Pure.
 
-A test runs each command, and compares what it sends with the request. An effect is given here if it is always the same.
+Each function is named after its command, and only returns a `Request`; nothing is sent. `Request.that` adds the effect
+and the cost where these are always the same. A test runs each command, and compares what it sends with the request.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ _RECOVERY: Final = "primacy.recovery.v1.RecoveryService/"
 _TOPOLOGY: Final = "primacy.recovery.v1.TopologyService/"
 _CLUSTER: Final = "primacy.recovery.v1.ClusterService/"
 _REGISTRY: Final = "primacy.consensus.v1.RegistryService/"
-_WHY: Final = ("--reason", "WHY")
+_REASON_OPTION: Final = ("--reason", "WHY")
 
 # Recoveries.
 
@@ -60,15 +61,17 @@ def rebuild(server: InstanceKey, *, from_primary: bool = False) -> Request:
 def acknowledge(target: str | InstanceKey) -> Request:
     """Return the request for one recovery, given its ID, or for all recoveries of a server."""
     fields = {"instance" if isinstance(target, InstanceKey) else "recovery_id": target}
-    return Request.of(_RECOVERY + "Acknowledge", fields, "acknowledge", target, *_WHY)
+    return Request.of(_RECOVERY + "Acknowledge", fields, "acknowledge", target, *_REASON_OPTION)
 
 
 def acknowledge_all() -> Request:
-    return Request.of(_RECOVERY + "Acknowledge", {"all": True}, "acknowledge", "--all", *_WHY)
+    return Request.of(_RECOVERY + "Acknowledge", {"all": True}, "acknowledge", "--all", *_REASON_OPTION)
 
 
 def confirm_data(server: InstanceKey) -> Request:
-    return Request.of(_CLUSTER + "ConfirmData", {"instance": server}, "acknowledge", "--same-data", server, *_WHY)
+    return Request.of(
+        _CLUSTER + "ConfirmData", {"instance": server}, "acknowledge", "--same-data", server, *_REASON_OPTION
+    )
 
 
 def verify(replica: InstanceKey, tables: Sequence[str] = ()) -> Request:
@@ -79,7 +82,7 @@ def verify(replica: InstanceKey, tables: Sequence[str] = ()) -> Request:
 
 def acknowledge_setback(server: InstanceKey) -> Request:
     method = "primacy.discovery.v1.DiscoveryService/AcknowledgeSetback"
-    return Request.of(method, {"instance": server}, "acknowledge", "--setback", server, *_WHY)
+    return Request.of(method, {"instance": server}, "acknowledge", "--setback", server, *_REASON_OPTION)
 
 
 def export_errant(server: InstanceKey) -> Request:
@@ -87,7 +90,7 @@ def export_errant(server: InstanceKey) -> Request:
     return Request.of(method, {"instance": server}, "server", "errant", "export", server)
 
 
-# Changes of one server. An empty channel is the only one.
+# Changes of one server. An empty `channel` means the server's only channel.
 
 
 def read_only(server: InstanceKey, *, on: bool) -> Request:
@@ -104,15 +107,15 @@ def purge_logs(server: InstanceKey) -> Request:
 
 
 def start_replication(server: InstanceKey, channel: str = "") -> Request:
-    return _of_channel("StartReplication", "start", server, channel)
+    return _build_channel_request("StartReplication", "start", server, channel)
 
 
 def restart_replication(server: InstanceKey, channel: str = "") -> Request:
-    return _of_channel("RestartReplication", "restart", server, channel)
+    return _build_channel_request("RestartReplication", "restart", server, channel)
 
 
 def reset_replication(server: InstanceKey, channel: str = "") -> Request:
-    return _of_channel("ResetReplica", "reset", server, channel)
+    return _build_channel_request("ResetReplica", "reset", server, channel)
 
 
 def relocate(replica: InstanceKey, source: InstanceKey) -> Request:
@@ -121,19 +124,23 @@ def relocate(replica: InstanceKey, source: InstanceKey) -> Request:
 
 
 def reattach(server: InstanceKey, channel: str = "") -> Request:
-    return _of_channel("Reattach", "reattach", server, channel)
+    return _build_channel_request("Reattach", "reattach", server, channel)
 
 
 def skip_transaction(server: InstanceKey, channel: str = "") -> Request:
-    return _of_channel("SkipTransaction", "skip", server, channel).that(gives_up="that transaction on this replica")
+    return _build_channel_request("SkipTransaction", "skip", server, channel).that(
+        gives_up="that transaction on this replica"
+    )
 
 
-def _of_channel(method: str, verb: str, server: InstanceKey, channel: str) -> Request:
+def _build_channel_request(method: str, verb: str, server: InstanceKey, channel: str) -> Request:
     fields = {"instance": server, "channel": channel}
-    return Request.of(_TOPOLOGY + method, fields, "server", "replication", verb, server, *_channel_option(channel))
+    return Request.of(
+        _TOPOLOGY + method, fields, "server", "replication", verb, server, *_format_channel_option(channel)
+    )
 
 
-def _channel_option(channel: str) -> tuple[str, ...]:
+def _format_channel_option(channel: str) -> tuple[str, ...]:
     return ("--channel", channel) if channel else ()
 
 
@@ -158,7 +165,7 @@ def adopt(server: InstanceKey) -> Request:
 def split(server: InstanceKey) -> Request:
     fields = {"instance": server, "alias": "NEW"}
     request = Request.of(_CLUSTER + "SplitCluster", fields, "cluster", "split", server, "--name", "NEW")
-    return request.that("keeps it as a cluster of its own", cost=Cost.DATA)  # Its writes leave this cluster.
+    return request.that("keeps it as a cluster of its own", cost=Cost.DATA)  # The server's writes leave this cluster.
 
 
 def set_partner(server: InstanceKey) -> Request:
@@ -168,7 +175,7 @@ def set_partner(server: InstanceKey) -> Request:
 
 def forget(server: InstanceKey) -> Request:
     request = Request.of(_CLUSTER + "ForgetMembers", {"instance": server}, "server", "forget", server)
-    return request.that(cost=Cost.DATA)  # It may have the only copy of a transaction.
+    return request.that(cost=Cost.DATA)  # The server may have the only copy of a transaction.
 
 
 def resume(cluster: str) -> Request:
@@ -184,12 +191,12 @@ def resume_with_loss(cluster: str, successor: InstanceKey) -> Request:
 def accept_upstream(cluster: str, channel: str) -> Request:
     fields = {"cluster": cluster, "channel": channel}
     return Request.of(
-        _CLUSTER + "AcceptUpstream", fields, "cluster", "upstream", "accept", cluster, *_channel_option(channel)
+        _CLUSTER + "AcceptUpstream", fields, "cluster", "upstream", "accept", cluster, *_format_channel_option(channel)
     )
 
 
 def remove_upstream(cluster: str, channel: str) -> Request:
-    fields, option = {"cluster": cluster, "channel": channel}, _channel_option(channel)
+    fields, option = {"cluster": cluster, "channel": channel}, _format_channel_option(channel)
     request = Request.of(_CLUSTER + "RemoveUpstream", fields, "cluster", "upstream", "remove", cluster, *option)
     return request.that(gives_up="the import")
 
@@ -206,15 +213,15 @@ def forget_router(name: str) -> Request:
 
 
 def set_policy(scope: Scope, name: str, **values: object) -> Request:
-    """Return the request that sets fields of a policy, and ends its expiry."""
+    """Return the request that sets fields of a policy, and removes the policy's expiry time."""
     target = {"instance": scope.instance} if scope.instance else {"cluster_id": scope.cluster_id}
     policy = {**(target if scope.instance or scope.cluster_id else {"fleet": True}), **policy_json(**values)}
-    fields = {"policy": policy, "update_mask": ",".join(map(_camel_case, (*values, "expire_after")))}
-    options = (word for field, value in values.items() for word in _policy_option(field, value))
-    return Request.of(_REGISTRY + "SetPolicy", fields, "policy", "set", name, *options, *_WHY)
+    fields = {"policy": policy, "update_mask": ",".join(map(_to_camel_case, (*values, "expire_after")))}
+    options = (word for field, value in values.items() for word in _format_policy_option(field, value))
+    return Request.of(_REGISTRY + "SetPolicy", fields, "policy", "set", name, *options, *_REASON_OPTION)
 
 
-def _policy_option(field: str, value: object) -> tuple[str, ...]:
+def _format_policy_option(field: str, value: object) -> tuple[str, ...]:
     if isinstance(value, bool):
         return (f"--{'' if value else 'no-'}{option_name(field)}",)
     if isinstance(value, timedelta):
@@ -223,9 +230,9 @@ def _policy_option(field: str, value: object) -> tuple[str, ...]:
     return f"--{option_name(field)}", value_text(value)
 
 
-def _camel_case(field: str) -> str:
-    first, *others = field.split("_")
-    return first + "".join(map(str.title, others))
+def _to_camel_case(field: str) -> str:
+    first_word, *other_words = field.split("_")
+    return first_word + "".join(map(str.title, other_words))
 
 
 def end_downtime(scope: Scope, name: str) -> Request:
@@ -236,7 +243,7 @@ def end_downtime(scope: Scope, name: str) -> Request:
 
 def enable_recoveries() -> Request:
     fields = {"name": "recoveries", "value": "on", "update_mask": "name,value"}
-    request = Request.of(_REGISTRY + "SetSetting", fields, "setting", "set", "recoveries", "on", *_WHY)
+    request = Request.of(_REGISTRY + "SetSetting", fields, "setting", "set", "recoveries", "on", *_REASON_OPTION)
     return request.that("enables them")
 
 

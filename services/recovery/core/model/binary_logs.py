@@ -10,8 +10,8 @@ class LogFile:
     """One binary log file.
 
     Attributes:
-        earlier_gtids: The GTID set of all transactions before this file, also the purged ones; None = not read.
-        is_recent: It may have been written within the minimum age of the policy.
+        earlier_gtids: The GTID set of all transactions before this file, purged or not, or None if it was not read.
+        is_recent: True if the file may be younger than the policy's minimum age.
     """
 
     name: str
@@ -25,8 +25,9 @@ class LogDisk:
     """The file system with the binary logs of a server, as its agent reports it.
 
     Attributes:
-        growth_bytes: How much the server has logged in the last seconds, and so may log until a purge takes effect.
-        backlog_bytes: How much a replica must still write to its relay log and its binary log in order to catch up.
+        growth_bytes: The bytes logged in the last seconds: an estimate of the growth until a purge takes effect.
+        backlog_bytes: The bytes that a replica must still write to its relay log and its binary log in order to catch
+            up.
     """
 
     directory: str
@@ -50,10 +51,10 @@ class LogUsage:
 
     Attributes:
         purgeable_bytes: The size of the oldest files, which no server needs and the minimum age does not protect.
-        kept_bytes: The size of all other files except the current one.
-        kept_for: What keeps the oldest of these other files, as the object of "kept for"; empty = there are none.
-        is_purged: The policy is about to purge the purgeable files.
-        obstacle: Why the policy cannot purge now, as a clause; empty = it can, or there is no policy.
+        kept_bytes: The size of all other files except the current file.
+        kept_for: Why the oldest kept file is needed, as the words after "kept for", or "" if no file is kept.
+        is_purged: True if the policy is about to purge the purgeable files.
+        obstacle: Why the policy cannot purge now, as a clause, or "" if it can or there is no policy.
     """
 
     total_bytes: int

@@ -107,16 +107,16 @@ class ServerFix:
 
 @dataclass(frozen=True, slots=True)
 class ChangeRequest:
-    """A requested change; fields as in the request of its kind in `change.proto`, others are ignored.
+    """A requested change. Each kind uses the fields of its request in `change.proto`, and ignores the other fields.
 
     Attributes:
-        instance: The instance to change. RELOCATE_REPLICAS, REGROUP_REPLICAS: the source whose replicas move.
-            ENABLE_CLUSTER_GTID: the primary.
-        read_only: RELEASE_SERVER: it must still start read-only.
-        check_only: PURGE_BINARY_LOGS: its details are only the names and sizes of the logs.
-        min_log_age: PURGE_BINARY_LOGS: younger logs are marked in its details.
-        retention: PURGE_BINARY_LOGS: the policy that chooses the logs; None = an operator's request.
-        log_disk: The disk for that choice; None = no agent reports it.
+        instance: The server to change. For RELOCATE_REPLICAS and REGROUP_REPLICAS, it is the source whose replicas
+            move. For ENABLE_CLUSTER_GTID, it is the primary.
+        read_only: For RELEASE_SERVER, True if the server must still start read-only.
+        check_only: For PURGE_BINARY_LOGS, True if only the names and sizes of the logs are read for the plan.
+        min_log_age: For PURGE_BINARY_LOGS, the age below which a log is marked as recent.
+        retention: For PURGE_BINARY_LOGS, the policy that chooses the logs, or None for an operator's request.
+        log_disk: For PURGE_BINARY_LOGS, the disk with the logs, or None if no agent reports it.
     """
 
     kind: ChangeKind

@@ -23,7 +23,7 @@ class RecoveryUnknown(DomainError):
 
 @dataclass
 class NoActionableFinding(DomainError):
-    """Analysis has no finding with a possible recovery for this instance, or it is no longer the primary."""
+    """Analysis has no finding with a possible recovery for this instance, or the instance is no longer the primary."""
 
     instance: str
     problem: str = "no failure is confirmed"
@@ -70,7 +70,7 @@ class PlanRefused(DomainError):
 
 @dataclass
 class RequestRefused(DomainError):
-    """A request is refused. Only its caller gets the advice, which holds at that moment."""
+    """A request is refused. Only the caller gets the advice, because it is valid only at that moment."""
 
     reason: str
     advice: Advice = NO_ADVICE
@@ -107,7 +107,7 @@ class LossNotAccepted(DomainError):
     """A server was not recorded as the primary, because it lacks transactions of other members.
 
     Attributes:
-        abandoned: The transactions by endpoint; empty = not known.
+        abandoned: The missing GTID set, by the endpoint of the member that has it. The set is "" if it is unknown.
         stopped: The servers that the request has already made read-only.
     """
 
@@ -164,8 +164,8 @@ class RecoveryForbidden(DomainError):
     """The registry forbids a recovery; consensus checks this when it is registered.
 
     Attributes:
-        blocker: The kind of entry that forbids it.
-        reason: Who set it, and until when.
+        blocker: The kind of registry entry that forbids the recovery.
+        reason: Who set the entry, and until when.
     """
 
     blocker: BlockerKind
@@ -197,9 +197,9 @@ class LeaseLost(Exception):
 
 
 class HoldOver(LeaseLost):
-    """The step has taken so long that its next statement might not end within its hold; nothing was sent.
+    """The step's next statement might not end within `Step.hold`, its time limit, so the statement was not sent.
 
-    The lease is still valid: a server that answers slowly ends its own step, not the recovery.
+    The lease is still valid: a server that responds slowly ends its own step, not the recovery.
     """
 
 

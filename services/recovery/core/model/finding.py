@@ -1,4 +1,4 @@
-"""What other services report: findings with the blockers of their recovery, and the leader."""
+"""The values that other services report: findings from analysis, their blockers, and the consensus leader."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ RECOVERABLE: Final[Mapping[FindingKind, RecoveryKind]] = {
     FindingKind.DEAD_GROUP_MEMBER_WITH_REPLICAS: RecoveryKind.DEAD_GROUP_MEMBER,
     FindingKind.READ_ONLY_PRIMARY: RecoveryKind.READ_ONLY_PRIMARY,
 }
-"""The recovery for each finding of analysis that has one."""
+"""The kind of recovery for each kind of finding that primacy can recover from."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +36,9 @@ class Finding:
     """A problem of one instance, as reported by analysis; further fields as in `analysis.proto`.
 
     Attributes:
-        calls_for_recovery: It needs a recovery, now or soon; other findings do not.
-        procedure: What it calls for, if it follows from the record of its cluster, and not from analysis.
-        is_passive: The server is a read-only co-primary, so only its replicas need a recovery.
+        calls_for_recovery: True if the problem needs a recovery, now or soon.
+        procedure: The recovery to run, if the finding comes from the cluster record and not from analysis.
+        is_passive: True if the server is a read-only co-primary, so only its replicas need a recovery.
     """
 
     cluster_id: str
@@ -62,7 +62,7 @@ class Finding:
 
     @property
     def recovery(self) -> RecoveryKind | None:
-        """The kind of its recovery; None = there is none."""
+        """The kind of recovery for this finding, or None if there is none."""
         if self.procedure is not None:
             return self.procedure
         if self.is_passive:
@@ -93,7 +93,7 @@ class BlockerKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class GateState:
-    """The state of one gate between a finding and its recovery; fields as in `recovery.proto`."""
+    """The state of one gate: a condition that must hold before a recovery starts. Fields as in `recovery.proto`."""
 
     name: str
     open: bool
@@ -122,9 +122,9 @@ class ConsensusLeader:
     """The consensus leader, as the local member knows it.
 
     Attributes:
-        local: The local member is the leader, and its leader lease is valid.
-        store_server_uuid: Server UUID of the MySQL server with the local member's store; empty = none, or not known.
-        backend_server_uuid: Server UUID of the group's shared backend, likewise.
+        local: True if the local member is the leader, and its leader lease is valid.
+        store_server_uuid: The UUID of the MySQL server with the local member's store, or "" if none or unknown.
+        backend_server_uuid: The UUID of the MySQL server with the group's shared backend, or "" if none or unknown.
     """
 
     leader: str = ""

@@ -2,6 +2,9 @@
 
 Plans, the journal and the executor exchange operations. SQL is rendered from them for servers and for people, and is
 never read back. No operation contains a secret: its SQL has a mask, which the executor fills in.
+
+In all methods, `before` is the state of the server before the operation. A docstring that begins with "MySQL:" or
+"MariaDB:" describes an operation for that flavor only.
 """
 
 from __future__ import annotations
@@ -44,7 +47,7 @@ DEFAULT_DIALECT: Final = Dialect(Flavor.MYSQL, (8, 4, 0))
 
 
 def dialect_of(instance: Instance) -> Dialect:
-    """Return the dialect of an instance; that of MySQL 8.4 if it was never read."""
+    """Return the SQL dialect of a server. A server that was never read counts as MySQL 8.4."""
     flavor = instance.flavor or DEFAULT_DIALECT.flavor
     try:
         return Dialect.for_server(flavor, instance.version)
@@ -56,18 +59,18 @@ class Operation(msgspec.Struct, frozen=True, tag="Operation", omit_defaults=True
     """One change of one server, or a wait. The journal stores it under its own tag, which never changes."""
 
     repeatable: ClassVar[bool] = True
-    """Whether it may be sent again if its outcome is unknown."""
+    """Whether the operation may be sent again if its outcome is unknown."""
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
-        """Return its statements, or raise `ValueError` if a setting that a server has reported is malformed."""
+        """Return the statements. Raise `ValueError` if a setting that a server has reported is malformed."""
         return ()
 
     def apply(self, instance: Instance) -> Instance:
-        """Return a server as it is afterwards, as far as an `Instance` shows the effect."""
+        """Return the state of a server after this operation, as far as an `Instance` shows the effect."""
         return instance
 
     def undo(self, before: Instance) -> Operations:
-        """Return the operations that restore the state before it; none if that is unnecessary or impossible."""
+        """Return the operations that restore the state `before`, or none if that is unnecessary or impossible."""
         return ()
 
     @property
@@ -82,7 +85,7 @@ class Operation(msgspec.Struct, frozen=True, tag="Operation", omit_defaults=True
 Operations = tuple[Operation, ...]
 
 
-def sql_of(operations: Iterable[Operation], dialect: Dialect) -> tuple[str, ...]:
+def render_sql(operations: Iterable[Operation], dialect: Dialect) -> tuple[str, ...]:
     return tuple(statement for operation in operations for statement in operation.sql(dialect))
 
 
@@ -92,7 +95,7 @@ def apply_all(operations: Iterable[Operation], instance: Instance) -> Instance:
     return instance
 
 
-def undo_of(operations: Iterable[Operation], before: Instance) -> Operations:
+def build_undo(operations: Iterable[Operation], before: Instance) -> Operations:
     """Return the operations that undo a sequence, its last change first."""
     undo: Operations = ()
     for operation in operations:
@@ -104,8 +107,8 @@ class SetReadOnly(Operation, frozen=True, tag="SetReadOnly"):
     """Refuses or accepts writes. Refusing waits for running statements and commits.
 
     Attributes:
-        administrators: Whether their writes are refused too. None: on MySQL, but not on MariaDB, where only newer
-            releases support it.
+        administrators: Whether the writes of administrators are refused too. None means yes on MySQL, and no on
+            MariaDB, where only newer releases support it.
     """
 
     read_only: bool
@@ -120,11 +123,13 @@ class SetReadOnly(Operation, frozen=True, tag="SetReadOnly"):
 
     def apply(self, instance: Instance) -> Instance:
         if instance.flavor is Flavor.MARIADB:
-            complete: bool | None = (self.read_only and self.administrators) or None
+            super_read_only: bool | None = (self.read_only and self.administrators) or None
         else:
-            complete = self.read_only and self.administrators is not False
-        write_time = instance.read_only_write_time if self.read_only and not complete else None
-        return altered(instance, read_only=self.read_only, super_read_only=complete, read_only_write_time=write_time)
+            super_read_only = self.read_only and self.administrators is not False
+        write_time = instance.read_only_write_time if self.read_only and not super_read_only else None
+        return altered(
+            instance, read_only=self.read_only, super_read_only=super_read_only, read_only_write_time=write_time
+        )
 
     def undo(self, before: Instance) -> Operations:
         if before.read_only is None or self.apply(before) == before:
@@ -137,7 +142,7 @@ class SetReadOnly(Operation, frozen=True, tag="SetReadOnly"):
 
 
 class RefuseAllWrites(SetReadOnly, frozen=True, tag="RefuseAllWrites"):
-    """MariaDB: kills the sessions of applications and binds all new ones, in one statement; see `lock_out`."""
+    """MariaDB: kills application sessions and makes all new sessions read-only, in one statement; see `lock_out`."""
 
     read_only: bool = True
     replicates: bool = False
@@ -150,7 +155,7 @@ class RefuseAllWrites(SetReadOnly, frozen=True, tag="RefuseAllWrites"):
 
 
 class AdmitWrites(Operation, frozen=True, tag="AdmitWrites"):
-    """MariaDB: ends the part of `RefuseAllWrites` that goes beyond `read_only`, and would also bind the applier."""
+    """MariaDB: lifts the part of `RefuseAllWrites` that goes beyond `read_only`, and would also block the applier."""
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         return (ADMIT,)
@@ -162,7 +167,7 @@ class SetOfflineMode(Operation, frozen=True, tag="SetOfflineMode"):
     offline: bool
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
-        return (f"SET GLOBAL offline_mode = {_value(self.offline)}",)
+        return (f"SET GLOBAL offline_mode = {_format_value(self.offline)}",)
 
     def undo(self, before: Instance) -> Operations:
         return (SetOfflineMode(False),) if self.offline else ()
@@ -210,13 +215,14 @@ class PersistReadOnly(Operation, frozen=True, tag="PersistReadOnly"):
 
 
 class SetSemiSync(Operation, frozen=True, tag="SetSemiSync"):
-    """Changes semi-synchronous replication; None = unchanged.
+    """Changes semi-synchronous replication. A field that is None stays unchanged.
 
     Attributes:
-        source: Commits wait for replicas. Switching it off acknowledges every waiting commit to its client.
-        replica: The server acknowledges, from the next start of its IO thread.
-        replica_count: Number of replicas that a commit waits for; MariaDB always waits for one.
-        waits_without_replicas: Commits also wait while no replica is connected. True ends an earlier fallback.
+        source: Whether commits wait for replicas. Switching this off acknowledges every waiting commit to its client.
+        replica: Whether the server acknowledges, from the next start of its IO thread.
+        replica_count: The number of replicas that a commit waits for. MariaDB always waits for one.
+        waits_without_replicas: Whether commits also wait while no replica is connected. True ends an earlier fallback
+            to asynchronous replication.
     """
 
     source: bool | None = None
@@ -230,7 +236,7 @@ class SetSemiSync(Operation, frozen=True, tag="SetSemiSync"):
         return tuple(f"SET GLOBAL {name} = {value}" for name, value in self.variables(dialect).items())
 
     def variables(self, dialect: Dialect) -> dict[str, str]:
-        """Return the variables that it sets, in order."""
+        """Return the server variables to set, in order."""
         source, replica = dialect.semi_sync_words
         values = {
             f"{source}_wait_point": self.wait_point if self.wait_point in ("AFTER_SYNC", "AFTER_COMMIT") else None,
@@ -240,7 +246,7 @@ class SetSemiSync(Operation, frozen=True, tag="SetSemiSync"):
             f"{source}_enabled": self.source,
             f"{replica}_enabled": self.replica,
         }
-        return {f"rpl_semi_sync_{name}": _value(value) for name, value in values.items() if value is not None}
+        return {f"rpl_semi_sync_{name}": _format_value(value) for name, value in values.items() if value is not None}
 
     def apply(self, instance: Instance) -> Instance:
         values = {
@@ -251,8 +257,8 @@ class SetSemiSync(Operation, frozen=True, tag="SetSemiSync"):
             "wait_point": self.wait_point,
             "waits_without_replicas": self.waits_without_replicas,
         }
-        given = {name: value for name, value in values.items() if value is not None}
-        return altered(instance, semi_sync=altered(instance.semi_sync, **given))
+        changed_values = {name: value for name, value in values.items() if value is not None}
+        return altered(instance, semi_sync=altered(instance.semi_sync, **changed_values))
 
     def undo(self, before: Instance) -> Operations:
         source = None if self.source in (None, before.semi_sync.source_enabled) else not self.source
@@ -260,14 +266,15 @@ class SetSemiSync(Operation, frozen=True, tag="SetSemiSync"):
         return () if source is None and replica is None else (SetSemiSync(source, replica),)
 
 
-def _value(value: object) -> str:
+def _format_value(value: object) -> str:
     return "ON" if value is True else "OFF" if value is False else str(value)
 
 
 class Degrade(SetSemiSync, frozen=True, tag="Degrade"):
-    """Ends the wait of a strict primary. The intent of its step first marks the cluster as degraded.
+    """Switches semi-sync off on a primary with strict durability, so that its commits no longer wait.
 
-    With `source=None` it sends no statement, and only marks the cluster.
+    Writing the step's intent to the journal first marks the cluster as degraded. With `source=None`, the operation
+    sends no statement and only marks the cluster.
     """
 
     source: bool | None = False
@@ -277,7 +284,7 @@ class EndDegradation(Operation, frozen=True, tag="EndDegradation"):
     """Waits until replicas have received the whole binary log. The success of its step marks the cluster as in sync.
 
     Attributes:
-        replicas: Empty: the durability is no longer strict, so no replica is required.
+        replicas: The replicas to wait for. There are none if the durability is no longer strict.
     """
 
     replicas: tuple[InstanceKey, ...] = ()
@@ -317,7 +324,7 @@ class ResetPersisted(Operation, frozen=True, tag="ResetPersisted"):
 class WriteOptionFile(Operation, frozen=True, tag="WriteOptionFile"):
     """MariaDB: the agent replaces the content of primacy's option file; the running server is not changed.
 
-    It is no SQL, so its statements are the lines of the file. It needs group version `V0_3`.
+    No SQL is sent, so `sql` returns the lines of the file. The operation needs group version `V0_3`.
     """
 
     options: dict[str, str]
@@ -358,7 +365,7 @@ class RestoreFlushing(Operation, frozen=True, tag="RestoreFlushing"):
         return (
             f"SET GLOBAL sync_binlog = {self.sync_binlog}, GLOBAL innodb_flush_log_at_trx_commit = {self.flush_log}",
             "FLUSH LOCAL ENGINE LOGS, BINARY LOGS",
-            f"SET GLOBAL relay_log_purge = {_value(self.relay_log_purge)}",
+            f"SET GLOBAL relay_log_purge = {_format_value(self.relay_log_purge)}",
         )
 
 
@@ -384,7 +391,7 @@ class SetGtidConsistency(Operation, frozen=True, tag="SetGtidConsistency"):
 
 
 class SetGtidMode(Operation, frozen=True, tag="SetGtidMode"):
-    """MySQL: changes `gtid_mode` to a neighbour in `GTID_MODES`, which begins a new binary log."""
+    """MySQL: changes `gtid_mode` by one step in `GTID_MODES`. The server then begins a new binary log file."""
 
     mode: str
 
@@ -399,11 +406,11 @@ class ReleaseCommits(Operation, frozen=True, tag="ReleaseCommits"):
     """Logs an event that changes nothing; its acknowledgement also covers all commits that wait.
 
     A replica that starts to acknowledge has already received those commits, and with GTID never acknowledges them.
-    On MySQL the event is an empty transaction, the only one that every `PRIVILEGE_CHECKS_USER` may apply. The applier
+    On MySQL the event is an empty transaction, the only kind that every `PRIVILEGE_CHECKS_USER` may apply. The applier
     of MariaDB checks no privileges.
 
     Attributes:
-        gtid: MySQL logs an empty transaction only with an explicit GTID. The executor fills in the server's next one.
+        gtid: MySQL logs an empty transaction only with an explicit GTID. The executor fills in the next free GTID.
     """
 
     gtid: str = "<next GTID>"
@@ -424,47 +431,47 @@ NO_THREADS: Final = Threads(0)
 
 
 class StopReplica(Operation, frozen=True, tag="StopReplica"):
-    """Stops threads of one channel, or of all (None)."""
+    """Stops replication threads of one channel, or of all channels if `channel` is None."""
 
     threads: Threads = Threads.BOTH
     channel: str | None = None
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
-        single = {Threads.IO: dialect.stop_io_thread, Threads.SQL: dialect.stop_sql_thread}
-        return (str(single.get(self.threads, dialect.stop_replica)(self.channel)),)
+        single_thread_statements = {Threads.IO: dialect.stop_io_thread, Threads.SQL: dialect.stop_sql_thread}
+        return (str(single_thread_statements.get(self.threads, dialect.stop_replica)(self.channel)),)
 
     def apply(self, instance: Instance) -> Instance:
         return _with_threads(instance, self.channel, self.threads, ThreadState.OFF)
 
     def undo(self, before: Instance) -> Operations:
-        return _switch_back(StartReplica, self, before)
+        return _undo_thread_switch(StartReplica, self, before)
 
 
 class StartReplica(Operation, frozen=True, tag="StartReplica"):
-    """Starts threads of one channel, or of all (None)."""
+    """Starts replication threads of one channel, or of all channels if `channel` is None."""
 
     threads: Threads = Threads.BOTH
     channel: str | None = None
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
-        single = {Threads.IO: dialect.start_io_thread, Threads.SQL: dialect.start_sql_thread}
-        return (str(single.get(self.threads, dialect.start_replica)(self.channel)),)
+        single_thread_statements = {Threads.IO: dialect.start_io_thread, Threads.SQL: dialect.start_sql_thread}
+        return (str(single_thread_statements.get(self.threads, dialect.start_replica)(self.channel)),)
 
     def apply(self, instance: Instance) -> Instance:
         return _with_threads(instance, self.channel, self.threads, ThreadState.ON)
 
     def undo(self, before: Instance) -> Operations:
-        return _switch_back(StopReplica, self, before)
+        return _undo_thread_switch(StopReplica, self, before)
 
     def discards_relay_log(self, before: Instance) -> bool:
         # With GTID, MariaDB deletes the relay log when a thread starts while both are stopped.
         return before.flavor is Flavor.MARIADB and any(
-            self.channel in (None, channel.name) and channel.gtid_positioning and not _running(channel)
+            self.channel in (None, channel.name) and channel.gtid_positioning and not _get_running_threads(channel)
             for channel in before.channels
         )
 
 
-def started_threads(operations: Operations) -> Threads:
+def find_started_threads(operations: Operations) -> Threads:
     threads = NO_THREADS
     for operation in operations:
         if isinstance(operation, StartReplica):
@@ -472,9 +479,9 @@ def started_threads(operations: Operations) -> Threads:
     return threads
 
 
-def leaving_stopped(kept: Threads, start: StartReplica) -> Operations:
-    """Return a start without some threads; empty if none is left."""
-    return (altered(start, threads=threads),) if (threads := start.threads & ~kept) else ()
+def start_without_threads(stopped_threads: Threads, start: StartReplica) -> Operations:
+    """Return `start` without the `stopped_threads`, or no operation if no thread is left to start."""
+    return (altered(start, threads=threads),) if (threads := start.threads & ~stopped_threads) else ()
 
 
 def _with_threads(instance: Instance, name: str | None, threads: Threads, state: ThreadState) -> Instance:
@@ -489,7 +496,7 @@ def _with_channel(instance: Instance, name: str | None, **fields: object) -> Ins
     return altered(instance, channels=tuple(channels))
 
 
-def _switch_back(
+def _undo_thread_switch(
     opposite: Callable[[Threads, str | None], Operation], switch: StopReplica | StartReplica, before: Instance
 ) -> Operations:
     """Return the opposite operation for exactly those threads that a start or a stop changes.
@@ -499,17 +506,20 @@ def _switch_back(
     return tuple(
         opposite(changed, old.name if len(before.channels) > 1 else switch.channel)
         for old, new in zip(before.channels, switch.apply(before).channels, strict=True)
-        if (changed := (_running(old) ^ _running(new)) & (Threads.IO if old.runs_until else Threads.BOTH))
+        if (
+            changed := (_get_running_threads(old) ^ _get_running_threads(new))
+            & (Threads.IO if old.runs_until else Threads.BOTH)
+        )
     )
 
 
-def _running(channel: ReplicationChannel) -> Threads:
+def _get_running_threads(channel: ReplicationChannel) -> Threads:
     states = {Threads.IO: channel.io_state, Threads.SQL: channel.sql_state}
     return Threads(sum(thread.value for thread, state in states.items() if state is not ThreadState.OFF))
 
 
-def channel_named(instance: Instance, name: str | None) -> ReplicationChannel | None:
-    """Return a channel by its name; without a name, the only one."""
+def find_channel_by_name(instance: Instance, name: str | None) -> ReplicationChannel | None:
+    """Return the channel with this name. If `name` is None, return the server's only channel."""
     if name is None:
         return instance.channels[0] if len(instance.channels) == 1 else None
     return next((channel for channel in (*instance.channels, *instance.upstreams) if channel.name == name), None)
@@ -517,7 +527,7 @@ def channel_named(instance: Instance, name: str | None) -> ReplicationChannel | 
 
 @dataclass(frozen=True, slots=True)
 class PositionOf:
-    """A position that is read when it is needed: the end of a server's own log, or its place in that of its source."""
+    """A position that the executor reads later: the end of a server's own log, or its position in its source's log."""
 
     instance: InstanceKey
     own_log: bool = False
@@ -540,8 +550,9 @@ class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
     """Sets the source of a stopped channel, or creates the channel.
 
     Attributes:
-        config: An empty password stands for that of the replication account.
-        position_of: Where to read a position that is not known yet (`LATER`); None: the channel's applied position.
+        config: The channel's options. An empty password stands for the password of the replication account.
+        position_of: Where to read a position that is not known yet (`LATER`). If None, the channel's own applied
+            position is used.
     """
 
     config: ChannelConfig
@@ -583,29 +594,33 @@ class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
     def is_by_gtid(self) -> bool:
         return self.config.position is None and not self.config.keep_position
 
-    def keeping(self, instance: Instance) -> Self:
-        """Return a re-point that repeats the current heartbeat period of its channel; it would reset it otherwise."""
-        channel = channel_named(instance, self.config.name)
+    def with_current_heartbeat(self, instance: Instance) -> Self:
+        """Return this re-point with the channel's current heartbeat period, which the server would otherwise reset."""
+        channel = find_channel_by_name(instance, self.config.name)
         if channel is None or channel.heartbeat_period is None or self.config.password is not None:
             return self
         return altered(self, config=replace(self.config, heartbeat_period=channel.heartbeat_period))
 
-    def copying(self, like: ReplicationChannel, user: str = "") -> Self:
-        """Return the creation of a channel with the settings of another server's channel, except filters and delay.
+    def with_settings_from(self, model_channel: ReplicationChannel, user: str = "") -> Self:
+        """Return this operation with the settings of another server's channel, except the filters and the delay.
 
         Args:
-            like: Gives the account, TLS, compression, retries and the heartbeat period.
-            user: Another account than that of this channel; empty: the same one.
+            model_channel: Provides the account, TLS, compression, retries and the heartbeat period.
+            user: The account to use instead of the model channel's account, or "".
         """
-        settings = like.settings and replace(like.settings, filters=None, user="" if user else like.settings.user)
-        config = replace(self.config, heartbeat_period=like.heartbeat_period, tls=like.tls, settings=settings)
+        settings = model_channel.settings and replace(
+            model_channel.settings, filters=None, user="" if user else model_channel.settings.user
+        )
+        config = replace(
+            self.config, heartbeat_period=model_channel.heartbeat_period, tls=model_channel.tls, settings=settings
+        )
         return altered(self, config=replace(config, user=user or None, password=""))
 
-    def of_receiver(self) -> Self:
+    def for_io_thread_only(self) -> Self:
         """Return a re-point by GTID in the form that MySQL accepts while the applier runs; the relay log then stays."""
         return altered(self, config=replace(self.config, keep_position=True))
 
-    def via(self, endpoint: InstanceKey) -> Self:
+    def with_endpoint(self, endpoint: InstanceKey) -> Self:
         """Return the same operation with another endpoint of its source."""
         return altered(self, config=replace(self.config, source=endpoint))
 
@@ -614,7 +629,7 @@ class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
 
     def apply(self, instance: Instance) -> Instance:
         config, off = self.config, ThreadState.OFF
-        old = channel_named(instance, config.name)
+        old = find_channel_by_name(instance, config.name)
         new = old or ReplicationChannel(config.source, config.name, io_state=off, sql_state=off)
         if config.source != new.endpoint:
             new = altered(new.from_source(config.source), source_uuid="")
@@ -626,7 +641,7 @@ class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
         return altered(instance, channels=tuple(channels.values()), channels_left_over=False)
 
     def undo(self, before: Instance) -> Operations:
-        channel = channel_named(before, self.config.name)
+        channel = find_channel_by_name(before, self.config.name)
         if channel is None:
             return (ResetReplica(self.config.name),)
         position: BinlogPosition | PositionOf | None = None if channel.gtid_positioning else LATER
@@ -637,7 +652,7 @@ class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
         return (self.of(channel, channel.source, position, delay, keep_position=self.config.keep_position),)
 
     def discards_relay_log(self, before: Instance) -> bool:
-        channel = channel_named(before, self.config.name)
+        channel = find_channel_by_name(before, self.config.name)
         return not (self.config.keep_position and channel is not None and channel.sql_state is ThreadState.ON)
 
 
@@ -646,21 +661,21 @@ class ChangeSourceByCommitTimes(ChangeSource, frozen=True, tag="ChangeSourceByCo
 
 
 class ConnectUpstream(ChangeSource, frozen=True, kw_only=True, tag="ConnectUpstream"):
-    """Creates a channel from outside the cluster, with the password that the nodes have under a name."""
+    """Creates a channel from a source outside the cluster, with the password that nodes store as `password_name`."""
 
     password_name: str
 
     def apply(self, instance: Instance) -> Instance:
-        others = altered(instance, channels=instance.upstreams)
-        return altered(instance, upstreams=super().apply(others).channels)
+        with_upstreams_as_channels = altered(instance, channels=instance.upstreams)
+        return altered(instance, upstreams=super().apply(with_upstreams_as_channels).channels)
 
 
 class ExpectPassword(Operation, frozen=True, tag="ExpectPassword"):
     """Fails its step unless this node has the password of an upstream.
 
     Attributes:
-        stored_in: The channel that must have the same password, if the server shows it.
-        login: The source that must accept it from this node, with the options of the connection.
+        stored_in: The channel whose stored password must be the same, if the server reveals that password.
+        login: The source that must accept the password from this node, with the options of the connection.
     """
 
     password_name: str
@@ -669,10 +684,12 @@ class ExpectPassword(Operation, frozen=True, tag="ExpectPassword"):
 
 
 class SetPassword(Operation, frozen=True, tag="SetPassword"):
-    """Gives an upstream the password that the nodes have under a name. Its IO thread is stopped; on MariaDB, both are.
+    """Sets the password of an upstream channel to the password that nodes store as `password_name`.
+
+    The IO thread must be stopped, and on MariaDB the applier too.
 
     Attributes:
-        heartbeat_period: The channel's, which MariaDB would reset.
+        heartbeat_period: The channel's current heartbeat period, which MariaDB would otherwise reset.
     """
 
     channel: str
@@ -681,10 +698,12 @@ class SetPassword(Operation, frozen=True, tag="SetPassword"):
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         password = f"{dialect.source_word}_PASSWORD = {MASK}"
-        return (change_channel(dialect, self.channel, password, *_kept_heartbeat(dialect, self.heartbeat_period)),)
+        return (
+            change_channel(dialect, self.channel, password, *_format_heartbeat_option(dialect, self.heartbeat_period)),
+        )
 
 
-def _kept_heartbeat(dialect: Dialect, period: timedelta | None) -> list[str]:
+def _format_heartbeat_option(dialect: Dialect, period: timedelta | None) -> list[str]:
     return [f"MASTER_HEARTBEAT_PERIOD = {period.total_seconds():.3f}"] if dialect.mariadb and period is not None else []
 
 
@@ -702,8 +721,8 @@ class SetDelay(Operation, frozen=True, tag="SetDelay"):
     """Changes the delay of a stopped applier.
 
     Attributes:
-        receiving: The IO thread runs meanwhile, which preserves the relay log. MariaDB does not allow that.
-        heartbeat_period: The channel's, which MariaDB would reset.
+        receiving: True if the IO thread keeps running, which preserves the relay log. MariaDB does not allow that.
+        heartbeat_period: The channel's current heartbeat period, which MariaDB would otherwise reset.
     """
 
     channel: str
@@ -713,13 +732,15 @@ class SetDelay(Operation, frozen=True, tag="SetDelay"):
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         delay = f"{dialect.source_word}_DELAY = {int(self.delay.total_seconds())}"
-        return (change_channel(dialect, self.channel, delay, *_kept_heartbeat(dialect, self.heartbeat_period)),)
+        return (
+            change_channel(dialect, self.channel, delay, *_format_heartbeat_option(dialect, self.heartbeat_period)),
+        )
 
     def apply(self, instance: Instance) -> Instance:
         return _with_channel(instance, self.channel, sql_delay=self.delay)
 
     def undo(self, before: Instance) -> Operations:
-        channel = channel_named(before, self.channel)
+        channel = find_channel_by_name(before, self.channel)
         return () if channel is None else (altered(self, delay=channel.sql_delay),)
 
     def discards_relay_log(self, before: Instance) -> bool:
@@ -742,7 +763,7 @@ class SetChannelTimers(Operation, frozen=True, tag="SetChannelTimers"):
             *([] if dialect.mariadb else [f"{word}_RETRY_COUNT = 8640000"]),  # MySQL 8.4 gives up after 10 attempts.
         ]
         timeout = f"SET GLOBAL {dialect.net_timeout_variable} = {self.net_timeout.total_seconds():.0f}"
-        # A stopping IO thread of MariaDB logs in to its source to end the dump thread, and waits 5 s for a silent one.
+        # A stopping IO thread of MariaDB logs in to its source to end the dump thread, and waits up to 5 s for it.
         kill_timeout = ["SET GLOBAL rpl_semi_sync_slave_kill_conn_timeout = 1"] if dialect.mariadb else []
         return change_channel(dialect, self.channel, *options), timeout, *kill_timeout
 
@@ -751,7 +772,7 @@ class SetChannelTimers(Operation, frozen=True, tag="SetChannelTimers"):
         return _with_channel(altered(instance, settings=settings), self.channel, heartbeat_period=self.heartbeat_period)
 
     def discards_relay_log(self, before: Instance) -> bool:
-        return not any(_running(channel) for channel in before.channels if channel.name == self.channel)
+        return not any(_get_running_threads(channel) for channel in before.channels if channel.name == self.channel)
 
 
 class RequestPublicKey(Operation, frozen=True, tag="RequestPublicKey"):
@@ -803,8 +824,8 @@ class StartRescue(Operation, frozen=True, tag="StartRescue"):
     """Creates and starts the temporary channel from the agent of a dead primary. No `Instance` shows that channel.
 
     Attributes:
-        settings: How its applier works, and which certificates it accepts; as for the replica's own channel.
-        port: 0 = the agent has not named it yet.
+        settings: The applier and TLS settings, copied from the replica's own channel.
+        port: The agent's port, or 0 if the agent has not reported it yet.
     """
 
     host: str
@@ -824,7 +845,7 @@ class StartRescue(Operation, frozen=True, tag="StartRescue"):
 
 
 class EndRescue(Operation, frozen=True, tag="EndRescue"):
-    """Removes that channel, if it exists. Its relay log is only a copy of the primary's files."""
+    """Removes the channel of `StartRescue`, if it exists. Its relay log is only a copy of the primary's files."""
 
     def sql(self, dialect: Dialect) -> tuple[str, ...]:
         return str(dialect.stop_replica(RESCUE_CHANNEL)), str(dialect.reset_replica_all(RESCUE_CHANNEL))
@@ -860,7 +881,7 @@ class EnableEvent(Operation, frozen=True, tag="EnableEvent"):
     """Enables a scheduled event. Without its definer (`user@host`), it would run as primacy's account.
 
     Attributes:
-        logged: Replicas get the statement, which disables the event on the old primary.
+        logged: True if replicas get the statement, which disables the event on the old primary.
     """
 
     database: str
@@ -882,7 +903,7 @@ class KillSessions(Operation, frozen=True, tag="KillSessions"):
 
 
 class Kill(Operation, frozen=True, tag="Kill"):
-    """Kills sessions, or only their statements; also those that follow one which has ended already."""
+    """Kills sessions, or only their statements. If a session has already ended, the remaining ones are still killed."""
 
     repeatable: ClassVar[bool] = False
     connection_ids: tuple[int, ...]
@@ -897,7 +918,7 @@ class KillIdle(Operation, frozen=True, tag="KillIdle"):
     """Kills sessions, each only if it has received no command since it was read. The server checks that itself.
 
     Attributes:
-        sessions: The connection ID of each, and its `ApplicationSession.activity`.
+        sessions: For each session, its connection ID and its `ApplicationSession.activity`.
     """
 
     sessions: tuple[tuple[int, int], ...]
@@ -907,7 +928,7 @@ class KillIdle(Operation, frozen=True, tag="KillIdle"):
 
 
 class PurgeBinaryLogs(Operation, frozen=True, tag="PurgeBinaryLogs"):
-    """Deletes the binary logs before one."""
+    """Deletes the binary log files before `oldest_kept`."""
 
     oldest_kept: str
 
@@ -962,7 +983,7 @@ class ExpectSource(Operation, frozen=True, tag="ExpectSource"):
 
 
 class Wait(Operation, frozen=True, kw_only=True, tag="Wait"):
-    """Waits for a state of a channel (None: the only one), and fails its step at the timeout."""
+    """Waits for a state of a channel, and fails its step at the timeout. If `channel` is None, there is only one."""
 
     channel: str | None = None
     timeout: timedelta = timedelta(seconds=10)
@@ -974,7 +995,7 @@ class Wait(Operation, frozen=True, kw_only=True, tag="Wait"):
 
 
 class WaitForClients(Wait, frozen=True, tag="WaitForClients"):
-    """Announces a drain, and ends each session of applications between two transactions. Its timeout fails nothing."""
+    """Announces a drain, and ends each application session between two transactions. A timeout is not a failure."""
 
     @property
     def goal(self) -> str:
@@ -982,10 +1003,10 @@ class WaitForClients(Wait, frozen=True, tag="WaitForClients"):
 
 
 class WaitForLongWrites(Wait, frozen=True, tag="WaitForLongWrites"):
-    """Waits until a primary has no write that would delay a block, or that a kill would cost much work.
+    """Waits until a primary has no write that would delay blocking writes, or that would take long to roll back.
 
     Attributes:
-        kills: Their sessions are killed, so that only their rollback is waited for.
+        kills: True if the sessions of such writes are killed, so that only their rollback is awaited.
     """
 
     kills: bool = False
@@ -1034,7 +1055,7 @@ class WaitForApplier(Wait, frozen=True, tag="WaitForApplier"):
 
 
 class WaitForAnonymous(Wait, frozen=True, tag="WaitForAnonymous"):
-    """MySQL: waits until no open transaction lacks a GTID. Once is enough, if all new ones get one."""
+    """MySQL: waits until no open transaction lacks a GTID. One success is enough if all new transactions get GTIDs."""
 
     @property
     def goal(self) -> str:

@@ -54,7 +54,7 @@ class Refusal(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class PromotionCandidate:
-    """One replica in the choice; fields as in `recovery.proto`."""
+    """A replica that was considered for promotion, with the result; fields as in `recovery.proto`."""
 
     instance: InstanceKey
     verdict: CandidateVerdict
@@ -67,7 +67,7 @@ class PromotionCandidate:
 
     @classmethod
     def of(cls, instance: InstanceKey, refusal: tuple[Refusal, str] | None, reason: str) -> Self:
-        """Return an eligible server with a reason, or a refused one with that of the refusal."""
+        """Return a refused candidate if there is a `refusal`, and otherwise an eligible candidate with `reason`."""
         if refusal is None:
             return cls(instance, CandidateVerdict.ELIGIBLE, reason=reason)
         return cls(instance, CandidateVerdict.REFUSED, refusal=refusal[0], reason=refusal[1])
@@ -103,7 +103,7 @@ class AcknowledgedTransactions:
 
 @dataclass(frozen=True, slots=True)
 class RivalTransactions:
-    """The transactions of a member that was promoted and not published; fields as in `recovery.proto`."""
+    """The transactions of a member that was promoted but not recorded as the primary; fields as in `recovery.proto`."""
 
     instance: InstanceKey
     server_uuid: str
@@ -112,12 +112,13 @@ class RivalTransactions:
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """The possible loss; fields as in `recovery.proto`.
+    """The transactions that a promotion may lose; fields as in `recovery.proto`.
 
     Attributes:
-        transaction_count: Maximum number of lost transactions; None = not known. Derived, so not compared.
-        acknowledged: The commits that the failed primary can have acknowledged; all others that it has when it comes
-            back were never acknowledged.
+        transaction_count: The maximum number of lost transactions, or None if unknown. It is derived from the other
+            fields, so `==` ignores it.
+        acknowledged: The commits that the failed primary can have acknowledged to clients. Any other transaction that
+            it has when it returns was never acknowledged.
         doubt: Why more may be lost than a comparison with the old primary shows, so that the state stays unknown.
     """
 
@@ -136,13 +137,13 @@ class Loss:
         return self.primary_gtid_set if self.rivals else self.gtid_set
 
     def with_doubt(self, doubt: str) -> Loss:
-        """Return it as unknown, for a reason that no later comparison ends; unchanged if the reason is empty."""
+        """Return this loss as unknown, for a reason that no later comparison removes. An empty `doubt` is ignored."""
         if not doubt:
             return self
         return replace(self, state=LossState.UNKNOWN, proof=doubt, transaction_count=None, doubt=doubt)
 
     def with_doubt_of(self, other: Loss | None) -> Loss:
-        """Return it with the doubt of another statement about the same loss, such as the one that it replaces."""
+        """Return this loss with the doubt of `other`, which is another assessment of the same loss."""
         if other is None or self.doubt or not other.doubt:
             return self
         return replace(self.with_doubt(other.doubt), proof=f"{self.proof}; {other.doubt}")
@@ -162,12 +163,12 @@ class ExtraTransactions:
 
     @property
     def is_empty(self) -> bool:
-        """Whether it names no transaction: there is none, or the servers could not be compared."""
+        """Whether no transaction is listed, because there is none or the servers could not be compared."""
         return self.harmless and not self.never_acknowledged
 
     @property
     def harmless(self) -> bool:
-        """Whether all of them may be discarded."""
+        """Whether all these transactions may be discarded."""
         return not self.possibly_acknowledged and not self.unknown
 
 
@@ -201,10 +202,11 @@ class PlanRefusal(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A plan. Fields as in `recovery.proto`.
+    """The plan of a recovery; fields as in `recovery.proto`.
 
     Attributes:
-        followers: Later replicas of the new primary, or of their `source`; by endpoint.
+        followers: The servers that will replicate from the new primary or from their planned `source`, by endpoint.
+        interim: The replica from which the successor first catches up, if any.
     """
 
     cluster_id: str
@@ -223,5 +225,5 @@ class Plan:
 
     @property
     def first_to_apply(self) -> InstanceKey | None:
-        """The replica that applies its relay log first: the catch-up source, unless that is lost and only a donor."""
+        """The replica that applies its relay log first: `interim`, or the successor if that is absent or lost."""
         return self.successor if self.interim in (None, *self.lost_replicas) else self.interim

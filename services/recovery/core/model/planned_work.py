@@ -27,7 +27,7 @@ class DrainedServer:
 
 @dataclass(frozen=True, slots=True)
 class Roll:
-    """The progress of a roll; it is complete when no server remains."""
+    """The progress of a roll, which services one server at a time. It is complete when no server remains."""
 
     task: str
     client_id: str
@@ -44,7 +44,7 @@ class Roll:
 
 @dataclass(frozen=True, slots=True)
 class Drill:
-    """A scheduled switchover, and the outcome of the last one."""
+    """A scheduled practice switchover, and the outcome of the previous drill."""
 
     owner: str
     next_time: datetime | None
@@ -64,7 +64,7 @@ class PlannedWork:
     verifications: tuple[Verification, ...] = ()
 
     def with_drained(self, *servers: DrainedServer) -> PlannedWork:
-        """Return it with further drained servers, which replace those at the same endpoints."""
+        """Return a copy with these drained servers added. They replace any entries with the same endpoints."""
         by_endpoint = {server.endpoint: server for server in (*self.drained, *servers)}
         return replace(self, drained=tuple(by_endpoint[endpoint] for endpoint in sorted(by_endpoint)))
 

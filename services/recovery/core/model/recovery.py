@@ -17,9 +17,9 @@ from services.shared.topology.key import InstanceKey
 AUTOMATIC: Final = "automatic"
 """The requester of a recovery that started automatically."""
 DEFAULT_APPLY_TIMEOUT: Final = timedelta(seconds=10)
-"""How long a promotion waits for an applier without progress, unless the setting or the request differs."""
+"""How long a promotion waits for an applier that makes no progress, unless a setting or the request overrides it."""
 PREEMPTED_BY: Final = "the recovery of "
-"""Start of `cancelled_by` if a more urgent recovery was the cause, and not an operator."""
+"""The prefix of `cancelled_by` if a more urgent recovery cancelled the recovery, and not an operator."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,8 +36,8 @@ class InterruptedStep:
 
     Attributes:
         recovery_id: The recovery, which stays open for the next leader.
-        instance: `host:port` of the server; empty = none.
-        statement: The statement without an answer; empty = none was running.
+        instance: `host:port` of the server, or "" if the step has no server.
+        statement: The statement that got no response, or "" if no statement was running.
     """
 
     recovery_id: str
@@ -68,7 +68,7 @@ class StoredInterruption:
 
 @dataclass(frozen=True, slots=True)
 class RecoverySelection:
-    """A selection of recoveries; empty: all stored ones."""
+    """A filter for recoveries. The default values select all stored recoveries."""
 
     recovery_id: str = ""
     cluster_id: str = ""
@@ -86,7 +86,7 @@ class Acknowledgement:
 
 @dataclass(frozen=True, slots=True)
 class Precondition:
-    """What the caller of a request saw: the epoch of the cluster, and the new primary of a plan; None = not named."""
+    """The cluster's epoch and the planned new primary, as the caller of a request saw them. None is not checked."""
 
     epoch: int | None = None
     successor: InstanceKey | None = None
@@ -124,7 +124,7 @@ class SemiSyncSource:
 
 @dataclass(frozen=True, slots=True)
 class PromotionPosition:
-    """The position of the same state in two binary logs: that of a failed primary, and that of its successor."""
+    """The positions at which the binary logs of a failed primary and of its successor represent the same data."""
 
     failed: BinlogPosition
     successor: BinlogPosition
@@ -135,7 +135,8 @@ class Recovery:
     """A recovery. Fields as in `recovery.proto`.
 
     Attributes:
-        expected_version: Version that the record of the cluster must have at registration; None = any. Not stored.
+        expected_version: The version that the cluster record must have when the recovery is registered, or None for any
+            version. It is not stored.
     """
 
     recovery_id: str
@@ -188,19 +189,19 @@ class Recovery:
 
     @property
     def counts_as_promotion(self) -> bool:
-        """Whether it replaces a dead primary if it succeeds; not if the primary stays the same."""
+        """Whether this recovery replaces a dead primary if it succeeds. False if the primary stays the same."""
         publish = self.last_step(StepKind.PUBLISH)
         return self.kind.counts_as_promotion and (publish is None or publish.state is not StepState.SKIPPED)
 
     @property
     def starts_cooldown(self) -> bool:
-        """Whether it has completed a failover that primacy itself decided: not a requested one, nor an adoption."""
+        """Whether this is a completed automatic failover. A requested failover or an adoption starts no cooldown."""
         is_own_decision = self.started_by == AUTOMATIC and self.requested_successor is None
         return is_own_decision and self.counts_as_promotion and self.state.succeeded
 
     @property
     def promotion_time(self) -> datetime | None:
-        """When the new primary began to accept writes; None = no server was promoted."""
+        """When the new primary began to accept writes, or None if no server was promoted."""
         promote = self.last_step(StepKind.PROMOTE)
         if promote is None or promote.start_time is None or promote.state is not StepState.DONE:
             return None
@@ -218,7 +219,7 @@ class Recovery:
 
     @property
     def routing_error(self) -> str:
-        """Why applications did not reach the new primary when this promotion ended; empty if nothing showed that."""
+        """Why applications did not reach the new primary when this promotion ended, or "" if no such error is known."""
         route = self.last_step(StepKind.ROUTE)
         if route is None or route.state is not StepState.FAILED:
             return ""
@@ -247,40 +248,42 @@ class Recovery:
 
     @property
     def is_preemptible(self) -> bool:
-        """Whether it is cancelled for a recovery on which writes depend; a switchover only until it blocks them."""
+        """Whether this recovery yields to a recovery that restores writes. A switchover does until it blocks writes."""
         if self.kind is RecoveryKind.SWITCHOVER:
             return self.last_step(StepKind.BLOCK) is None
         return self.kind.attaches or self.kind.reconciles or self.kind is RecoveryKind.TOPOLOGY_CHANGE
 
     @property
     def suspended(self) -> InstanceKey | None:
-        """The primary whose writes it may have suspended, and has not reopened."""
-        blocked, opened = self.last_step(StepKind.SUSPEND), self.last_step(StepKind.MAKE_WRITABLE)
-        if blocked is None or blocked.state is StepState.SKIPPED:
+        """The primary whose writes this recovery may have suspended and has not allowed again, or None."""
+        suspend_step, reopen_step = self.last_step(StepKind.SUSPEND), self.last_step(StepKind.MAKE_WRITABLE)
+        if suspend_step is None or suspend_step.state is StepState.SKIPPED:
             return None
-        is_reopened = opened is not None and opened.state is StepState.DONE and opened.number > blocked.number
-        return None if is_reopened else blocked.instance
+        is_reopened = (
+            reopen_step is not None and reopen_step.state is StepState.DONE and reopen_step.number > suspend_step.number
+        )
+        return None if is_reopened else suspend_step.instance
 
     @property
     def begun_copy(self) -> Step | None:
-        """The newest copy of a rebuild that may have deleted data; a skipped one has not."""
+        """The newest COPY step of a rebuild that may have deleted data. Skipped steps do not count."""
         copies = (step for step in reversed(self.steps) if step.kind is StepKind.COPY)
         return next((copy for copy in copies if copy.state is not StepState.SKIPPED), None)
 
-    def source_before(self, replica: InstanceKey | None) -> InstanceKey:
+    def get_old_source(self, replica: InstanceKey | None) -> InstanceKey:
         """Return the source of a replica when it was frozen: the failed instance, or a dead replica below it."""
-        frozen = self.last_step(StepKind.FREEZE, replica) if replica is not None else None
-        return (frozen.source if frozen is not None else None) or self.failed
+        freeze_step = self.last_step(StepKind.FREEZE, replica) if replica is not None else None
+        return (freeze_step.source if freeze_step is not None else None) or self.failed
 
-    def source_after(self, replica: InstanceKey) -> InstanceKey | None:
-        """Return the source that a server should have in the end: the one that was planned, or the new primary."""
-        planned = (candidate.source for candidate in self.candidates if candidate.instance == replica)
-        given = (
+    def get_new_source(self, replica: InstanceKey) -> InstanceKey | None:
+        """Return the source that a server should have in the end: its planned source, or else the new primary."""
+        planned_sources = (candidate.source for candidate in self.candidates if candidate.instance == replica)
+        assigned_sources = (
             step.source
             for step in reversed(self.steps)
             if step.kind in (StepKind.PROMOTE, StepKind.REPOINT) and step.instance == replica
         )
-        return next(filter(None, (*planned, *given)), self.successor)
+        return next(filter(None, (*planned_sources, *assigned_sources)), self.successor)
 
 
 @dataclass(frozen=True, slots=True)
@@ -288,8 +291,8 @@ class JournalRecord:
     """The record of a recovery in the journal.
 
     Attributes:
-        log_index: Log index of its last change.
-        close_time: When it was closed, by the leader's clock.
+        log_index: The index of the Raft log entry that last changed the record.
+        close_time: When the record was closed, by the leader's clock.
     """
 
     recovery: Recovery
@@ -304,7 +307,9 @@ class JournalRecord:
         return self.recovery.acknowledgement
 
 
-def trace_ids(recovery: Recovery) -> tuple[int, int]:
-    """Return the ids of the trace of a recovery and of its first span there."""
-    own = uuid.UUID(recovery.recovery_id).int
-    return int(recovery.trace_id, 16) if recovery.trace_id else own, own & 0xFFFF_FFFF_FFFF_FFFF or 1
+def derive_trace_ids(recovery: Recovery) -> tuple[int, int]:
+    """Return the trace ID of a recovery, and the ID of its first span."""
+    recovery_number = uuid.UUID(recovery.recovery_id).int
+    return int(
+        recovery.trace_id, 16
+    ) if recovery.trace_id else recovery_number, recovery_number & 0xFFFF_FFFF_FFFF_FFFF or 1

@@ -30,27 +30,27 @@ NOT_YET_KNOWN: Final = BinlogPosition("not-yet-known", 4)
 """Placeholder for the start position of a channel without GTID: no server has this log, so it would read nothing."""
 
 
-def channel_name(instance: Instance, channel: ReplicationChannel) -> str | None:
-    """Return the channel name to use in statements; None: the instance has only one channel."""
+def get_channel_name(instance: Instance, channel: ReplicationChannel) -> str | None:
+    """Return the channel name to use in statements, or None if the server has only one channel."""
     return channel.name if len(instance.channels) > 1 or instance.upstreams else None
 
 
-def channel_name_from(instance: Instance, source: InstanceKey) -> str | None:
-    """Return the name of the channel from a source; None = there is only one channel, or none."""
+def find_channel_name(instance: Instance, source: InstanceKey) -> str | None:
+    """Return the name of the channel from a source, or None if the server has no such channel or only one channel."""
     if len(instance.channels) < 2:
         return None
     return next((channel.name for channel in instance.channels if channel.source == source), None)
 
 
-def acknowledge(instance: Instance, acknowledges: bool) -> Operations:
-    """Return the operations that make a replica acknowledge or stop acknowledging.
+def set_acknowledging(instance: Instance, acknowledges: bool) -> Operations:
+    """Return the operations that make a replica start or stop sending semi-sync acknowledgements.
 
-    An acknowledging replica must not wait for replicas itself. The IO thread adopts the setting when it starts: it is
-    restarted unless it is stopped.
+    An acknowledging replica must not wait for replicas itself. The IO thread reads the setting only when it starts, so
+    a running IO thread is restarted.
     """
     switch = SetSemiSync(False if acknowledges and instance.semi_sync.source_enabled else None, acknowledges)
-    receives = any(channel.io_state is not ThreadState.OFF for channel in instance.channels)
-    return (switch, StopReplica(Threads.IO), StartReplica(Threads.IO)) if receives else (switch,)
+    is_receiving = any(channel.io_state is not ThreadState.OFF for channel in instance.channels)
+    return (switch, StopReplica(Threads.IO), StartReplica(Threads.IO)) if is_receiving else (switch,)
 
 
 def stop_receiving(instance: Instance, source: InstanceKey) -> Operations:
@@ -67,17 +67,17 @@ def stop_receiving(instance: Instance, source: InstanceKey) -> Operations:
 
 
 def stop_applying(instance: Instance, source: InstanceKey) -> StopReplica:
-    return StopReplica(Threads.SQL, channel_name_from(instance, source))
+    return StopReplica(Threads.SQL, find_channel_name(instance, source))
 
 
 def apply_received(instance: Instance, source: InstanceKey) -> Operations:
     """Return the operations that make a replica apply its relay log without receiving more."""
-    return (StartReplica(Threads.SQL, channel_name_from(instance, source)),)
+    return (StartReplica(Threads.SQL, find_channel_name(instance, source)),)
 
 
 def resume_replication(instance: Instance, source: InstanceKey) -> Operations:
     """Return the operations that start both threads: a freeze stops the IO thread, and a rescue also the applier."""
-    return (StartReplica(channel=channel_name_from(instance, source)),)
+    return (StartReplica(channel=find_channel_name(instance, source)),)
 
 
 def remove_channels(instance: Instance) -> Operations:
@@ -104,7 +104,7 @@ def repoint(
     return (stop, change, start)
 
 
-def by_commit_times(change: ChangeSource) -> ChangeSourceByCommitTimes:
+def position_by_commit_times(change: ChangeSource) -> ChangeSourceByCommitTimes:
     """Return the same change of source, with a position that the executor finds by commit times."""
     return ChangeSourceByCommitTimes(change.at(LATER).config)
 
@@ -114,11 +114,11 @@ def stop_and_start(instance: Instance, channel: ReplicationChannel) -> tuple[Sto
     return StopReplica(channel=name), StartReplica(channel=name)
 
 
-def new_channel(instance: Instance, source: InstanceKey, position: BinlogPosition | None = None) -> ChangeSource:
-    """Return the creation of a channel, without its account and its settings: see `ChangeSource.copying`.
+def create_channel(instance: Instance, source: InstanceKey, position: BinlogPosition | None = None) -> ChangeSource:
+    """Return the operation that creates a channel. `ChangeSource.with_settings_from` adds the account and settings.
 
     Args:
-        position: Start position in the source's binary log; None: GTID auto-positioning.
+        position: The start position in the source's binary log, or None for GTID auto-positioning.
     """
     # The server's own transactions count as well: `slave_pos` of a former primary has none of them.
     using_gtid = "slave_pos" if instance.channels_in_use else "current_pos"

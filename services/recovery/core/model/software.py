@@ -1,4 +1,4 @@
-"""What an upgrade can change on a server."""
+"""The parts of a server that an upgrade can change."""
 
 from __future__ import annotations
 

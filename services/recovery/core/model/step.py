@@ -13,9 +13,9 @@ from services.recovery.core.model.operations import (
     Operation,
     Operations,
     apply_all,
+    build_undo,
     dialect_of,
-    sql_of,
-    undo_of,
+    render_sql,
 )
 from services.shared.mysql.dialect import Dialect
 from services.shared.topology.instance import Instance
@@ -88,10 +88,13 @@ class StepState(enum.Enum):
 class Step:
     """One step of a plan or a recovery. Fields as in `recovery.proto`.
 
+    A step that changes a server is written to the journal twice: as an *intent* before it runs, then with its result.
+
     Attributes:
-        undo: The operations of its rollback.
-        dialect: That of its server, for showing the statements.
-        hold: Longest time its statements may run after the intent was proposed; None: it changes no server.
+        undo: The operations that roll the step back.
+        dialect: The SQL dialect of the step's server, for showing the statements.
+        hold: The time limit for the step's statements, counted from the proposal of its intent. It is None if the step
+            changes no server.
     """
 
     number: int
@@ -115,12 +118,12 @@ class Step:
 
     @property
     def statements(self) -> tuple[str, ...]:
-        """The SQL of its operations, for people."""
-        return sql_of(self.operations, self.dialect)
+        """The SQL of the step's operations, for display."""
+        return render_sql(self.operations, self.dialect)
 
     @property
     def undo_statements(self) -> tuple[str, ...]:
-        return sql_of(self.undo, self.dialect)
+        return render_sql(self.undo, self.dialect)
 
     @property
     def enables_writes(self) -> bool:
@@ -143,28 +146,28 @@ class Step:
 
     @property
     def is_first_entry(self) -> bool:
-        """Whether the journal gets it in this state first: as an intent, or as done if it needed none."""
+        """Whether this is the step's first entry in the journal: its intent, or its result if it needs no intent."""
         return self.state is StepState.RUNNING or (self.state is StepState.DONE and self.hold is None)
 
     @property
     def end_time(self) -> datetime | None:
-        """None = it has not ended, or was not timed."""
+        """When the step ended, or None if it has not ended or was not timed."""
         return self.start_time + self.elapsed if self.start_time is not None and self.elapsed is not None else None
 
-    def operations_of(self, kind: type[OperationT]) -> tuple[OperationT, ...]:
+    def get_operations(self, kind: type[OperationT]) -> tuple[OperationT, ...]:
         return tuple(operation for operation in self.operations if isinstance(operation, kind))
 
 
-def step_on(
+def make_step(
     instance: Instance, kind: StepKind, operations: Iterable[Operation] = (), *, reversible: bool = False, **fields: Any
 ) -> Step:
-    """Return a step without a number; a reversible one has the undo that restores the instance as given."""
+    """Return an unnumbered step on a server. If `reversible`, its undo restores the server to the state `instance`."""
     step = Step(0, kind, instance.key, tuple(operations), dialect=dialect_of(instance), **fields)
-    return replace(step, undo=undo_of(step.operations, instance)) if reversible else step
+    return replace(step, undo=build_undo(step.operations, instance)) if reversible else step
 
 
-def numbered(steps: Iterable[Step], first: int = 1) -> tuple[Step, ...]:
-    return tuple(replace(step, number=number) for number, step in enumerate(steps, start=first))
+def number_steps(steps: Iterable[Step], first_number: int = 1) -> tuple[Step, ...]:
+    return tuple(replace(step, number=number) for number, step in enumerate(steps, start=first_number))
 
 
 class RecoveryKind(enum.Enum):
@@ -194,17 +197,17 @@ class RecoveryKind(enum.Enum):
 
     @property
     def counts_as_promotion(self) -> bool:
-        """Whether it counts for the cooldown and the circuit breaker: only replacing a dead primary does."""
+        """Whether this kind replaces a dead primary, and so counts for the cooldown and the circuit breaker."""
         return self in (RecoveryKind.DEAD_PRIMARY, RecoveryKind.DEAD_CO_PRIMARY)
 
     @property
     def attaches(self) -> bool:
-        """Whether it makes one server a replica of the current primary."""
+        """Whether this kind makes one server a replica of the current primary."""
         return self in (RecoveryKind.REJOIN, RecoveryKind.REBUILD)
 
     @property
     def reconciles(self) -> bool:
-        """Whether it gives servers their desired state; it is safe to cancel at any step."""
+        """Whether this kind brings servers into their desired state. Such a recovery can be cancelled at any step."""
         return self in (
             RecoveryKind.RECONCILE,
             RecoveryKind.DEGRADE,
@@ -231,7 +234,7 @@ class RecoveryKind(enum.Enum):
 
     @property
     def begins_with_freeze(self) -> bool:
-        """Whether its first steps freeze and read the replicas of the failed instance."""
+        """Whether the first steps stop the IO threads of the failed server's replicas, and read their positions."""
         return self in (
             RecoveryKind.DEAD_PRIMARY,
             RecoveryKind.DEAD_CO_PRIMARY,
@@ -258,5 +261,5 @@ class RecoveryState(enum.Enum):
 
     @property
     def succeeded(self) -> bool:
-        """Whether it has reached its goal; for a promotion, a new primary is writable."""
+        """Whether the recovery has reached its goal. For a promotion, this means that a new primary is writable."""
         return self in (RecoveryState.SUCCEEDED, RecoveryState.SUCCEEDED_WITH_LOSSES, RecoveryState.OTHER_PROMOTED)

@@ -23,7 +23,7 @@ class VerificationState(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class TableCursor:
-    """Where a comparison continues: after `last_key`, or at the start of the table if that is empty."""
+    """The point at which a comparison continues: after `last_key`, or at the start of the table if that is empty."""
 
     database: str
     table: str
@@ -79,11 +79,11 @@ class Verification:
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """The outcome of one step for one replica.
+    """The result of comparing one range of rows on one replica.
 
     Attributes:
-        rest: None: the table has no further rows, or they cannot be compared.
-        result: None: these rows are equal.
+        rest: Where to continue, or None if the table has no further rows or they cannot be compared.
+        result: The difference or the problem that was found, or None if the rows are equal.
     """
 
     row_count: int = 0

@@ -14,10 +14,10 @@ from dataclasses import replace
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.model.operations import MAX_INJECTED, InjectEmpty, Operations, ReleaseCommits
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.step import StepKind, StepState, step_on
+from services.recovery.core.model.step import StepKind, StepState, make_step
 from services.recovery.core.procedures.run import Procedure, Run, execute
 from services.recovery.core.safety.rewind import why_may_have
-from services.recovery.core.servers.positions import executed, parsed, union_all, without
+from services.recovery.core.servers.positions import get_executed, subtract_if_known, try_parse_gtids, union_all
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet, abbreviated
 from services.shared.topology.instance import Instance
 
@@ -35,7 +35,7 @@ def inject_discarded_gtids(run: Run) -> Procedure[None]:
     cluster, primary = replace(run.situation().cluster, changed_times={}), run.successor
     if not (gtids := _find_reusable_gtids(run.recovery, cluster, primary)):
         return
-    step = step_on(
+    step = make_step(
         primary,
         StepKind.CONFIGURE,
         purpose=f"inject empty transactions for the discarded GTIDs {abbreviated(str(gtids))}",
@@ -49,12 +49,13 @@ def inject_discarded_gtids(run: Run) -> Procedure[None]:
 
 def _find_reusable_gtids(recovery: Recovery, cluster: Cluster, primary: Instance) -> GtidSet | None:
     """Return the discarded GTIDs that a member could assign again. An upstream's GTIDs may still be imported."""
-    primary_gtids = executed(primary)
+    primary_gtids = get_executed(primary)
     if primary_gtids is None or primary.flavor is None:
         return None
     gtid_texts = (get_gtids_discarded_by_copy(recovery), *(member.record.discarded for member in cluster.others))
-    gtids = without(
-        union_all(primary.flavor, filter(None, (parsed(primary.flavor, text) for text in gtid_texts))), primary_gtids
+    gtids = subtract_if_known(
+        union_all(primary.flavor, filter(None, (try_parse_gtids(primary.flavor, text) for text in gtid_texts))),
+        primary_gtids,
     )
     if isinstance(gtids, MysqlGtidSet):
         return gtids.only_uuids(member.record.server_uuid for member in cluster.others)

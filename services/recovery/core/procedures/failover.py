@@ -61,17 +61,17 @@ from services.recovery.core.safety.no_avoidable_loss import find_abandoned, why_
 from services.recovery.core.safety.single_writer import find_possible_writers
 from services.recovery.core.servers.agents import why_cannot_fetch
 from services.recovery.core.servers.positions import (
-    Held,
-    applied_all,
-    by_position,
-    channel_from,
+    ReplicaTransactions,
+    find_channel,
+    find_own_transactions,
+    get_failover_source,
+    get_received,
+    has_applied_relay_log,
     may_have_backlog,
-    missing,
-    own_transactions,
-    parsed,
-    read_from,
-    received,
-    without,
+    subtract,
+    subtract_if_known,
+    try_parse_gtids,
+    uses_file_position,
 )
 from services.recovery.core.servers.replicate_from import would_be_refused
 from services.recovery.core.steps.applier import ApplierResult
@@ -230,8 +230,8 @@ def _rescue_from_agent(run: Run, failures: Failures) -> Procedure[None]:
     while run.policy.rescue_timeout and (
         replica := _choose_fetching_replica(run, plan := _plan_ignoring_loss(run, failures))
     ):
-        source = read_from(replica, failed)
-        received_gtids = received(replica, source)
+        source = get_failover_source(replica, failed)
+        received_gtids = get_received(replica, source)
         if replica.key in failures.rescued or received_gtids is None or why_cannot_fetch(replica, source):
             return
         failures.rescued.add(replica.key)
@@ -258,7 +258,7 @@ def _rescue_from_agent(run: Run, failures: Failures) -> Procedure[None]:
 def _end_rescues(run: Run, failures: Failures) -> Procedure[None]:
     """Remove all temporary channels, including a former leader's. Exclude a replica that may still have one."""
     for attempts_left in reversed(range(_END_RESCUE_ATTEMPTS)):
-        last_rescue_steps = {step.instance: step for step in run.recovery.steps if step.operations_of(EndRescue)}
+        last_rescue_steps = {step.instance: step for step in run.recovery.steps if step.get_operations(EndRescue)}
         unfinished_keys = (
             key
             for key, step in last_rescue_steps.items()
@@ -279,12 +279,12 @@ def _fetch_from_old_primary(run: Run, failures: Failures) -> Procedure[None]:
     situation, plan = _build_situation(run, failures), _plan_ignoring_loss(run, failures)
     if (replica := _choose_fetching_replica(run, plan)) is None:
         return
-    primary_gtids, received_gtids = situation.fenced_gtids, received(replica, situation.failed)
+    primary_gtids, received_gtids = situation.fenced_gtids, get_received(replica, situation.failed)
     if (
         primary_gtids is None
         or received_gtids is None
         or type(received_gtids) is not type(primary_gtids)
-        or not missing(primary_gtids, received_gtids)
+        or not subtract(primary_gtids, received_gtids)
     ):
         return
     if situation.failed not in replica.sources or would_be_refused(received_gtids, run.old_primary, primary_gtids):
@@ -323,7 +323,7 @@ def _promote_chosen_replica(run: Run, failures: Failures) -> Procedure[StepResul
         # The donor applies its relay log, and the candidate fetches the rest from it. If the donor is lost or stopped,
         # the candidate fetches only what the donor has executed. The fetch deletes the candidate's own relay log, so
         # the candidate applies it first if the donor may be unable to replace it.
-        source = run.recovery.source_before(successor.key)
+        source = run.recovery.get_old_source(successor.key)
         donor = run.server(donor_key) if donor_key else None
         is_donor_idle = donor is not None and (
             donor.key in run.recovery.lost_replicas or not _may_start_applier(run, donor)
@@ -343,7 +343,7 @@ def _promote_chosen_replica(run: Run, failures: Failures) -> Procedure[StepResul
         fetch = catch_up_step(successor, source, donor_key) if donor_key else None
         # If the leader is lost, an announced promotion counts as possibly done, so it must not precede a long wait.
         is_quick = not unfrozen_keys and not may_have_backlog(
-            first_to_apply, run.recovery.source_before(first_to_apply.key)
+            first_to_apply, run.recovery.get_old_source(first_to_apply.key)
         )
         apply_result = yield from apply_backlog(
             run,
@@ -385,10 +385,10 @@ def _must_apply_before_fetch(run: Run, donor: Instance) -> bool:
     A busy applier must finish in any case, because the fetch cannot stop it during a lock wait or a long statement.
     """
     successor = run.successor
-    source = run.recovery.source_before(successor.key)
-    channel = channel_from(successor, source)
+    source = run.recovery.get_old_source(successor.key)
+    channel = find_channel(successor, source)
     is_applying = channel is not None and channel.sql_state is ThreadState.ON and not channel.sql_delay
-    is_busy = is_applying and applied_all(successor, source) is False
+    is_busy = is_applying and has_applied_relay_log(successor, source) is False
     return is_busy or bool(find_only_in_relay_log(successor, source, donor) or run.cluster.drift_of(donor))
 
 
@@ -406,8 +406,11 @@ def _find_unfrozen_replicas(run: Run) -> list[InstanceKey]:
 def _has_received_stated_loss(run: Run) -> bool:
     """Return whether the chosen replica has since received a part of the stated loss from the returned primary."""
     successor, loss = run.successor, run.recovery.loss
-    lost_gtids = parsed(successor.flavor, loss.gtid_set) if loss is not None else None
-    return lost_gtids is not None and without(lost_gtids, received(successor, run.recovery.failed)) != lost_gtids
+    lost_gtids = try_parse_gtids(successor.flavor, loss.gtid_set) if loss is not None else None
+    return (
+        lost_gtids is not None
+        and subtract_if_known(lost_gtids, get_received(successor, run.recovery.failed)) != lost_gtids
+    )
 
 
 def _get_max_apply_wait(run: Run, candidates: Sequence[PromotionCandidate]) -> timedelta | None:
@@ -480,7 +483,7 @@ def plan_adoption(situation: Situation) -> Plan | None:
         if server.sources in ((), (primary.key,))
         if server.key == situation.claimed
         or situation.acts_as_primary(server)
-        or isinstance(own_transactions(server, primary), Has)
+        or isinstance(find_own_transactions(server, primary), Has)
     ]
     if len(writers) != 1 or situation.target not in (None, writers[0].key):
         return None
@@ -511,12 +514,12 @@ def plan_adoption(situation: Situation) -> Plan | None:
 
 def _why_not_adopted(situation: Situation, writer: Instance) -> str:
     """Return why a replica that was promoted by hand cannot stay the primary, or "" if it can."""
-    if any(by_position(replica, situation.failed) for replica in situation.direct_replicas):
+    if any(uses_file_position(replica, situation.failed) for replica in situation.direct_replicas):
         return f"replicas use file positions, and the position at which {writer.key} was promoted is not known"
     if missing_by_holder := find_abandoned(situation, writer):
         holder = min(missing_by_holder)
         return f"{holder} has {missing_by_holder[holder]}, which {writer.key} lacks"
-    if not applied_all(writer, situation.failed):
+    if not has_applied_relay_log(writer, situation.failed):
         return f"{writer.key} may not have applied its relay log"
     ban_reason = situation.cluster.why_banned(writer)
     return f"{writer.key} is never promoted: {ban_reason}" if ban_reason else _why_needs_consent(situation, writer)
@@ -570,8 +573,11 @@ def _plan_promotion_of(situation: Situation, choice: Choice, chosen: Outcome, wh
     """Return the plan that promotes a candidate, unless the policy forbids it."""
     replica_set, successor = choice.replica_set, chosen.candidate
     situation = replace(situation, cluster=situation.cluster.with_drift(successor, chosen.drift))
-    own_holding = replica_set.holdings.get(successor.key, Held(None, None))
-    holdings = {**replica_set.holdings, successor.key: Held(chosen.gtids, own_holding.errant, own_holding.foreign)}
+    own_holding = replica_set.holdings.get(successor.key, ReplicaTransactions(None, None))
+    holdings = {
+        **replica_set.holdings,
+        successor.key: ReplicaTransactions(chosen.gtids, own_holding.errant, own_holding.foreign),
+    }
     loss = estimate_loss(situation, successor, holdings if replica_set.by_gtid else None)
     candidates = explain_choice(choice, chosen, why_chosen)
     refusal = choice.refusals.get(successor.key)

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from services.recovery.core.cluster.situation import as_unreachable
 from services.recovery.core.model.operations import SetReadOnly, dialect_of
-from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
+from services.recovery.core.model.step import RecoveryState, Step, StepKind, make_step
 from services.recovery.core.procedures.rewind import check_rewound_rows, kill_for_rewind
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.safety.loss import measure_actual_loss
@@ -36,7 +36,7 @@ def _try_read_only_alone(run: Run) -> Procedure[bool]:
     is_closed_primary = run.cluster.is_closed and is_primary
     if not (server.writable and (is_closed_primary or (is_replica and dialect_of(server).mariadb))):
         return False
-    return (yield from execute(step_on(server, StepKind.MAKE_READ_ONLY, [SetReadOnly(True)]))).done
+    return (yield from execute(make_step(server, StepKind.MAKE_READ_ONLY, [SetReadOnly(True)]))).done
 
 
 def fence_subject(run: Run) -> Procedure[FenceResult]:

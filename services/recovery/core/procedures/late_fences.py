@@ -15,7 +15,7 @@ from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.safety.loss import correct_loss, measure_actual_loss, with_other_losses
-from services.recovery.core.servers.positions import executed
+from services.recovery.core.servers.positions import get_executed
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import FenceCommand, FenceResult, fence_step, final_fence_step
 from services.shared.topology.instance import Instance
@@ -119,7 +119,7 @@ class LateFences:
             if (
                 primary is not None
                 and run.is_done(StepKind.PROMOTE)
-                and (primary_gtids := executed(primary)) is not None
+                and (primary_gtids := get_executed(primary)) is not None
             ):
                 loss = with_other_losses(loss, run.situation(), primary, primary_gtids)
             run.update(loss=correct_loss(recovery.loss, loss), extra=extra)

@@ -19,12 +19,12 @@ from dataclasses import replace
 
 from services.recovery.core.model.operations import ReleaseCommits, dialect_of
 from services.recovery.core.model.recovery import PREEMPTED_BY
-from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.procedures.promotion import list_direct_followers, will_acknowledge
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.safety.durability import is_acknowledging, plan_semi_sync_before_writes
-from services.recovery.core.servers.positions import channel_from
-from services.recovery.core.servers.replicate_from import configured_delay, has_filters, why_not_replicate_from
+from services.recovery.core.servers.positions import find_channel
+from services.recovery.core.servers.replicate_from import get_configured_delay, has_filters, why_not_replicate_from
 from services.recovery.core.steps.configure import get_semi_sync_wait
 from services.recovery.core.steps.log_in import is_move, is_visit, move_step, trial_login_step, visit_step
 from services.shared.topology.instance import Instance
@@ -73,7 +73,9 @@ def release_commits_after_visit(run: Run) -> Procedure[None]:
     """
     primary, visits = run.old_primary, [step for step in run.recovery.steps if is_visit(step, run.recovery.failed)]
     if visits and primary.writable and not run.recovery.cancelled_by.startswith(PREEMPTED_BY):
-        yield from execute(step_on(primary, StepKind.CONFIGURE, [ReleaseCommits()], purpose="release waiting commits"))
+        yield from execute(
+            make_step(primary, StepKind.CONFIGURE, [ReleaseCommits()], purpose="release waiting commits")
+        )
 
 
 def has_moved(run: Run, login: Step) -> bool:
@@ -113,10 +115,10 @@ def _plan_logins(run: Run) -> Iterator[Step]:
 
 def _can_change_source(replica: Instance, primary: Instance) -> bool:
     """Return whether a replica can change its source at any moment. On MariaDB, that deletes the relay log."""
-    channel = channel_from(replica, primary.key)
+    channel = find_channel(replica, primary.key)
     if channel is None or channel.runs_until or not (channel.gtid_positioning and channel.replicating):
         return False
-    return not (dialect_of(replica).mariadb and configured_delay(replica))
+    return not (dialect_of(replica).mariadb and get_configured_delay(replica))
 
 
 def _count_spare_acknowledgers(run: Run) -> int | None:

@@ -74,7 +74,7 @@ def _find_outage_start(run: Run) -> datetime | None:
     if recovery.kind is RecoveryKind.SWITCHOVER:
         blocks = (step for step in recovery.steps if step.kind is StepKind.BLOCK)
         noticed_blocks = (
-            step for step in blocks if step.operations_of(WaitForClients) or step.state is not StepState.SKIPPED
+            step for step in blocks if step.get_operations(WaitForClients) or step.state is not StepState.SKIPPED
         )
         start_time = next((step.start_time for step in noticed_blocks), None)
         # If the old primary could still commit after a change of leader, some applications have written meanwhile while
@@ -114,6 +114,6 @@ def _find_first_commit_time(run: Run) -> datetime | None:
     )
     connect_times = sorted((*connect_times, *own_replica_times))
     if len(connect_times) < wait_count:
-        releases = (step for step in recovery.steps if step.state is StepState.DONE and step.operations_of(Degrade))
+        releases = (step for step in recovery.steps if step.state is StepState.DONE and step.get_operations(Degrade))
         return next((step.end_time for step in releases), None if run.receiving else run.now)
     return max([publish_time, *connect_times[:wait_count]])

@@ -31,12 +31,12 @@ from services.recovery.core.model.operations import (
     SetReadOnly,
     SetSemiSync,
     Threads,
+    build_undo,
     dialect_of,
-    started_threads,
-    undo_of,
+    find_started_threads,
 )
 from services.recovery.core.model.plan import LOST_BECAUSE, Loss, LossState, Plan, PlanRefusal
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, step_on
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, make_step
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.procedures.upstream import upstream_steps
 from services.recovery.core.safety.closed_writes import without_enabling_writes
@@ -51,7 +51,13 @@ from services.recovery.core.safety.durability import (
 from services.recovery.core.safety.loss import why_crash_may_lose
 from services.recovery.core.safety.single_writer import find_possible_writers, why_second_writer
 from services.recovery.core.servers.commit_times import why_cannot_match
-from services.recovery.core.servers.positions import by_position, executed, received, received_position, without
+from services.recovery.core.servers.positions import (
+    get_executed,
+    get_received,
+    get_received_position,
+    subtract_if_known,
+    uses_file_position,
+)
 from services.recovery.core.steps.apply import ApplyCommand, apply_step
 from services.recovery.core.steps.catalogue import as_command
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
@@ -104,7 +110,7 @@ def stop_other_writers(run: Run, besides: InstanceKey | None = None) -> Procedur
         if situation.cluster.role_of(server.key) in REPLACED and server.key != situation.target:
             steps.append(final_fence_step(server))
         elif not situation.acts_as_primary(server):
-            steps.append(step_on(server, StepKind.MAKE_READ_ONLY, [_choose_read_only_operation(server)]))
+            steps.append(make_step(server, StepKind.MAKE_READ_ONLY, [_choose_read_only_operation(server)]))
             replica_keys.append(server.key)
     yield Together(steps)
     if held_up_replicas := [server for server in map(run.server, replica_keys) if is_held_up_by_own_commits(server)]:
@@ -165,8 +171,8 @@ def promotion_step(run: Run, old_primary: Instance) -> Step:
     protection = protection or inherit_wait_operations(
         run.recovery.semi_sync_source, successor, _count_acknowledgers(run)
     )
-    undo = undo_of(protection, successor)
-    return step_on(
+    undo = build_undo(protection, successor)
+    return make_step(
         successor,
         StepKind.PROMOTE,
         (*protection, *promote.operations),
@@ -197,11 +203,11 @@ def enable_wait_before_publication(run: Run) -> Procedure[None]:
     """
     successor, promote = run.successor, run.recovery.last_step(StepKind.PROMOTE)
     assert promote is not None
-    if promote.operations_of(SetSemiSync) or run.is_done(StepKind.SEMI_SYNC, successor.key):
+    if promote.get_operations(SetSemiSync) or run.is_done(StepKind.SEMI_SYNC, successor.key):
         return
     # No replica is re-pointed to the successor, so the wait counts only its own replicas.
     if wait := plan_semi_sync_before_writes(replace(run.situation(), failed=successor.key), successor):
-        result = yield from execute(step_on(successor, StepKind.SEMI_SYNC, wait))
+        result = yield from execute(make_step(successor, StepKind.SEMI_SYNC, wait))
         if not result.done and not isinstance(result, GuardResult):
             problem = f"durability is strict, and its wait for replicas could not be enabled: {result.error}"
             raise Abort(f"{successor.key} was not published: {problem}")
@@ -314,7 +320,7 @@ def _roll_back(run: Run) -> Procedure[str]:
     # If the channel from DEMOTE is still there, a restart would start it beside the upstreams. So they are not restored
     # now: `decide` removes that channel first, and then restores them.
     is_demoted = any(
-        step.instance == recovery.failed and step.operations_of(ResetReplica) and not result.done
+        step.instance == recovery.failed and step.get_operations(ResetReplica) and not result.done
         for step, result in zip((*first_steps, *other_steps), results, strict=True)
     )
     if was_stopped and not (keys_in_doubt or is_demoted) and run.old_primary.reading.last_check_valid:
@@ -339,7 +345,7 @@ def _roll_back(run: Run) -> Procedure[str]:
 def _add_wait_to_restore(run: Run, restore: Step) -> Step:
     """Return a restore step that enables the wait before it reopens the old primary. A restart may have disabled it."""
     reopens_primary = restore.instance == run.recovery.failed and restore.enables_writes
-    if not reopens_primary or any(wait.source for wait in restore.operations_of(SetSemiSync)):
+    if not reopens_primary or any(wait.source for wait in restore.get_operations(SetSemiSync)):
         return restore
     return replace(
         restore, operations=(*plan_semi_sync_before_writes(run.situation(), run.old_primary), *restore.operations)
@@ -423,7 +429,7 @@ def complete_promotion(run: Run, promote_result: StepResult | None) -> Procedure
     must_commit = run.recovery.kind is RecoveryKind.SWITCHOVER and not run.cluster.is_closed
     if verify_result.done and must_commit and plan_semi_sync_before_writes(run.situation(), run.successor):
         # A connected replica may still not acknowledge, and no timeout would end that wait.
-        commit = step_on(run.successor, StepKind.CONFIGURE, [ReleaseCommits()], purpose="complete an empty commit")
+        commit = make_step(run.successor, StepKind.CONFIGURE, [ReleaseCommits()], purpose="complete an empty commit")
         if not (commit_result := (yield from execute(commit))).done:
             error = f"applications cannot commit on {successor}: {commit_result.error}"
             verify_result = replace(verify_result, state=StepState.FAILED, error=error)
@@ -443,13 +449,13 @@ def _release_waiting_commits(run: Run) -> Procedure[None]:
 
 def _degrade_if_alone(run: Run) -> Procedure[None]:
     """End the wait of a published primary if no replica will acknowledge its commits, and policy allows that."""
-    is_degraded = any(step.state is StepState.DONE and step.operations_of(Degrade) for step in run.recovery.steps)
+    is_degraded = any(step.state is StepState.DONE and step.get_operations(Degrade) for step in run.recovery.steps)
     if (
         may_degrade(run.situation())
         and get_promotion_wait_count(run)
         and not (is_degraded or _count_acknowledgers(run))
     ):
-        yield from execute(step_on(run.successor, StepKind.SEMI_SYNC, [Degrade()]))
+        yield from execute(make_step(run.successor, StepKind.SEMI_SYNC, [Degrade()]))
 
 
 def _find_late_transfer(run: Run) -> Transfer | None:
@@ -457,11 +463,11 @@ def _find_late_transfer(run: Run) -> Transfer | None:
 
     If the promotion itself enabled semi-sync, the re-points have already waited for the transfer.
     """
-    step, inherited_gtids = run.recovery.last_step(StepKind.SEMI_SYNC, run.successor.key), executed(run.successor)
+    step, inherited_gtids = run.recovery.last_step(StepKind.SEMI_SYNC, run.successor.key), get_executed(run.successor)
     if step is None or step.state is not StepState.DONE or not inherited_gtids or get_promotion_wait_count(run):
         return None
     replicas = frozenset(key for key in list_direct_followers(run) if will_acknowledge(run, key))
-    waits = (wait for wait in step.operations_of(SetSemiSync) if wait.source)
+    waits = (wait for wait in step.get_operations(SetSemiSync) if wait.source)
     return next((Transfer(inherited_gtids, replicas, wait.replica_count or 1, wait.timeout) for wait in waits), None)
 
 
@@ -537,8 +543,8 @@ def _repoint_followers(
 def _needs_relay_log(run: Run, key: InstanceKey) -> bool:
     """Return whether a follower's relay log has transactions that its new source cannot send again."""
     recovery = run.recovery
-    source = run.server(recovery.source_after(key) or run.successor.key)
-    return bool(find_only_in_relay_log(run.server(key), recovery.source_before(key), source))
+    source = run.server(recovery.get_new_source(key) or run.successor.key)
+    return bool(find_only_in_relay_log(run.server(key), recovery.get_old_source(key), source))
 
 
 def _repoint_follower_step(run: Run, key: InstanceKey) -> Step:
@@ -547,22 +553,24 @@ def _repoint_follower_step(run: Run, key: InstanceKey) -> Step:
         return add_replica_settings(
             run, follow_new_primary_step(server, successor, by_position=recovery.promotion_position is not None)
         )
-    source = recovery.source_after(key) or successor.key
+    source = recovery.get_new_source(key) or successor.key
     kept_stopped = run.situation().get_threads_to_keep_stopped(server)
     needs_match = _needs_commit_time_match(run, server)
     return add_replica_settings(
         run,
-        repoint_step(server, recovery.source_before(key), source, successor.key, kept_stopped, needs_match=needs_match),
+        repoint_step(
+            server, recovery.get_old_source(key), source, successor.key, kept_stopped, needs_match=needs_match
+        ),
     )
 
 
 def _needs_commit_time_match(run: Run, replica: Instance) -> bool:
     """Return whether a replica without GTID cannot reach the position of the promotion, and commit times can help."""
     position, failed = run.recovery.promotion_position, run.recovery.failed
-    if position is None or run.recovery.kind is RecoveryKind.SWITCHOVER or not by_position(replica, failed):
+    if position is None or run.recovery.kind is RecoveryKind.SWITCHOVER or not uses_file_position(replica, failed):
         return False
-    promotion_position = received_position(run.successor, failed) if position.failed == LATER else position.failed
-    replica_position = received_position(replica, failed)
+    promotion_position = get_received_position(run.successor, failed) if position.failed == LATER else position.failed
+    replica_position = get_received_position(replica, failed)
     is_behind = (
         promotion_position is not None and replica_position is not None and promotion_position.follows(replica_position)
     )
@@ -571,7 +579,7 @@ def _needs_commit_time_match(run: Run, replica: Instance) -> bool:
 
 def _build_repoint_command(run: Run, key: InstanceKey, promote_result_primary: Instance) -> RepointCommand:
     """Return the re-point of a replica. If commits wait for that replica, the command also waits for its backlog."""
-    step, inherited_gtids = _repoint_follower_step(run, key), executed(promote_result_primary)
+    step, inherited_gtids = _repoint_follower_step(run, key), get_executed(promote_result_primary)
     if (
         inherited_gtids is None
         or step.source is not None
@@ -581,9 +589,11 @@ def _build_repoint_command(run: Run, key: InstanceKey, promote_result_primary: I
     replica = run.server(key)
     # On MariaDB, a re-point always deletes the relay log.
     kept_gtids = (
-        executed(replica) if dialect_of(replica).mariadb else received(replica, run.recovery.source_before(key))
+        get_executed(replica)
+        if dialect_of(replica).mariadb
+        else get_received(replica, run.recovery.get_old_source(key))
     )
-    return RepointCommand(step, backlog=without(inherited_gtids, kept_gtids))
+    return RepointCommand(step, backlog=subtract_if_known(inherited_gtids, kept_gtids))
 
 
 def _complete_steps(run: Run, steps: Sequence[Step | Command]) -> Procedure[None]:
@@ -631,14 +641,14 @@ def _plan_remaining_steps(run: Run, promote_result: StepResult | None) -> Iterat
     is_promoted = new_primary.read_only is False or run.cluster.is_closed
     postponed_operations = [*sequences.remove_channels(new_primary)] if is_promoted and promote.source is None else []
     if not isinstance(promote_result, PromoteResult) or promote_result.events_left:
-        postponed_operations += promote.operations_of(EnableEvent)
+        postponed_operations += promote.get_operations(EnableEvent)
     if postponed_operations:
-        yield step_on(successor, StepKind.DETACH, postponed_operations)
+        yield make_step(successor, StepKind.DETACH, postponed_operations)
 
     # If the old primary's replication is not started, it still needs the settings of its re-point.
     if recovery.kind is RecoveryKind.SWITCHOVER and not run.options.start_replication:
         if swap_operations := swap_semi_sync(old_primary, successor):
-            yield add_replica_settings(run, step_on(old_primary, StepKind.SEMI_SYNC, swap_operations))
+            yield add_replica_settings(run, make_step(old_primary, StepKind.SEMI_SYNC, swap_operations))
         unstarted = leave_unstarted_step(old_primary, successor, by_position=recovery.promotion_position is not None)
         if unstarted is not None and old_primary.key not in recovery.lost_replicas:
             yield unstarted
@@ -648,9 +658,9 @@ def _plan_remaining_steps(run: Run, promote_result: StepResult | None) -> Iterat
     if durability := get_enforced_durability(run.situation()):
         settings = choose_semi_sync(run.situation(), successor, successor)
         if settings and settings.source and acknowledger_count and not durability.is_strict:
-            yield step_on(successor, StepKind.SEMI_SYNC, (_limit_wait_count(run, settings),))
+            yield make_step(successor, StepKind.SEMI_SYNC, (_limit_wait_count(run, settings),))
     elif protection := inherit_wait_operations(old_wait, promote.apply(successor), acknowledger_count):
-        yield step_on(successor, StepKind.SEMI_SYNC, protection)
+        yield make_step(successor, StepKind.SEMI_SYNC, protection)
     elif old_wait is not None:
         outcome = f"it waits for no replica: {why_cannot_enable_wait(old_wait, successor, acknowledger_count)}"
         run.record(
@@ -658,7 +668,7 @@ def _plan_remaining_steps(run: Run, promote_result: StepResult | None) -> Iterat
         )
 
     for key in recovery.lost_replicas:
-        yield from _detach_lost_steps([run.server(key)], recovery.source_before(key), run.policy)
+        yield from _detach_lost_steps([run.server(key)], recovery.get_old_source(key), run.policy)
 
 
 def _detach_lost_steps(lost_replicas: Iterable[Instance], failed: InstanceKey, policy: Policy) -> Iterator[Step]:
@@ -670,21 +680,21 @@ def _detach_lost_steps(lost_replicas: Iterable[Instance], failed: InstanceKey, p
 
 def list_direct_followers(run: Run) -> list[InstanceKey]:
     """Return the followers that replicate directly from the new primary, sorted by endpoint."""
-    return [key for key in _list_followers(run) if run.recovery.source_after(key) == run.successor.key]
+    return [key for key in _list_followers(run) if run.recovery.get_new_source(key) == run.successor.key]
 
 
 def get_promotion_wait_count(run: Run) -> int:
     """Return the wait count that the promotion has set, or 0 if it has not enabled the wait."""
     promote = run.recovery.last_step(StepKind.PROMOTE)
     assert promote is not None
-    return next((wait.replica_count or 1 for wait in promote.operations_of(SetSemiSync) if wait.source), 0)
+    return next((wait.replica_count or 1 for wait in promote.get_operations(SetSemiSync) if wait.source), 0)
 
 
 def will_acknowledge(run: Run, follower: InstanceKey) -> bool:
     """Return whether a server acknowledges the commits of the new primary once it is re-pointed."""
     step = _repoint_follower_step(run, follower)
     is_enabled = step.apply(run.server(follower)).semi_sync.replica_enabled
-    return bool(is_enabled) and Threads.IO in started_threads(step.operations)
+    return bool(is_enabled) and Threads.IO in find_started_threads(step.operations)
 
 
 def list_own_replicas(run: Run) -> list[Instance]:

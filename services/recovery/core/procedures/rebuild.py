@@ -24,7 +24,7 @@ from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import InstallPlugin, dialect_of
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.recovery import PREEMPTED_BY
-from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.procedures.discarded_gtids import record_log_readers
 from services.recovery.core.procedures.fence import execute_or_abort, fence_and_compare, fence_subject
 from services.recovery.core.procedures.reconcile import must_reconcile_before_copy
@@ -39,7 +39,7 @@ from services.recovery.core.servers.copies import (
     why_agents_cannot_copy,
 )
 from services.recovery.core.servers.inventory import Inventory, why_not_cloned
-from services.recovery.core.servers.replicate_from import configured_delay, has_filters
+from services.recovery.core.servers.replicate_from import get_configured_delay, has_filters
 from services.recovery.core.steps.configure import degrade_step
 from services.recovery.core.steps.rebuild import (
     CompareCommand,
@@ -165,7 +165,7 @@ def _compare_copy(run: Run, inventory: Inventory | None) -> Procedure[None]:
 def _detach_subject(run: Run) -> Procedure[None]:
     """Remove the server's channels, so that it is no failover candidate and acknowledges no commits."""
     if operations := sequences.remove_channels(run.subject):
-        yield from execute_or_abort(step_on(run.subject, StepKind.DETACH, operations))
+        yield from execute_or_abort(make_step(run.subject, StepKind.DETACH, operations))
 
 
 def _detach_uncompared_copy(run: Run) -> Procedure[None]:
@@ -236,17 +236,17 @@ def plan_rebuild(situation: Situation) -> Plan:
 
     if uses_clone:
         steps = [
-            step_on(server, StepKind.PREPARE, [InstallPlugin("clone")], source=donor.key),
-            step_on(donor, StepKind.PREPARE, [InstallPlugin("clone")]),
+            make_step(server, StepKind.PREPARE, [InstallPlugin("clone")], source=donor.key),
+            make_step(donor, StepKind.PREPARE, [InstallPlugin("clone")]),
             *unblocking_steps,
-            step_on(server, StepKind.COPY, clone_operations(donor.key), source=donor.key),
+            make_step(server, StepKind.COPY, clone_operations(donor.key), source=donor.key),
         ]
     else:
         copy_method = BY_AGENTS if agent_donors else situation.rebuild_hook
         steps = [
-            step_on(server, StepKind.PREPARE, source=donor.key, subject=copy_method),
+            make_step(server, StepKind.PREPARE, source=donor.key, subject=copy_method),
             *unblocking_steps,
-            step_on(server, StepKind.COPY, source=donor.key, subject=copy_method),
+            make_step(server, StepKind.COPY, source=donor.key, subject=copy_method),
         ]
     return situation.plan(primary.key, steps, NO_PROMOTION, followers=(server.key,))
 
@@ -365,7 +365,7 @@ def _list_donors(server: Instance, primary: Instance, situation: Situation) -> l
         if replica.key != server.key and replica.key not in situation.cluster.hands_off
         if replica.reading.last_check_valid and replica.replicating and len(replica.channels) == 1
         if has_filters(replica) is False and not situation.cluster.drift_of(replica)
-        if not (replica.errant_gtid_set or configured_delay(replica))
+        if not (replica.errant_gtid_set or get_configured_delay(replica))
         if replica.downtime is None and replica.log_replica_updates
         if not (lost_own(replica, primary) or never_sent(replica, primary))
     ]

@@ -30,7 +30,7 @@ from services.recovery.core.model.operations import (
     dialect_of,
 )
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
-from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState, step_on
+from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState, make_step
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together, execute
 from services.recovery.core.safety.degradation import find_replicas_nearly_in_sync, is_still_degraded, why_interrupted
@@ -101,7 +101,7 @@ def reconcile_settings(run: Run) -> Procedure[None]:
     for server, options in _list_required_options(situation := run.situation()):
         if get_writable_option_file(situation.cluster, server) is None and find_unsaved_options(server, options):
             outcome = "needs these lines in its option file, unless it has them"
-            skipped = step_on(server, StepKind.CONFIGURE, state=StepState.SKIPPED, outcome=outcome)
+            skipped = make_step(server, StepKind.CONFIGURE, state=StepState.SKIPPED, outcome=outcome)
             run.record(replace(skipped, remaining_statements=option_lines(options)))
     error = "; ".join(errors) or plan.refusal_reason
     run.end(RecoveryState.FAILED if error else RecoveryState.SUCCEEDED, error)
@@ -111,7 +111,7 @@ def _undo_interrupted_steps(run: Run, interrupted_steps: Iterable[Step]) -> Proc
     """Start the threads that steps may have left stopped, and restore `super_read_only`."""
     yield Together(
         [
-            step_on(run.server(step.instance), StepKind.UNDO, step.undo)
+            make_step(run.server(step.instance), StepKind.UNDO, step.undo)
             for step in interrupted_steps
             if step.instance and step.undo
         ]
@@ -148,7 +148,7 @@ def must_reconcile_before_copy(situation: Situation, copied_key: InstanceKey) ->
     if durability is None or primary.downtime or not why_not_in_force(durability, primary, situation.servers):
         return False
     detached_situation = situation.with_readings([replace(instance_of(situation.snapshot, copied_key), channels=())])
-    return any(step.operations_of(SetSemiSync) for step in plan_reconcile(detached_situation).steps)
+    return any(step.get_operations(SetSemiSync) for step in plan_reconcile(detached_situation).steps)
 
 
 def _list_goals(situation: Situation) -> Iterator[tuple[Instance, SetSemiSync]]:
@@ -202,7 +202,7 @@ def _plan_steps(situation: Situation) -> Iterator[Step]:
         yield from (timers_step(server, situation.policy) for server, _ in replicas)
     if is_degraded:
         yield from _end_degradation_steps(situation, primary_goal)
-    has_reconnected = any(step.operations_of(StopReplica) for step in situation.steps)
+    has_reconnected = any(step.get_operations(StopReplica) for step in situation.steps)
     if has_enough and primary.semi_sync.source_enabled and has_reconnected and primary.writable:
         yield release_commits_step(primary)
     for server, goal in goals if durability is not None else ():
@@ -218,7 +218,7 @@ def _plan_steps(situation: Situation) -> Iterator[Step]:
 
 
 def _configure_step(server: Instance, purpose: str, *operations: Operation, undo: Operations = ()) -> Step:
-    return step_on(server, StepKind.CONFIGURE, operations, purpose=purpose, undo=undo)
+    return make_step(server, StepKind.CONFIGURE, operations, purpose=purpose, undo=undo)
 
 
 def _primary_wait_step(primary: Instance, goal: SetSemiSync) -> Step:

@@ -12,7 +12,7 @@ from services.recovery.core.model.step import RecoveryState, StepKind
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Abort, Procedure, Run, Together
 from services.recovery.core.safety.no_avoidable_loss import why_not_reconnect
-from services.recovery.core.servers.positions import channel_from
+from services.recovery.core.servers.positions import find_channel
 from services.recovery.core.steps.reconnect import reconnect_step
 from services.shared.topology.channel import ThreadState
 from services.shared.topology.instance import Instance
@@ -45,7 +45,7 @@ def plan_reconnect(situation: Situation) -> Plan:
 
 
 def _why_left_out(replica: Instance, situation: Situation) -> tuple[Refusal, str] | None:
-    channel = channel_from(replica, situation.failed)
+    channel = find_channel(replica, situation.failed)
     if silence_reason := describe_unreachable(replica):
         return Refusal.UNREACHABLE, f"it {silence_reason}"
     # A former leader may have been lost between the stop and the start.

@@ -21,7 +21,7 @@ from services.recovery.core.cluster.drift import needs_row_check
 from services.recovery.core.cluster.situation import Situation, describe_unreachable, instance_of, list_sources_above
 from services.recovery.core.model.operations import SetReadOnly
 from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal
-from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.procedures.fence import fence_and_compare
 from services.recovery.core.procedures.in_order import execute_in_order
 from services.recovery.core.procedures.refusals import RefusedPlan, refuse_plan
@@ -79,7 +79,7 @@ def attach_subject(run: Run) -> Procedure[None]:
 
 def _reopen_primary_step(primary_situation: Situation) -> Step:
     primary = primary_situation.primary
-    return step_on(
+    return make_step(
         primary, StepKind.MAKE_WRITABLE, (*plan_semi_sync_before_writes(primary_situation, primary), SetReadOnly(False))
     )
 

@@ -35,7 +35,13 @@ from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step,
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.repoint import can_match_commit_times, why_orphan_cannot_move
 from services.recovery.core.procedures.run import Procedure, Run, Together, execute
-from services.recovery.core.servers.positions import executed, held, missing, received, received_position
+from services.recovery.core.servers.positions import (
+    classify_transactions,
+    get_executed,
+    get_received,
+    get_received_position,
+    subtract,
+)
 from services.recovery.core.servers.replicate_from import why_not_replicate_from
 from services.recovery.core.steps.repoint import repoint_step
 from services.recovery.core.steps.verify import VerifyCommand, verify_step
@@ -292,15 +298,15 @@ def _count_replicas(instance: Instance, situation: Situation) -> int:
 
 def _has_received_more(replica: Instance, other: Instance) -> bool:
     source = replica.sources[0]
-    own_gtids, other_gtids = received(replica, source), received(other, source)
+    own_gtids, other_gtids = get_received(replica, source), get_received(other, source)
     if (
         own_gtids is not None
         and other_gtids is not None
         and type(own_gtids) is type(other_gtids)
         and (own_gtids or other_gtids)
     ):
-        return bool(missing(own_gtids, other_gtids)) and own_gtids.count() > other_gtids.count()
-    own_position, other_position = received_position(replica, source), received_position(other, source)
+        return bool(subtract(own_gtids, other_gtids)) and own_gtids.count() > other_gtids.count()
+    own_position, other_position = get_received_position(replica, source), get_received_position(other, source)
     return own_position is not None and other_position is not None and own_position.follows(other_position)
 
 
@@ -326,17 +332,17 @@ def _why_sibling_is_unfit(sibling: Instance, situation: Situation) -> tuple[Refu
 
 def _why_sibling_is_behind(sibling: Instance, failed: Instance) -> tuple[Refusal, str] | None:
     source = failed.sources[0]
-    failed_gtids, sibling_gtids = executed(failed), received(sibling, source)
+    failed_gtids, sibling_gtids = get_executed(failed), get_received(sibling, source)
     if (
         failed_gtids is not None
         and sibling_gtids is not None
         and type(failed_gtids) is type(sibling_gtids)
         and (failed_gtids or sibling_gtids)
     ):
-        errant = held(failed, Instance(source, flavor=failed.flavor), ()).errant
-        missing_gtids = missing(missing(failed_gtids, errant) if errant is not None else failed_gtids, sibling_gtids)
+        errant = classify_transactions(failed, Instance(source, flavor=failed.flavor), ()).errant
+        missing_gtids = subtract(subtract(failed_gtids, errant) if errant is not None else failed_gtids, sibling_gtids)
         return (Refusal.CANNOT_CATCH_UP, f"it lacks {missing_gtids}, which {failed.key} had") if missing_gtids else None
-    failed_position, sibling_position = received_position(failed, source), received_position(sibling, source)
+    failed_position, sibling_position = get_received_position(failed, source), get_received_position(sibling, source)
     if failed_position is not None and sibling_position is not None and failed_position.follows(sibling_position):
         return Refusal.CANNOT_CATCH_UP, f"it is behind {failed.key}"
     return None

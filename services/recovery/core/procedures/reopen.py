@@ -14,7 +14,7 @@ from services.recovery.core.cluster.situation import Situation, describe_unreach
 from services.recovery.core.model import sequences
 from services.recovery.core.model.operations import SetReadOnly, SetSemiSync
 from services.recovery.core.model.plan import NO_PROMOTION, Loss, LossState, Plan, PlanRefusal
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind, step_on
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, make_step
 from services.recovery.core.procedures.in_order import execute_in_order
 from services.recovery.core.procedures.promotion import stop_other_writers
 from services.recovery.core.procedures.refusals import refuse_plan
@@ -83,7 +83,7 @@ def plan_writable(situation: Situation) -> Plan:
             )
     operations = (*plan_semi_sync_before_writes(situation, primary), SetReadOnly(False))
     steps = (
-        [] if situation.cluster.is_closed else [step_on(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
+        [] if situation.cluster.is_closed else [make_step(primary, StepKind.MAKE_WRITABLE, operations, source=partner)]
     )
     if (sources or ((is_after_restart or is_rollback_pending) and primary.channels_left_over)) and partner is None:
         steps[:0] = _remove_channels_steps(primary)
@@ -127,7 +127,7 @@ def _remove_channels_steps(primary: Instance) -> list[Step]:
     needs_fence = not primary.read_only and semi_sync.lacks_replicas and semi_sync.source_status is not False
     if semi_sync.source_enabled and (primary.read_only or needs_fence):
         removal = SetSemiSync(source=False), *removal, SetSemiSync(source=True)
-    return [*([fence_step(primary)] if needs_fence else []), step_on(primary, StepKind.DETACH, removal)]
+    return [*([fence_step(primary)] if needs_fence else []), make_step(primary, StepKind.DETACH, removal)]
 
 
 def _assess_restart_loss(primary: Instance) -> Loss:

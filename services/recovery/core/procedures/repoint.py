@@ -37,23 +37,23 @@ from services.recovery.core.model.operations import (
     WaitForPosition,
     WaitForReplication,
     WaitForTransactions,
-    leaving_stopped,
+    start_without_threads,
 )
 from services.recovery.core.model.step import Step
 from services.recovery.core.safety.no_avoidable_loss import why_only_copy
 from services.recovery.core.servers.commit_times import why_cannot_match
 from services.recovery.core.servers.positions import (
-    channel_from,
-    executed,
-    from_other_sources,
-    held,
-    missing,
-    purged,
-    received,
+    classify_transactions,
+    find_channel,
+    find_gtids_from_other_sources,
+    get_executed,
+    get_purged,
+    get_received,
+    subtract,
+    subtract_if_known,
     union,
-    without,
 )
-from services.recovery.core.servers.replicate_from import unread_settings, why_not_replicate_from, why_out_of_order
+from services.recovery.core.servers.replicate_from import list_unread_settings, why_not_replicate_from, why_out_of_order
 from services.recovery.core.steps.change import change_step, start_step, stop_step
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.registry.policy import Policy
@@ -109,7 +109,7 @@ def plan_move_by_commit_times(
     check_channel_settings(replica, channel)
     if replica.read_only is not True:
         raise Refused(ChangeRefusal.WRITABLE, f"{replica.key} is not read-only: make it read-only first")
-    change = sequences.by_commit_times(ChangeSource.of(channel, target.key))
+    change = sequences.position_by_commit_times(ChangeSource.of(channel, target.key))
     purpose = f"replicate from {target.key} instead of {channel.source}, by a match of commit times (experimental)"
     return (change_source_step(replica, channel, change, purpose, kept_stopped),)
 
@@ -191,7 +191,7 @@ def change_source_step(
     stop, start = sequences.stop_and_start(replica, channel)
     source = channel.source if change.config.source == channel.endpoint else change.config.source
     start_operations = (
-        leaving_stopped(kept_stopped, start)
+        start_without_threads(kept_stopped, start)
         if kept_stopped
         else (start, WaitForReplication(source, channel=channel.name))
     )
@@ -201,7 +201,7 @@ def change_source_step(
 
 def why_orphan_cannot_move(situation: Situation, orphan: Instance, target: Instance) -> str:
     """Return why a replica of the failed server cannot be re-pointed to another source now, or "" if it can."""
-    channel = channel_from(orphan, situation.failed)
+    channel = find_channel(orphan, situation.failed)
     assert channel is not None
     try:
         check_new_source(situation.cluster, orphan, target)
@@ -290,7 +290,7 @@ def check_gtid_mode(instance: Instance) -> None:
 
 def check_channel_settings(replica: Instance, channel: ReplicationChannel) -> None:
     """Check that every channel setting was read which a change of the channel would otherwise reset."""
-    unread_names = unread_settings(channel)
+    unread_names = list_unread_settings(channel)
     if unread_names:
         raise Refused(
             ChangeRefusal.SETTING_LOST,
@@ -315,32 +315,36 @@ def check_gtid_sets(
             send it again. Transactions that were errant on the dead source do not count, or the replica would have no
             source at all.
     """
-    replica_gtids = received(replica, source) if is_orphan and source is not None else executed(replica)
+    replica_gtids = get_received(replica, source) if is_orphan and source is not None else get_executed(replica)
     # MariaDB refuses a replica that is ahead of it, and only a requested move waits for the new source.
     may_lag = not is_orphan or target.flavor is Flavor.MYSQL
-    purged_gtids, target_gtids = purged(target), _predict_gtids(snapshot, target, may_lag=may_lag)
+    purged_gtids, target_gtids = get_purged(target), _predict_gtids(snapshot, target, may_lag=may_lag)
     if replica_gtids is None or purged_gtids is None or target_gtids is None:
         unread_key = replica.key if replica_gtids is None else target.key
         raise Refused(
             ChangeRefusal.POSITION_UNKNOWN, f"the executed or purged transactions of {unread_key} could not be read"
         )
-    purged_and_missing = missing(purged_gtids, replica_gtids)
+    purged_and_missing = subtract(purged_gtids, replica_gtids)
     if purged_and_missing:
         raise Refused(
             ChangeRefusal.PURGED,
             f"{target.key} has purged {purged_and_missing}, which {replica.key} lacks, so it needs a rebuild",
         )
-    errant_gtids = missing(replica_gtids, target_gtids)
+    errant_gtids = subtract(replica_gtids, target_gtids)
     if errant_gtids and source is not None:
         current_source = snapshot.instances.get(source)
-        source_gtids = target_gtids, None if current_source is None else executed(current_source)
-        errant_gtids = without(errant_gtids, from_other_sources(replica, source, source_gtids))
+        source_gtids = target_gtids, None if current_source is None else get_executed(current_source)
+        errant_gtids = subtract_if_known(errant_gtids, find_gtids_from_other_sources(replica, source, source_gtids))
         if (
             is_orphan
-            and (replicated := held(replica, Instance(source, flavor=replica.flavor), (), source_gtids).replicated)
+            and (
+                replicated := classify_transactions(
+                    replica, Instance(source, flavor=replica.flavor), (), source_gtids
+                ).replicated
+            )
             is not None
         ):
-            errant_gtids = missing(replicated, target_gtids)
+            errant_gtids = subtract(replicated, target_gtids)
     if errant_gtids:
         raise Refused(
             ChangeRefusal.ERRANT_GTID,
@@ -361,13 +365,13 @@ def check_gtid_sets(
 
 def _predict_gtids(snapshot: TopologySnapshot, target: Instance, *, may_lag: bool) -> GtidSet | None:
     """Return the transactions that a server has received. With `may_lag`, add those of the servers above it."""
-    gtids = executed(target)
+    gtids = get_executed(target)
     for source in target.sources:
-        received_gtids = received(target, source)
+        received_gtids = get_received(target, source)
         gtids = union(gtids, received_gtids) if gtids is not None and received_gtids is not None else gtids
     for key in list_sources_above(snapshot, target.key) if may_lag else ():
         ancestor = snapshot.instances.get(key)
-        ancestor_gtids = executed(ancestor) if ancestor is not None else None
+        ancestor_gtids = get_executed(ancestor) if ancestor is not None else None
         if gtids is not None and type(ancestor_gtids) is type(gtids):
             assert ancestor_gtids is not None
             gtids = union(gtids, ancestor_gtids)

@@ -10,8 +10,8 @@ Example:
 from __future__ import annotations
 
 from services.recovery.core.model.operations import SetBinlogFormat, StartReplica, StopReplica, Threads
-from services.recovery.core.model.sequences import channel_name_from
-from services.recovery.core.model.step import Step, StepKind, step_on
+from services.recovery.core.model.sequences import find_channel_name
+from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.procedures.promotion import list_direct_followers
 from services.recovery.core.procedures.run import Procedure, Run, Together, execute
 from services.recovery.core.servers.replicate_from import rejects_row_events
@@ -37,13 +37,15 @@ def accept_row_events(run: Run, donor: Instance) -> Procedure[bool]:
 def restore_binlog_format(run: Run) -> Procedure[None]:
     """Undo `accept_row_events` on the chosen replica. After a failure it stays `MIXED`, like its followers."""
     successor = run.successor
-    if any(step.instance == successor.key and step.operations_of(SetBinlogFormat) for step in run.recovery.steps):
+    if any(step.instance == successor.key and step.get_operations(SetBinlogFormat) for step in run.recovery.steps):
         yield from execute(_set_binlog_format_step(run, successor, "STATEMENT"))
 
 
 def _set_binlog_format_step(run: Run, replica: Instance, binlog_format: str) -> Step:
-    channel = channel_name_from(replica, run.recovery.source_before(replica.key))
+    channel = find_channel_name(replica, run.recovery.get_old_source(replica.key))
     stays_stopped = Threads.SQL in run.situation().get_threads_to_keep_stopped(replica)
     start = () if stays_stopped else (StartReplica(Threads.SQL, channel),)
     operations = (StopReplica(Threads.SQL, channel), SetBinlogFormat(binlog_format), *start)
-    return step_on(replica, StepKind.CONFIGURE, operations, purpose=f"set binlog_format to {binlog_format}", undo=start)
+    return make_step(
+        replica, StepKind.CONFIGURE, operations, purpose=f"set binlog_format to {binlog_format}", undo=start
+    )

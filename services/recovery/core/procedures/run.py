@@ -26,7 +26,7 @@ from services.recovery.core.servers.copies import (
     CopyHosts,
     no_copy_host,
 )
-from services.recovery.core.servers.positions import as_applied
+from services.recovery.core.servers.positions import with_relay_log_applied
 from services.recovery.core.servers.record import SavedFlushing
 from services.recovery.core.steps.catalogue import get_command_class
 from services.recovery.core.steps.command import Command, GuardResult, StepResult
@@ -239,7 +239,7 @@ class Run:
 
     def note_result(self, step: Step, result: StepResult) -> None:
         """Update what this recovery knows about a server from the result of a step."""
-        if step.instance is not None and result.state is StepState.FAILED and step.operations_of(RelaxFlushing):
+        if step.instance is not None and result.state is StepState.FAILED and step.get_operations(RelaxFlushing):
             self.save_flushing(step.instance, None)
             self.record(replace(step, undo=()))  # A refusal of the undo would end a rollback early.
         if step.instance is None or isinstance(result, GuardResult):
@@ -263,12 +263,15 @@ class Run:
         elif get_command_class(step).probes or result.dead or result.state is StepState.UNKNOWN:
             self.observe(as_unreachable(server, result.error or result.outcome))
         elif step.kind is StepKind.APPLY and result.done:
-            self.readings[server.key], self._merged = as_applied(server), None  # No newer than the last reading.
+            self.readings[server.key], self._merged = (
+                with_relay_log_applied(server),
+                None,
+            )  # No newer than the last reading.
         elif step.kind is StepKind.MAKE_READ_ONLY and result.done:
             self.observe(step.apply(server))
         else:
             self.read_times.pop(server.key, None)
-        if result.done and result.reading is not None and step.operations_of(RestoreFlushing):
+        if result.done and result.reading is not None and step.get_operations(RestoreFlushing):
             self.save_flushing(server.key, None)
 
     # The record.

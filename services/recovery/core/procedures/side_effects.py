@@ -9,17 +9,17 @@ from typing import Final
 from services.recovery.core.cluster.situation import instance_of
 from services.recovery.core.model.hooks import (
     NO_HOOKS,
-    Due,
+    DueHook,
     Hook,
     HookCall,
     HookFacts,
     HookPoint,
     Hooks,
-    aborted_by,
-    due,
-    hooks_after,
-    hooks_before,
-    parallel_hooks,
+    find_aborting_step,
+    list_due_hooks,
+    list_hooks_after,
+    list_hooks_before,
+    list_parallel_hooks,
 )
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.run import Abort, Run
@@ -83,21 +83,21 @@ class SideEffectSchedule:
         """
         if not self._has_begun:
             yield from self._schedule_in_order(
-                hooks_before(self._side_effects.hooks, self._run.recovery.kind), may_abort=True
+                list_hooks_before(self._side_effects.hooks, self._run.recovery.kind), may_abort=True
             )
 
     def schedule_hooks_after(self) -> Iterator[Command]:
         """Yield the hooks that follow the procedure, one at a time."""
         recovery = self._run.recovery
-        hooks = hooks_after(self._side_effects.hooks, recovery.kind, succeeded=recovery.state.succeeded)
+        hooks = list_hooks_after(self._side_effects.hooks, recovery.kind, succeeded=recovery.state.succeeded)
         return self._schedule_in_order(hooks, may_abort=False)
 
     def schedule_background_commands(self) -> Iterator[Command]:
         """Yield the background commands that are due, including those that a former leader left without a result."""
         recovery, hooks = self._run.recovery, self._side_effects.hooks
-        early_hooks = [hook for hook in hooks_before(hooks, recovery.kind) if hook.background and self._has_begun]
-        late_hooks = parallel_hooks(hooks, recovery.kind) if recovery.is_published else ()
-        for call in due((*early_hooks, *late_hooks), recovery.steps):
+        early_hooks = [hook for hook in list_hooks_before(hooks, recovery.kind) if hook.background and self._has_begun]
+        late_hooks = list_parallel_hooks(hooks, recovery.kind) if recovery.is_published else ()
+        for call in list_due_hooks((*early_hooks, *late_hooks), recovery.steps):
             yield self._build_command(call, background=True)
         store_steps = (step for step in recovery.steps if step.kind is StepKind.STORE)
         updated_stores = {
@@ -124,14 +124,14 @@ class SideEffectSchedule:
 
     def _schedule_in_order(self, hooks: Sequence[Hook], *, may_abort: bool) -> Iterator[Command]:
         while True:
-            if may_abort and (failed_step := aborted_by(hooks, self._run.recovery.steps)):
+            if may_abort and (failed_step := find_aborting_step(hooks, self._run.recovery.steps)):
                 error = f"{PRE_HOOK_FAILED}: hook {failed_step.subject}: {failed_step.error}"
                 raise Abort(f"{error}; nothing was changed; `--skip-hooks` skips the hooks")
-            if not (calls := due(hooks, self._run.recovery.steps)):
+            if not (calls := list_due_hooks(hooks, self._run.recovery.steps)):
                 return
             yield self._build_command(calls[0], background=calls[0].hook.background)
 
-    def _build_command(self, due_call: Due, *, background: bool) -> Command:
+    def _build_command(self, due_call: DueHook, *, background: bool) -> Command:
         call = self._build_call(due_call.hook, due_call.attempt)
         return HookCommand(hook_step(call), call=call, background=background)
 

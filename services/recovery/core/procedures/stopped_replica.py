@@ -6,7 +6,7 @@ from services.recovery.core.cluster.situation import Situation, instance_of
 from services.recovery.core.cluster.stops import classify_stop, is_slow_to_reconnect
 from services.recovery.core.model.operations import StartReplica
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
-from services.recovery.core.model.sequences import channel_name
+from services.recovery.core.model.sequences import get_channel_name
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
 from services.recovery.core.procedures.fence import execute_or_abort
 from services.recovery.core.procedures.refusals import refuse_plan
@@ -44,7 +44,7 @@ def plan_stopped_replica(situation: Situation) -> Plan:
         reason = f"the replication of {replica.key} was stopped by an operator, or by an error that does not pass"
         return refuse_plan(situation, (), PlanRefusal.VETO, reason)
     (channel,) = replica.channels
-    start = StartReplica(channel=channel_name(replica, channel))
+    start = StartReplica(channel=get_channel_name(replica, channel))
     step = change_step(replica, "start replication", start, reversible=False)
     return situation.plan(channel.source, [step], NO_PROMOTION)
 

@@ -46,15 +46,15 @@ from services.recovery.core.procedures.run import Abort, Procedure, Run, Togethe
 from services.recovery.core.procedures.upstream import release_upstreams_steps, why_upstream_stays
 from services.recovery.core.safety.loss import why_crash_may_lose
 from services.recovery.core.servers.positions import (
-    applied_all,
-    by_position,
-    channel_from,
-    executed,
-    lag_of,
-    missing,
-    without,
+    find_channel,
+    get_executed,
+    get_lag,
+    has_applied_relay_log,
+    subtract,
+    subtract_if_known,
+    uses_file_position,
 )
-from services.recovery.core.servers.replicate_from import configured_delay, why_not_replicate_from
+from services.recovery.core.servers.replicate_from import get_configured_delay, why_not_replicate_from
 from services.recovery.core.steps.applier import ApplierResult
 from services.recovery.core.steps.block import (
     AwaitWritesCommand,
@@ -117,8 +117,8 @@ def get_client_wait(recovery: Recovery, steps: Sequence[Step]) -> timedelta | No
         return timedelta()
     intents = [step for step in steps if step.state is StepState.RUNNING]
     if any(step.kind is StepKind.PROMOTE for step in intents):
-        return _HELD_AFTER_DRAIN if any(step.operations_of(WaitForClients) for step in recovery.steps) else None
-    waits = (wait for step in intents for wait in step.operations_of(WaitForClients))
+        return _HELD_AFTER_DRAIN if any(step.get_operations(WaitForClients) for step in recovery.steps) else None
+    waits = (wait for step in intents for wait in step.get_operations(WaitForClients))
     return next((wait.timeout + _HELD_AFTER_DRAIN for wait in waits), None)
 
 
@@ -147,7 +147,7 @@ def _block_and_promote(run: Run) -> Procedure[StepResult]:
         # 2. Do the slow work while the primary is writable. Its channel is configured now, because the promotion
         # deletes the target's copy of the replication account.
         if not run.is_done(StepKind.DEMOTE) and run.recovery.last_step(StepKind.BLOCK) is None:
-            if channel_from(target, primary.key) is None:  # A power cut may have restored an older channel.
+            if find_channel(target, primary.key) is None:  # A power cut may have restored an older channel.
                 raise Abort(f"nothing was blocked: {target.key} no longer replicates from {primary.key}")
             demotion = () if is_pair else (demote_step(primary, target),)
             keep_up = CatchUpCommand(catch_up, target=primary.executed_gtid_set, keeps_up=True)
@@ -234,7 +234,7 @@ def _await_long_writes(run: Run) -> Procedure[int | None]:
 def _why_positions_differ(run: Run, block_result: BlockResult, catch_up_result: StepResult) -> str:
     """Return why the target is not exactly at the old primary's position, or "" if it is."""
     target, primary = run.successor, run.recovery.failed
-    if isinstance(catch_up_result, ApplierResult) and by_position(target, primary):
+    if isinstance(catch_up_result, ApplierResult) and uses_file_position(target, primary):
         # A position is returned only for a replica that stopped where its source stopped.
         return (
             ""
@@ -245,9 +245,9 @@ def _why_positions_differ(run: Run, block_result: BlockResult, catch_up_result: 
         return "its position could not be read"
     primary_gtids = parse_gtid_set(target.flavor, catch_up_result.source_gtid_set or block_result.gtid_set)
     target_gtids = parse_gtid_set(target.flavor, catch_up_result.gtid_set)
-    if lacking := missing(primary_gtids, target_gtids):
+    if lacking := subtract(primary_gtids, target_gtids):
         return f"it lacks {lacking}"
-    if surplus := missing(target_gtids, primary_gtids):
+    if surplus := subtract(target_gtids, primary_gtids):
         return (
             f"it has {surplus} beyond what {primary} had when it became read-only:"
             " a privileged account may still write there, or wrote here"
@@ -301,7 +301,11 @@ def _why_pair_cannot_switch(situation: Situation, partner: Instance) -> RefusedP
             PlanRefusal.PRIMARY_NOT_UNIQUE,
             f"the co-primary {partner.key} may take writes too, and must be read-only",
         )
-    if by_position(primary, partner.key) or by_position(partner, primary.key) or not situation.start_replication:
+    if (
+        uses_file_position(primary, partner.key)
+        or uses_file_position(partner, primary.key)
+        or not situation.start_replication
+    ):
         return PlanRefusal.NOT_SUPPORTED, "co-primaries need GTID positioning for a switchover, and keep replicating"
     if not primary.replicating:
         return PlanRefusal.PRIMARY_NOT_HEALTHY, f"{primary.key} does not replicate from its co-primary"
@@ -413,7 +417,7 @@ def _find_errant_gtids(situation: Situation, choice: Choice, target: Instance) -
     # The primary receives the transactions of its co-primary.
     if errant is None or target.key in situation.primary.sources:
         return None
-    return without(errant, executed(situation.primary))
+    return subtract_if_known(errant, get_executed(situation.primary))
 
 
 def _assess_loss(situation: Situation, target: Instance) -> Loss:
@@ -427,13 +431,15 @@ def _are_all_by_position(choice: Choice, target: Instance) -> bool:
     """
     replica_set = choice.replica_set
     return (
-        not replica_set.by_gtid and target.flavor is replica_set.flavor and by_position(target, replica_set.failed.key)
+        not replica_set.by_gtid
+        and target.flavor is replica_set.flavor
+        and uses_file_position(target, replica_set.failed.key)
     )
 
 
 def _why_source_differs(situation: Situation, target: Instance) -> str:
     """Return why the target's source has the primary's endpoint but is a different server, or "" if it is the same."""
-    channel, primary = channel_from(target, situation.failed), situation.primary
+    channel, primary = find_channel(target, situation.failed), situation.primary
     if channel is None or channel.source_uuid in ("", primary.server_uuid) or not primary.server_uuid:
         return ""
     return f"{target.key} replicates from server {channel.source_uuid}, and {primary.key} is {primary.server_uuid}"
@@ -444,10 +450,10 @@ def _why_lagging(situation: Situation, target: Instance, limit: timedelta, limit
 
     An unknown lag prevents it unless the relay log is applied.
     """
-    channel = channel_from(target, situation.failed)
+    channel = find_channel(target, situation.failed)
     assert channel is not None
-    lag = lag_of(target, situation.failed)
-    if lag is None and not applied_all(target, situation.failed):
+    lag = get_lag(target, situation.failed)
+    if lag is None and not has_applied_relay_log(target, situation.failed):
         return (
             PlanRefusal.SUCCESSOR_LAGGING,
             f"the lag of {target.key} is not known, and it has not applied its relay log",
@@ -497,7 +503,7 @@ def _why_final_position_unreachable(situation: Situation, choice: Choice, replic
         return ""
     if not replica.replicating:
         return "it does not replicate, and without GTID it must have all changes first"
-    if configured_delay(replica):
+    if get_configured_delay(replica):
         return "it is a delayed replica, and without GTID it must have all changes first"
     limit = min(
         (situation.policy.reasonable_maintenance_lag, "reasonable_maintenance_lag"),

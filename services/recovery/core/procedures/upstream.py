@@ -29,11 +29,11 @@ from services.recovery.core.model.operations import (
     dialect_of,
 )
 from services.recovery.core.model.plan import NO_PROMOTION, Plan
-from services.recovery.core.model.step import RecoveryState, Step, StepKind, step_on
+from services.recovery.core.model.step import RecoveryState, Step, StepKind, make_step
 from services.recovery.core.procedures.fence import execute_or_abort
 from services.recovery.core.procedures.run import Abort, Procedure, Run, execute
 from services.recovery.core.safety.durability import imports_asynchronously
-from services.recovery.core.servers.positions import applied_all
+from services.recovery.core.servers.positions import has_applied_relay_log
 from services.shared.mysql.change_source import ChannelConfig
 from services.shared.replication.upstreams import channel_of, described
 from services.shared.topology.channel import (
@@ -75,9 +75,9 @@ def plan_upstreams(situation: Situation) -> Plan:
 
 def _restart_steps(server: Instance, interrupted_steps: Sequence[Step]) -> list[Step]:
     """Return the step that restarts the IO threads which a failed or interrupted step may have left stopped."""
-    starts = (start for step in interrupted_steps for start in step.operations_of(StartReplica))
+    starts = (start for step in interrupted_steps for start in step.get_operations(StartReplica))
     restarts = list(dict.fromkeys(start for start in starts if start.threads is Threads.IO))
-    return [step_on(server, StepKind.UPSTREAM, restarts, purpose="imports again")] if restarts else []
+    return [make_step(server, StepKind.UPSTREAM, restarts, purpose="imports again")] if restarts else []
 
 
 def upstream_steps(server: Instance, cluster: Cluster, *, is_primary: bool, starts: bool = False) -> list[Step]:
@@ -96,7 +96,7 @@ def upstream_steps(server: Instance, cluster: Cluster, *, is_primary: bool, star
             server, operations, persists=cluster.policy.durability is not None
         )
     purpose = "has the upstreams of the cluster" if is_primary else "no longer imports"
-    return [step_on(server, StepKind.UPSTREAM, operations, purpose=purpose)] if operations else []
+    return [make_step(server, StepKind.UPSTREAM, operations, purpose=purpose)] if operations else []
 
 
 def _stop_acknowledging_operations(primary: Instance, changes: Sequence[Operation], *, persists: bool) -> Operations:
@@ -199,7 +199,7 @@ def _upstream_operations(
 def find_spent_channels(primary: Instance) -> list[str]:
     """Return the names of the channels that an interrupted promotion has left, and whose relay logs are applied."""
     left_over = primary.channels if primary.channels_left_over else ()
-    return [channel.name for channel in left_over if applied_all(primary, channel.source)]
+    return [channel.name for channel in left_over if has_applied_relay_log(primary, channel.source)]
 
 
 def _build_channel_config(upstream: Upstream) -> ChannelConfig:

@@ -23,7 +23,7 @@ from services.recovery.core.safety.degradation import why_degrade
 from services.recovery.core.safety.durability import plan_semi_sync_before_writes
 from services.recovery.core.safety.loss import is_unacknowledged_surplus
 from services.recovery.core.safety.rewind import why_no_rewind, why_tail_stays
-from services.recovery.core.servers.positions import own_transactions
+from services.recovery.core.servers.positions import find_own_transactions
 from services.recovery.core.servers.record import TRANSIENT_CAUSES, StopCause
 from services.recovery.core.servers.replicate_from import why_not_replicate_from, why_out_of_order
 from services.shared.mysql.extra_transactions import Comparison, Has, Same, Unknown, compare, without_writer
@@ -152,7 +152,7 @@ def may_have_branched(member: Member, inputs: DecisionInput) -> bool:
     """The member has no channel, and has or may have transactions of its own that the primary lacks."""
     if member.reading is None or member.reading.channels_in_use:
         return False
-    return own_transactions(member.reading, inputs.primary.instance) != Same()
+    return find_own_transactions(member.reading, inputs.primary.instance) != Same()
 
 
 def has_primary_continued(member: Member, inputs: DecisionInput) -> bool:

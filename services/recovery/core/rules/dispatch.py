@@ -132,7 +132,9 @@ def _is_more_urgent(action: Action, running: Recovery, inputs: DecisionInput) ->
         awaited = find_awaited_servers(inputs.situation(primary.key))
         return action.server != running.failed and any(server.key == action.server for server in awaited)
     if action.kind is RecoveryKind.DEGRADE:  # A rebuild may have ended the wait itself, after the last reading.
-        return not (running.kind is RecoveryKind.REBUILD and any(step.operations_of(Degrade) for step in running.steps))
+        return not (
+            running.kind is RecoveryKind.REBUILD and any(step.get_operations(Degrade) for step in running.steps)
+        )
     if action.kind is None or action.kind.counts_as_promotion:
         return action.kind is not None
     if primary is None or action.server != primary.key or (running.change and running.failed == action.server):

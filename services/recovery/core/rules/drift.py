@@ -12,7 +12,7 @@ from services.recovery.core.cluster.skips import with_skip_trace
 from services.recovery.core.cluster.stops import has_conflict, has_passed_conflict
 from services.recovery.core.decision import evidence
 from services.recovery.core.decision.decision import DecisionInput
-from services.recovery.core.servers.positions import executed, received
+from services.recovery.core.servers.positions import get_executed, get_received
 from services.recovery.core.servers.record import MemberRecord, StopCause
 from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.topology.drift import Cause, Drift, Drifts
@@ -80,7 +80,7 @@ def _with_reading(member: Member, drifts: Drifts) -> MemberRecord:
     elif has_passed_conflict(record, reading):
         record = record.without_conflict()
     if Drift(Cause.FILTERED) in drifts and has_filters(reading) is False:
-        received_gtids = received(reading, reading.sources[0]) if reading.sources else executed(reading)
+        received_gtids = get_received(reading, reading.sources[0]) if reading.sources else get_executed(reading)
         record = record.without_drift(Cause.FILTERED).with_drift(Drift(Cause.FILTERED, str(received_gtids or "")))
     return record
 

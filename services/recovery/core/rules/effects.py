@@ -58,7 +58,7 @@ def confirm_process(member: Member, inputs: DecisionInput) -> MemberRecord:
     cause = classify_stop(record, reading)
     if (process, cause) == (record.process, record.stop_cause):
         return record
-    return replace(record if process else record.unconfirmed(), process=process, stop_cause=cause)
+    return replace(record if process else record.without_confirmed_process(), process=process, stop_cause=cause)
 
 
 def confirm_as_replica(member: Member, inputs: DecisionInput) -> MemberRecord:
@@ -71,7 +71,7 @@ def exempt_as_replica(member: Member, _: DecisionInput) -> MemberRecord:
 
     Without a recorded process, the member is not classified as restarted.
     """
-    return replace(member.record.unconfirmed(), role=Role.REPLICA)
+    return replace(member.record.without_confirmed_process(), role=Role.REPLICA)
 
 
 def mark_diverged(member: Member, _: DecisionInput) -> MemberRecord:

@@ -21,7 +21,14 @@ from typing import Final
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
 from services.recovery.core.model.binary_logs import LogDisk, LogFile
-from services.recovery.core.servers.positions import common, executed, missing, parsed, shared, union
+from services.recovery.core.servers.positions import (
+    get_executed,
+    intersect,
+    intersect_if_known,
+    subtract,
+    try_parse_gtids,
+    union,
+)
 from services.shared.mysql.gtid import GtidSet, MariadbGtidSet
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel
@@ -94,7 +101,7 @@ def find_needs(cluster: Cluster, server: Instance, logs: Sequence[LogFile]) -> l
 
 
 def _parse_earlier_gtids(server: Instance, log: LogFile) -> GtidSet | None:
-    return None if log.earlier_gtids is None else parsed(server.flavor, log.earlier_gtids)
+    return None if log.earlier_gtids is None else try_parse_gtids(server.flavor, log.earlier_gtids)
 
 
 def _find_needs_of_discovered(
@@ -164,7 +171,7 @@ def _count_by_gtid(applied: GtidSet | None, gtids_before_files: Sequence[GtidSet
         return 0
     unneeded_gtids = union(applied, purged)
     return (
-        bisect_left(gtids_before_files, True, key=lambda gtids: gtids is None or bool(missing(gtids, unneeded_gtids)))
+        bisect_left(gtids_before_files, True, key=lambda gtids: gtids is None or bool(subtract(gtids, unneeded_gtids)))
         - 1
     )
 
@@ -175,15 +182,15 @@ def _get_applied_gtids(server: Instance, member: Member | None) -> GtidSet | Non
     MariaDB's position is one number for each domain, which a server's own writes also raise. A former primary at 105,
     whose successor continued from 100, needs the successor's 101.
     """
-    applied, state = executed(server), server.mariadb_gtid_state
+    applied, state = get_executed(server), server.mariadb_gtid_state
     if not isinstance(applied, MariadbGtidSet) or (member is not None and member.role is Role.PRIMARY):
         return applied
     if member is not None and member.role in (Role.DEPOSED, Role.FENCED) and member.record.position:
-        inherited = parsed(server.flavor, member.record.position)
-        return None if inherited is None else common(applied, inherited)
+        inherited = try_parse_gtids(server.flavor, member.record.position)
+        return None if inherited is None else intersect(applied, inherited)
     if state is None or not server.sources or server.writable:
         return applied
-    replicated = parsed(server.flavor, state.replica_position)
+    replicated = try_parse_gtids(server.flavor, state.replica_position)
     return None if replicated is None else union(applied.without_servers([server.server_id]), replicated)
 
 
@@ -198,8 +205,8 @@ def _is_stranded(cluster: Cluster, server: Instance, member: Member | None, purg
     if primary is None or not (not server.replicating if server.reading.last_check_valid else is_given_up):
         return False
     # Purged errant transactions do not count: every other member lacks them.
-    purged_gtids, applied = shared(purged, executed(primary)), _get_applied_gtids(server, member)
-    return purged_gtids is not None and applied is not None and bool(missing(purged_gtids, applied))
+    purged_gtids, applied = intersect_if_known(purged, get_executed(primary)), _get_applied_gtids(server, member)
+    return purged_gtids is not None and applied is not None and bool(subtract(purged_gtids, applied))
 
 
 def _may_give_up(member: Member) -> bool:

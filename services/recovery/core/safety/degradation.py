@@ -38,7 +38,7 @@ from services.recovery.core.safety.durability import (
     should_acknowledge,
     was_seen_strict,
 )
-from services.recovery.core.servers.positions import executed, has_received, received, without
+from services.recovery.core.servers.positions import get_executed, get_received, has_received, subtract_if_known
 from services.shared.group_version import GroupVersion
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.durability import never_falls_back
@@ -57,8 +57,8 @@ def may_degrade(situation: Situation) -> bool:
 
 def is_still_degraded(situation: Situation) -> bool:
     """Return whether the cluster is recorded as committing without semi-sync, and this recovery has not ended that."""
-    has_begun = situation.cluster.is_degraded or any(step.operations_of(Degrade) for step in situation.steps)
-    has_ended = any(step.state is StepState.DONE and step.operations_of(EndDegradation) for step in situation.steps)
+    has_begun = situation.cluster.is_degraded or any(step.get_operations(Degrade) for step in situation.steps)
+    has_ended = any(step.state is StepState.DONE and step.get_operations(EndDegradation) for step in situation.steps)
     return has_begun and not has_ended
 
 
@@ -107,13 +107,15 @@ def _why_unreplicated(situation: Situation) -> str:
     others = {server.key: server for server in situation.servers if server.key != primary.key}
     if not all(key in others and others[key].reading.last_check_valid for key in cluster.acknowledgers - {primary.key}):
         return ""
-    unreplicated_gtids = executed(situation.as_writer(primary))
+    unreplicated_gtids = get_executed(situation.as_writer(primary))
     if isinstance(unreplicated_gtids, MysqlGtidSet):
         unreplicated_gtids = unreplicated_gtids.only_uuids([primary.server_uuid])
     elif primary.semi_sync.committed_position is None or has_replicated_commits(situation):
         return ""
     for server in others.values():
-        unreplicated_gtids = unreplicated_gtids and without(unreplicated_gtids, received(server, primary.key))
+        unreplicated_gtids = unreplicated_gtids and subtract_if_known(
+            unreplicated_gtids, get_received(server, primary.key)
+        )
     return f"{primary.key} has completed commits that no replica has received" if unreplicated_gtids else ""
 
 

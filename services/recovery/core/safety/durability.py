@@ -22,7 +22,13 @@ from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.operations import Degrade, SetSemiSync
 from services.recovery.core.model.step import StepKind
-from services.recovery.core.servers.positions import by_position, executed, has_received, received, without
+from services.recovery.core.servers.positions import (
+    get_executed,
+    get_received,
+    has_received,
+    subtract_if_known,
+    uses_file_position,
+)
 from services.shared.registry.durability import (
     AFTER_SYNC,
     NO_FALLBACK,
@@ -84,7 +90,7 @@ def why_unattainable(situation: Situation) -> str:
     responding = (server for server in situation.direct_replicas if server.reading.last_check_valid)
     running = [server for server in responding if server.replicating or is_acknowledging(server)]
     for replica in running:
-        if by_position(replica, primary.key):
+        if uses_file_position(replica, primary.key):
             return f"{replica.key} replicates without GTIDs, so no failover could be proven lossless"
     needs_no_replica = situation.policy.may_degrade and situation.cluster.remembered.strict
     return "" if needs_no_replica else _why_none_acknowledges(situation, running)
@@ -388,10 +394,11 @@ def _is_replicated(situation: Situation) -> bool:
     2. If primacy stored the state as strict now, a failover to db2 would rely on semi-sync, which never covered 91 to
        100. So primacy first waits until db2 has received 100.
     """
-    primary, primary_gtids = situation.primary, executed(situation.primary)
+    primary, primary_gtids = situation.primary, get_executed(situation.primary)
     replicas = filter(is_acknowledging, situation.direct_replicas)
     complete_count = sum(
-        primary_gtids is not None and not without(primary_gtids, received(replica, primary.key)) for replica in replicas
+        primary_gtids is not None and not subtract_if_known(primary_gtids, get_received(replica, primary.key))
+        for replica in replicas
     )
     return complete_count >= (primary.semi_sync.wait_for_replica_count or 1)
 

@@ -19,7 +19,7 @@ from itertools import permutations
 
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.servers.positions import channel_from
+from services.recovery.core.servers.positions import find_channel
 from services.shared.mysql.extra_transactions import newest_by_server
 from services.shared.mysql.foreign_writes import foreign_writes
 from services.shared.topology.channel import BinlogPosition, ThreadState
@@ -66,7 +66,7 @@ def may_repeat_gtids(situation: Situation, successor: Instance) -> bool:
     The rest is nearly always an incomplete transaction, or the start of another file. But it could also be a replay.
     The same applies to a donor's log that the successor has not fetched to its end.
     """
-    primary, channel = situation.primary, channel_from(successor, situation.failed)
+    primary, channel = situation.primary, find_channel(successor, situation.failed)
     if primary.flavor is not Flavor.MARIADB:
         return False
     if channel is None:
@@ -87,7 +87,7 @@ def may_repeat_gtids(situation: Situation, successor: Instance) -> bool:
 
 def _list_received_progress(situation: Situation) -> list[_Progress]:
     """Return how far each replica has received the failed primary's binary log."""
-    channels = ((replica, channel_from(replica, situation.failed)) for replica in situation.direct_replicas)
+    channels = ((replica, find_channel(replica, situation.failed)) for replica in situation.direct_replicas)
     return [
         _Progress(replica, channel.read_position, channel.received_gtid_set)
         for replica, channel in channels
@@ -97,7 +97,7 @@ def _list_received_progress(situation: Situation) -> list[_Progress]:
 
 def _get_applied_progress(situation: Situation, replica: Instance) -> _Progress | None:
     """Return how far a replica with a stopped IO thread has applied the failed primary's log; None if unknown."""
-    channel, state = channel_from(replica, situation.failed), replica.mariadb_gtid_state
+    channel, state = find_channel(replica, situation.failed), replica.mariadb_gtid_state
     if channel is None or state is None or channel.executed_position is None or channel.io_state is not ThreadState.OFF:
         return None
     if len(replica.channels) > 1 or situation.steps_on(replica, StepKind.RESCUE):

@@ -39,15 +39,15 @@ from services.recovery.core.safety.degradation import why_not_in_sync
 from services.recovery.core.safety.durability import has_replicated_commits
 from services.recovery.core.safety.log_order import find_lowered_gtid, may_repeat_gtids
 from services.recovery.core.safety.no_avoidable_loss import find_abandoned, shows_waiting_commits
-from services.recovery.core.servers.agents import LogOffer, search_start
+from services.recovery.core.servers.agents import LogOffer, find_search_start
 from services.recovery.core.servers.positions import (
-    Held,
-    channel_from,
-    common,
-    empty_set,
-    executed,
-    missing,
-    own_transactions,
+    ReplicaTransactions,
+    find_channel,
+    find_own_transactions,
+    get_executed,
+    intersect,
+    make_empty_set,
+    subtract,
     union,
     union_all,
 )
@@ -101,7 +101,9 @@ _NO_REPLAY: Final = "primacy assumes that the rest of its binary log, which show
 _ANONYMOUS: Final = "the gtid_mode of the old primary is not ON, so it may have transactions without a GTID"
 
 
-def estimate_loss(situation: Situation, successor: Instance, holdings: Mapping[InstanceKey, Held] | None) -> Loss:
+def estimate_loss(
+    situation: Situation, successor: Instance, holdings: Mapping[InstanceKey, ReplicaTransactions] | None
+) -> Loss:
     """Return the transactions that clients may lose if a replica is promoted.
 
     Args:
@@ -145,7 +147,10 @@ def _why_incomparable(cluster: Cluster, former: Instance) -> str:
 
 
 def _estimate_primary_loss(
-    situation: Situation, successor: Instance, holdings: Mapping[InstanceKey, Held], successor_gtids: GtidSet
+    situation: Situation,
+    successor: Instance,
+    holdings: Mapping[InstanceKey, ReplicaTransactions],
+    successor_gtids: GtidSet,
 ) -> Loss:
     """Return which of the old primary's transactions a promotion of `successor` may lose, by the tightest proof."""
     loss = _compute_loss(
@@ -253,7 +258,7 @@ def _add_contender_writes(loss: Loss, situation: Situation, successor: Instance,
         match (
             Unknown(unreachable)
             if (unreachable := describe_unreachable(contender))
-            else own_transactions(contender, caught_up)
+            else find_own_transactions(contender, caught_up)
         ):
             case Has(own_gtids):
                 lost_gtids = union(_parse_like(own_gtids, loss.gtid_set) or own_gtids, own_gtids)
@@ -296,7 +301,7 @@ def _compute_loss(
     evidence: str,
     situation: Situation,
     successor: Instance,
-    holdings: Mapping[InstanceKey, Held],
+    holdings: Mapping[InstanceKey, ReplicaTransactions],
     successor_gtids: GtidSet,
     logged_gtids: GtidSet | None = None,
 ) -> Loss:
@@ -308,14 +313,16 @@ def _compute_loss(
     abandoned_gtids = find_abandoned(situation, replace(successor, executed_gtid_set=str(successor_gtids))).values()
     is_bounded = acknowledged.state is AcknowledgedState.BOUNDED
     primary_gtids = (
-        None if is_bounded and shows_waiting_commits(situation) else executed(situation.as_writer(situation.primary))
+        None
+        if is_bounded and shows_waiting_commits(situation)
+        else get_executed(situation.as_writer(situation.primary))
     )
     if primary_gtids is not None and successor.writable and successor.setback is None:
         primary_gtids = without_writer(
             primary_gtids, successor
         )  # A channel may have brought them since the successor was read.
     gtid_sets = (primary_gtids, logged_gtids, *(holding.replicated for holding in holdings.values()), *abandoned_gtids)
-    lost_gtids = missing(
+    lost_gtids = subtract(
         reduce(
             union,
             (gtids for gtids in gtid_sets if gtids is not None and type(gtids) is type(successor_gtids)),
@@ -336,7 +343,7 @@ def _compute_loss(
 
 
 def _bound_by_fence_or_semi_sync(
-    situation: Situation, holdings: Mapping[InstanceKey, Held]
+    situation: Situation, holdings: Mapping[InstanceKey, ReplicaTransactions]
 ) -> tuple[AcknowledgedTransactions, str]:
     """Return the bound on the primary's acknowledged commits, with its evidence or the reason why there is no bound.
 
@@ -366,7 +373,7 @@ def _bound_by_fence_or_semi_sync(
     no_bound = AcknowledgedTransactions(
         AcknowledgedState.AT_ONCE if is_asynchronous else AcknowledgedState.UNKNOWN, found_time=now
     )
-    primary_gtids, seen_time, timeout = executed(primary), primary.reading.last_seen_time, primary.semi_sync.timeout
+    primary_gtids, seen_time, timeout = get_executed(primary), primary.reading.last_seen_time, primary.semi_sync.timeout
     if refusal := _why_not_semi_sync(primary, now):
         return no_bound, refusal
     wait_start = _get_timeout_start(primary)
@@ -426,7 +433,7 @@ def _may_have_acknowledged_in_shutdown(primary: Instance, replicas: Iterable[Ins
     shutdown_time = primary.reading.first_missed_time
     if primary.flavor is not Flavor.MYSQL or not primary.reading.shutting_down:
         return False
-    channels = filter(None, (channel_from(replica, primary.key) for replica in replicas))
+    channels = filter(None, (find_channel(replica, primary.key) for replica in replicas))
     return not any(shutdown_time and channel.idle_time and channel.idle_time > shutdown_time for channel in channels)
 
 
@@ -434,12 +441,12 @@ def _find_received_position(primary: Instance, replicas: Iterable[Instance]) -> 
     """Return the primary's last known binary log file, and an offset up to which a replica has received all of it."""
     if primary.binlog_position is None:
         return None
-    file, starts = primary.binlog_position.file, (search_start(replica, primary) for replica in replicas)
+    file, starts = primary.binlog_position.file, (find_search_start(replica, primary) for replica in replicas)
     return BinlogPosition(file, max((start.position for start in starts if start and start.file == file), default=0))
 
 
 def _find_acknowledgers(
-    situation: Situation, holdings: Mapping[InstanceKey, Held]
+    situation: Situation, holdings: Mapping[InstanceKey, ReplicaTransactions]
 ) -> tuple[set[InstanceKey], list[Instance]]:
     """Return the servers that may have sent semi-sync acknowledgements, and the subset whose GTIDs are known.
 
@@ -514,7 +521,7 @@ def is_unacknowledged(loss: Loss) -> bool:
     if loss.state is LossState.BOUNDED and loss.acknowledged.state is AcknowledgedState.BOUNDED:
         for kind in (MysqlGtidSet, MariadbGtidSet):
             with suppress(GtidFormatError):
-                return not common(kind.parse(loss.gtid_set), kind.parse(loss.acknowledged.gtid_set))
+                return not intersect(kind.parse(loss.gtid_set), kind.parse(loss.acknowledged.gtid_set))
     return False
 
 
@@ -555,7 +562,7 @@ def flushes_each_commit(server: Instance) -> bool:
     return settings is not None and settings.sync_binlog == 1 and settings.flush_log_at_commit in FLUSHING_AT_COMMIT
 
 
-def _has_all_it_acknowledged(replica: Instance, holding: Held, failed: Instance, now: datetime) -> bool:
+def _has_all_it_acknowledged(replica: Instance, holding: ReplicaTransactions, failed: Instance, now: datetime) -> bool:
     """Return whether `holding`, the GTIDs read from a replica, has every commit that it acknowledged by semi-sync.
 
     That requires a known GTID set, and a responding replica that has not restarted since the last successful probe of
@@ -639,7 +646,9 @@ def measure_actual_loss(
 
     assert former is not None
     assert primary is not None
-    extra_gtids = comparison.transactions if isinstance(comparison, Has) else empty_set(former.flavor or Flavor.MYSQL)
+    extra_gtids = (
+        comparison.transactions if isinstance(comparison, Has) else make_empty_set(former.flavor or Flavor.MYSQL)
+    )
     if fence.still_written:
         state, proof = LossState.UNKNOWN, "some accounts can still write to the former primary"
     elif former.settings is not None and not flushes_each_commit(former):
@@ -671,7 +680,7 @@ def find_unacknowledged_at_fence(
 
     Fencing ends the waiting sessions, so only the first fence can observe them.
     """
-    if fence.reading is None or not isinstance(executed_gtids := executed(fence.reading), MysqlGtidSet):
+    if fence.reading is None or not isinstance(executed_gtids := get_executed(fence.reading), MysqlGtidSet):
         return None
     extra = classify_errant(executed_gtids, acknowledged, _build_history(fence, fence.reading))
     return ExtraTransactions(extra.never_acknowledged, reason=extra.reason) if extra.never_acknowledged else None
@@ -860,7 +869,7 @@ def _classify_by_bound(
         return ExtraTransactions(
             unknown=str(extra), reason="the record of its acknowledged commits could not be parsed"
         )
-    within_bound, beyond_bound = common(extra, bound), missing(extra, bound)
+    within_bound, beyond_bound = intersect(extra, bound), subtract(extra, bound)
     if acknowledged.until_time is None:  # A fence or its binary log gave the bound, which says nothing about semi-sync.
         reason = "it had committed them before its failover, and clients may have seen them"
         if beyond_bound:

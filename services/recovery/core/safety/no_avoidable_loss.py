@@ -30,20 +30,20 @@ from services.recovery.core.safety.durability import (
     is_confirmed_strict,
 )
 from services.recovery.core.servers.positions import (
-    applied_all,
-    by_position,
-    channel_from,
-    executed,
-    held,
-    missing,
-    parsed,
-    read_from,
-    received,
-    received_position,
-    salvage,
-    shared,
-    unapplied,
-    without,
+    build_salvage_statements,
+    classify_transactions,
+    find_channel,
+    get_executed,
+    get_failover_source,
+    get_received,
+    get_received_position,
+    get_unapplied,
+    has_applied_relay_log,
+    intersect_if_known,
+    subtract,
+    subtract_if_known,
+    try_parse_gtids,
+    uses_file_position,
 )
 from services.recovery.core.servers.record import MemberRecord
 from services.shared.mysql.extra_transactions import (
@@ -79,7 +79,7 @@ def why_abandons(situation: Situation, target: Instance, allowed_loss: Loss | No
     """
     for holder, transactions in find_abandoned(situation, target).items():
         with suppress(GtidFormatError):  # A set that the journal has shortened allows nothing.
-            transactions = missing(
+            transactions = subtract(
                 transactions, type(transactions).parse(allowed_loss.gtid_set if allowed_loss else "")
             )
         if missing_gtids := transactions or find_fetchable(situation, target, holder):
@@ -120,10 +120,10 @@ def find_lost_in_setback(record: MemberRecord | None, primary: Instance, holder:
     2. Clients write new transactions on db1, which get the GTIDs 101 to 110.
     3. db2 has not reconnected, and seems merely behind. In fact it has the only copy of the original 101 to 105.
     """
-    setback, holder_gtids = find_new_setback(record, primary), received(holder, primary.key)
+    setback, holder_gtids = find_new_setback(record, primary), get_received(holder, primary.key)
     if setback is None or is_connected_to_current_process(holder, primary):
         return None
-    return shared(parsed(primary.flavor, setback.gtid_set), holder_gtids)
+    return intersect_if_known(try_parse_gtids(primary.flavor, setback.gtid_set), holder_gtids)
 
 
 def is_connected_to_current_process(replica: Instance, primary: Instance) -> bool:
@@ -133,7 +133,7 @@ def is_connected_to_current_process(replica: Instance, primary: Instance) -> boo
     a new binary log file. So if the primary has lost transactions in a restart, a thread that reads another file than
     the primary's current one does not count as connected.
     """
-    primary_position, read_position = primary.binlog_position, received_position(replica, primary.key)
+    primary_position, read_position = primary.binlog_position, get_received_position(replica, primary.key)
     is_stale = (
         primary.setback is not None
         and primary_position is not None
@@ -175,11 +175,11 @@ def find_fetchable(situation: Situation, target: Instance, holder: InstanceKey) 
     Only transactions that `holder` has executed are included, so its applier need not be running. Return None if
     `holder` has executed nothing more or cannot be a source of `target`, or if `target` has already tried to catch up.
     """
-    donor, target_gtids = instance_of(situation.snapshot, holder), executed(target)
+    donor, target_gtids = instance_of(situation.snapshot, holder), get_executed(target)
     if donor.sources != (situation.failed,) or not donor.reading.last_check_valid:
         return None
-    if target_gtids is None or not without(
-        executed(donor) or target_gtids, target_gtids
+    if target_gtids is None or not subtract_if_known(
+        get_executed(donor) or target_gtids, target_gtids
     ):  # The usual case; the rest takes longer.
         return None
     was_candidate = any(step.state is not StepState.SKIPPED for step in situation.steps_on(donor, StepKind.PROMOTE))
@@ -231,15 +231,15 @@ def find_abandoned(situation: Situation, target: Instance, *, with_imports: bool
 def _find_recorded_on_holder(situation: Situation, target: Instance, holder: InstanceKey) -> GtidSet | None:
     """Return the transactions of the primary's recorded position that `holder` has received and `target` lacks."""
     missing_gtids = _find_missing_from_record(situation, target)
-    holder_gtids = received(instance_of(situation.snapshot, holder), situation.failed)
-    return shared(missing_gtids, holder_gtids)
+    holder_gtids = get_received(instance_of(situation.snapshot, holder), situation.failed)
+    return intersect_if_known(missing_gtids, holder_gtids)
 
 
 def _find_missing_from_record(situation: Situation, server: Instance) -> GtidSet | None:
-    recorded_gtids = executed(
+    recorded_gtids = get_executed(
         replace(situation.primary, executed_gtid_set=situation.cluster.recorded_position(situation.failed))
     )
-    return without(recorded_gtids, executed(server)) if recorded_gtids else None
+    return subtract_if_known(recorded_gtids, get_executed(server)) if recorded_gtids else None
 
 
 def shows_waiting_commits(situation: Situation) -> bool:
@@ -269,7 +269,7 @@ def shows_waiting_commits(situation: Situation) -> bool:
 
 def _find_missing(target: Instance, holder: Instance, primary: Instance, servers: Sequence[Instance]) -> GtidSet | None:
     """Return the primary's transactions that `holder` has received and `target` has not executed; None if unknown."""
-    target_gtids, holder_gtids = executed(target), received(holder, read_from(holder, primary.key))
+    target_gtids, holder_gtids = get_executed(target), get_received(holder, get_failover_source(holder, primary.key))
     if isinstance(target_gtids, MariadbGtidSet) and isinstance(holder_gtids, MariadbGtidSet):
         return _find_missing_on_mariadb(target, holder, primary, servers)
     if not isinstance(target_gtids, MysqlGtidSet) or not isinstance(holder_gtids, MysqlGtidSet):
@@ -281,9 +281,9 @@ def _find_missing(target: Instance, holder: Instance, primary: Instance, servers
     written_by_primary = missing_gtids.only_uuids(filter(None, [primary.server_uuid]))
     is_replica = primary.key in holder.sources
     history = (
-        held(holder, primary, (member.server_uuid for member in servers)).replicated
+        classify_transactions(holder, primary, (member.server_uuid for member in servers)).replicated
         if is_replica
-        else executed(primary)
+        else get_executed(primary)
     )
     return (
         written_by_primary.union(missing_gtids.intersect(history))
@@ -357,19 +357,21 @@ def why_wait_for_replicas(situation: Situation, candidate: Instance, loss: Loss)
 
 def _may_have_more(replica: Instance, candidate: Instance, primary: InstanceKey, failure_time: datetime) -> bool:
     """Return whether an unreachable replica was ahead of the candidate, or was still receiving around the failure."""
-    replica_gtids, seen_time = received(replica, primary), replica.reading.last_seen_time
-    if replica_gtids and without(replica_gtids, received(candidate, primary)):
+    replica_gtids, seen_time = get_received(replica, primary), replica.reading.last_seen_time
+    if replica_gtids and subtract_if_known(replica_gtids, get_received(candidate, primary)):
         return True
     return bool(seen_time and is_receiving(replica) and failure_time - seen_time < _MAX_READING_AGE)
 
 
 def why_not_reconnect(instance: Instance, source: InstanceKey) -> str:
     """Return why a restart of the IO thread could delete received transactions; empty if it cannot."""
-    channel = channel_from(instance, source)
+    channel = find_channel(instance, source)
     if channel is None:
         return f"it no longer replicates from {source}"
     stopped = StopReplica(Threads.IO, channel.name).apply(instance)
-    if not StartReplica(Threads.IO, channel.name).discards_relay_log(stopped) or applied_all(instance, source):
+    if not StartReplica(Threads.IO, channel.name).discards_relay_log(stopped) or has_applied_relay_log(
+        instance, source
+    ):
         return ""
     return "its applier is stopped: a start of its IO thread would delete its relay log"
 
@@ -384,23 +386,24 @@ def why_only_copy(replica: Instance, source: InstanceKey, servers: Iterable[Inst
     Args:
         servers: Read after the replica; otherwise they may seem to lack its newest transactions.
     """
-    if applied_all(replica, source):
+    if has_applied_relay_log(replica, source):
         return ""
     others = [server for server in servers if server.reading.last_check_valid and server.key != replica.key]
-    rest = unapplied(replica, source)
-    if by_position(replica, source):
-        received_end = received_position(replica, source)
+    rest = get_unapplied(replica, source)
+    if uses_file_position(replica, source):
+        received_end = get_received_position(replica, source)
         never_started = received_end is None or received_end == NOT_YET_KNOWN
         if never_started or any(
-            other.key == source or received_position(other, source) == received_end for other in others
+            other.key == source or get_received_position(other, source) == received_end for other in others
         ):
             return ""
     elif rest is not None:
-        for executed_gtids in map(executed, others):
-            rest = without(rest, executed_gtids)
+        for executed_gtids in map(get_executed, others):
+            rest = subtract_if_known(rest, executed_gtids)
             if not rest:
                 return ""
     return (
         f"{replica.key} has {rest or 'changes'} in its relay log that it has not applied, and no other reachable server"
-        f" has them: they would be deleted. Let it apply them first: {'; '.join(salvage(replica, source))}"
+        f" has them: they would be deleted. Let it apply them first:"
+        f" {'; '.join(build_salvage_statements(replica, source))}"
     )

@@ -21,7 +21,7 @@ from services.recovery.core.cluster.member import Member
 from services.recovery.core.model.operations import dialect_of
 from services.recovery.core.safety.loss import flushes_each_commit
 from services.recovery.core.servers.agents import TailSearch
-from services.recovery.core.servers.positions import common, parsed
+from services.recovery.core.servers.positions import intersect, try_parse_gtids
 from services.shared.mysql.extra_transactions import Same, compare, newest_by_server
 from services.shared.mysql.gtid import MariadbGtidSet
 from services.shared.registry.policy import Policy
@@ -99,7 +99,7 @@ def build_tail_search(member: Member, cluster: Cluster) -> TailSearch | str:
     if server.flavor is Flavor.MARIADB:  # The new primary has reused the sequence numbers of the tail.
         newest = _get_newest_sequence_numbers(primary.reading).items()
         kept_gtids = [f"{domain}-{writer}-{last}" for (domain, writer), last in newest if writer == server.server_id]
-    if (gtids := parsed(server.flavor, ",".join(filter(None, (acknowledged.gtid_set, *kept_gtids))))) is None:
+    if (gtids := try_parse_gtids(server.flavor, ",".join(filter(None, (acknowledged.gtid_set, *kept_gtids))))) is None:
         return "its history is not known"
     return TailSearch(str(gtids), acknowledged.log_position, server.server_id, server.server_uuid)
 
@@ -114,8 +114,8 @@ def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
         return search
     assert member.instance is not None
     assert cluster.primary is not None
-    tail, kept_gtids = (parsed(member.instance.flavor, text) for text in (gtid_set, search.gtid_set))
-    if len(gtid_set) > _MAX_GTID_SET_LENGTH or not tail or kept_gtids is None or common(tail, kept_gtids):
+    tail, kept_gtids = (try_parse_gtids(member.instance.flavor, text) for text in (gtid_set, search.gtid_set))
+    if len(gtid_set) > _MAX_GTID_SET_LENGTH or not tail or kept_gtids is None or intersect(tail, kept_gtids):
         return "its agent has not named transactions that only it has"
     if member.instance.flavor is Flavor.MYSQL and _may_have_any(
         member.instance, gtid_set
@@ -137,11 +137,14 @@ def why_may_have(member: Member, primary: InstanceKey, gtid_set: str) -> str:
 
 
 def _may_have_any(server: Instance, gtid_set: str) -> bool:
-    tail, server_gtids = parsed(server.flavor, gtid_set), parsed(server.flavor, _join_received_gtids(server))
+    tail, server_gtids = (
+        try_parse_gtids(server.flavor, gtid_set),
+        try_parse_gtids(server.flavor, _join_received_gtids(server)),
+    )
     if tail is None or server_gtids is None:
         return True
     if not isinstance(tail, MariadbGtidSet):
-        return bool(common(tail, server_gtids))
+        return bool(intersect(tail, server_gtids))
     newest = _get_newest_sequence_numbers(server)
     written = (f"{origin[0]}-{origin[1]}-{newest[origin]}" for origin in newest_by_server(gtid_set) if origin in newest)
     return bool(tail & MariadbGtidSet.parse(",".join(written)))

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from services.recovery.core.cluster.classify import State
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.step import StepKind, StepState
-from services.recovery.core.servers.positions import executed
+from services.recovery.core.servers.positions import get_executed
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.registry.policy import LossRule
 from services.shared.topology.instance import Instance
@@ -185,7 +185,7 @@ def _is_unrelated(server: Instance, situation: Situation) -> bool:
         return False
     if server.allows_anonymous or server.channels or situation.snapshot.direct_replicas(server.key):
         return False
-    server_gtids, primary_gtids = executed(server), executed(situation.primary)
+    server_gtids, primary_gtids = get_executed(server), get_executed(situation.primary)
     if not (isinstance(server_gtids, MysqlGtidSet) and isinstance(primary_gtids, MysqlGtidSet) and primary_gtids):
         return False
     return not server_gtids.intersect(primary_gtids)

@@ -111,9 +111,10 @@ def is_ended_by_restart(reason: str, instance: str, cluster: Cluster) -> bool:
     """Return whether a cause of `FailoverReady` ends when the servers start with the option files of their agents."""
     files = ((server, file) for server in cluster.servers if (file := get_writable_option_file(cluster, server)))
     if reason == STARTS_WRITABLE:
-        return any(str(server.key) == instance and file.awaits_start("read_only") for server, file in files)
+        return any(str(server.key) == instance and file.is_pending_restart("read_only") for server, file in files)
     return reason in ("no-ready-replica", "failover-refused") and any(
-        server.sources and why_without_log(server) and file.awaits_start("log_slave_updates") for server, file in files
+        server.sources and why_without_log(server) and file.is_pending_restart("log_slave_updates")
+        for server, file in files
     )
 
 

@@ -1,1 +1,1 @@
-"""What readings show of single servers: their transactions, possible sources, tables and agents. Pure."""
+"""Facts about single servers, derived from their readings: transactions, possible sources, tables and agents. Pure."""

@@ -1,7 +1,10 @@
-"""The tables of a server: which of them a clone would empty, and where a copy differs from its donor. Pure.
+"""Lists the tables of a server, to find those that a clone would empty, and to compare a copy with its donor. Pure.
 
 The donor keeps applying transactions, and a hook may restore an older backup, so the two inventories are from different
 positions. A difference is a fault unless a transaction between these positions can have caused it.
+
+For example, the copy is at GTID 90 and lacks a table that the donor had at GTID 100. The copy is accepted only if one
+of the transactions 91-100 may have created that table.
 """
 
 from __future__ import annotations
@@ -14,12 +17,12 @@ from typing import Final, NamedTuple
 from services.shared.topology.instance import Instance
 from services.shared.wording import first_few
 
-_WITHOUT_OWN_ROWS: Final = frozenset(
+_ENGINES_WITHOUT_OWN_ROWS: Final = frozenset(
     {"BLACKHOLE", "CONNECT", "EXAMPLE", "FEDERATED", "MRG_MYISAM", "OQGRAPH", "SPHINX", "SPIDER"}
 )
 """Engines that store nothing, or show the rows of other tables, files or servers."""
-_VOLATILE: Final = "MEMORY"
-"""Every start empties its tables. The next access logs that, which on a replica is an errant transaction."""
+_VOLATILE_ENGINE: Final = "MEMORY"
+"""A restart empties MEMORY tables. The next access logs that, which is an errant transaction on a replica."""
 _MAX_NAMES: Final = 10
 
 
@@ -36,8 +39,8 @@ class Inventory:
     """The tables of applications on a server.
 
     Attributes:
-        has_rows: Only for the tables that have persistent rows of their own, and could be read.
-        before, after: The server, read before and after its tables.
+        has_rows: Whether each table has any row. Tables without persistent rows and unreadable tables are left out.
+        before, after: Readings of the server from before and after the tables were read.
     """
 
     engines: Mapping[Table, str]
@@ -47,18 +50,18 @@ class Inventory:
 
 
 class Effect(enum.Flag):
-    """What a transaction can do to a table."""
+    """The effects that a transaction can have on a table: add rows, remove rows, or change its definition."""
 
     FILLS = enum.auto()
     EMPTIES = enum.auto()
     DEFINES = enum.auto()
 
 
-_ROWS: Final = Effect.FILLS | Effect.EMPTIES
+_ROW_EFFECTS: Final = Effect.FILLS | Effect.EMPTIES
 
 
 class TableChange(NamedTuple):
-    """A logged change, with names in lower case; an empty one stands for any."""
+    """A change in the binary log. The names are in lower case, and an empty name matches any database or table."""
 
     effect: Effect
     database: str
@@ -67,12 +70,12 @@ class TableChange(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """How a table of a copy differs.
+    """A difference between a table on the copy and on the donor.
 
     Attributes:
-        if_newer: What would explain it in a transaction that only the copy has.
-        if_older: The same for one that only the donor had.
-        parents: The tables from which a delete may cascade to it; cascades are not logged.
+        if_newer: The effect that would explain the difference, in a transaction that only the copy has.
+        if_older: The effect that would explain the difference, in a transaction that only the donor had.
+        parents: The tables from which a delete may cascade to this table. Cascades are not logged.
     """
 
     table: Table
@@ -82,52 +85,54 @@ class Difference:
     parents: frozenset[Table] = frozenset()
 
 
-def stores_rows(engine: str) -> bool:
-    """Return whether the tables of an engine have rows of their own that outlast a restart."""
-    return engine.upper() not in {*_WITHOUT_OWN_ROWS, _VOLATILE}
+def has_persistent_rows(engine: str) -> bool:
+    """Return whether the tables of an engine have rows of their own that survive a restart."""
+    return engine.upper() not in {*_ENGINES_WITHOUT_OWN_ROWS, _VOLATILE_ENGINE}
 
 
-def volatile_tables(engines: Mapping[Table, str]) -> list[str]:
-    return [str(table) for table, engine in sorted(engines.items()) if engine.upper() == _VOLATILE]
+def list_volatile_tables(engines: Mapping[Table, str]) -> list[str]:
+    return [str(table) for table, engine in sorted(engines.items()) if engine.upper() == _VOLATILE_ENGINE]
 
 
-def restart_warning(engines: Mapping[Table, str]) -> str:
-    """Return which of these tables a restart empties, as in a roll or after a clone; empty if there is none."""
-    if not (tables := volatile_tables(engines)):
+def describe_restart_risk(engines: Mapping[Table, str]) -> str:
+    """Return a warning about the tables that a restart empties, as in a roll or after a clone, or "" if none exist."""
+    if not (tables := list_volatile_tables(engines)):
         return ""
     return (
-        f"a restart empties the MEMORY tables {listed(tables)}, and a restarted replica stops if applications update"
-        " or delete one of their former rows; InnoDB avoids both"
+        f"a restart empties the MEMORY tables {format_table_names(tables)}, and a restarted replica stops if"
+        " applications update or delete one of their former rows; InnoDB avoids both"
     )
 
 
 def why_not_cloned(engines: Mapping[Table, str]) -> str:
-    """Return which tables a clone would leave empty, with the remedy; empty if there is none.
+    """Return a refusal that names the tables that a clone would leave empty, or "" if there are none.
 
-    A table that is empty now counts too: it may get rows before the clone ends. A `MEMORY` table does not count: it is
-    as empty after any other physical copy, and after the crash that has made the copy necessary.
+    A table that is empty now counts too, because it may get rows before the clone ends. A `MEMORY` table does not
+    count, because any other physical copy empties it too, and so did the crash that made the copy necessary.
     """
-    cloned = {*_WITHOUT_OWN_ROWS, _VOLATILE, "INNODB"}
-    tables = [f"{table} ({engine})" for table, engine in sorted(engines.items()) if engine.upper() not in cloned]
+    harmless_engines = {*_ENGINES_WITHOUT_OWN_ROWS, _VOLATILE_ENGINE, "INNODB"}
+    tables = [
+        f"{table} ({engine})" for table, engine in sorted(engines.items()) if engine.upper() not in harmless_engines
+    ]
     if not tables:
         return ""
     return (
-        f"a clone copies only InnoDB rows, and would leave these tables empty: {listed(tables)}; configure a `rebuild`"
-        f" hook and set --rebuild-by-hook in the policy, or convert them to InnoDB"
+        f"a clone copies only InnoDB rows, and would leave these tables empty: {format_table_names(tables)};"
+        f" configure a `rebuild` hook and set --rebuild-by-hook in the policy, or convert them to InnoDB"
     )
 
 
-def listed(names: Sequence[str]) -> str:
+def format_table_names(names: Sequence[str]) -> str:
     return first_few(names, _MAX_NAMES)
 
 
-def differences(copy: Inventory, donor: Inventory) -> list[Difference]:
-    """Return the tables that differ, by name."""
+def find_table_differences(copy: Inventory, donor: Inventory) -> list[Difference]:
+    """Return the differences between the tables of a copy and its donor, sorted by table name."""
     tables = sorted(copy.engines.keys() | donor.engines.keys())
-    return [difference for table in tables if (difference := _difference(table, copy, donor))]
+    return [difference for table in tables if (difference := _compare_table(table, copy, donor))]
 
 
-def _difference(table: Table, copy: Inventory, donor: Inventory) -> Difference | None:
+def _compare_table(table: Table, copy: Inventory, donor: Inventory) -> Difference | None:
     if table not in copy.engines:
         return Difference(table, f"{table} is missing")
     if table not in donor.engines:
@@ -145,30 +150,34 @@ def _difference(table: Table, copy: Inventory, donor: Inventory) -> Difference |
 
 
 def with_parents(difference: Difference, referenced_by: Callable[[Table], Iterable[Table]]) -> Difference:
-    """Add the tables that the foreign keys of its table lead to, in any number of steps, if it differs in its rows."""
-    tables = [difference.table] if difference.if_newer & _ROWS else []
+    """Return the difference with the tables that its table references, directly or indirectly, if the rows differ."""
+    tables = [difference.table] if difference.if_newer & _ROW_EFFECTS else []
     for table in tables:
         tables += set(referenced_by(table)).difference(tables)
     return replace(difference, parents=frozenset(tables[1:]))
 
 
-def unexplained(suspects: Sequence[Difference], changes: Iterable[TableChange], *, are_newer: bool) -> list[Difference]:
-    """Return the differences that none of some changes can have caused; reads no more changes than it needs.
+def filter_unexplained(
+    differences: Sequence[Difference], changes: Iterable[TableChange], *, are_newer: bool
+) -> list[Difference]:
+    """Return the differences that none of the `changes` can have caused. Stop reading changes once none remains.
 
     Args:
-        are_newer: Only the copy has these changes; else only the donor had them.
+        are_newer: True if only the copy has these changes, False if only the donor had them.
     """
-    left, seen = list(suspects), set[TableChange]()
-    for change in changes if left else ():
-        if change not in seen:
-            seen.add(change)
-            left = [difference for difference in left if not _explains(change, difference, is_newer=are_newer)]
-        if not left:
+    remaining, checked_changes = list(differences), set[TableChange]()
+    for change in changes if remaining else ():
+        if change not in checked_changes:
+            checked_changes.add(change)
+            remaining = [
+                difference for difference in remaining if not _can_explain(change, difference, is_newer=are_newer)
+            ]
+        if not remaining:
             break
-    return left
+    return remaining
 
 
-def _explains(change: TableChange, difference: Difference, *, is_newer: bool) -> bool:
+def _can_explain(change: TableChange, difference: Difference, *, is_newer: bool) -> bool:
     effect = change.effect & (difference.if_newer if is_newer else difference.if_older)
     tables = (difference.table, *(difference.parents if effect & Effect.EMPTIES else ()))
     return bool(effect) and any(

@@ -12,7 +12,7 @@ from services.shared.topology.server import FLUSHING_AT_COMMIT
 
 @dataclass(frozen=True, slots=True)
 class OptionFile:
-    """What an agent reports about the file.
+    """The content of the option file, as an agent reports it.
 
     Attributes:
         options: The values for the next start of the server, by name.
@@ -22,17 +22,17 @@ class OptionFile:
     options: Mapping[str, str] = field(default_factory=dict)
     installed: Mapping[str, str] = field(default_factory=dict)
 
-    def awaits_start(self, name: str) -> bool:
-        """Return whether the next start of the server gets a new value of a variable."""
+    def is_pending_restart(self, name: str) -> bool:
+        """Return whether the next start of the server changes the variable `name`."""
         return name in self.options and self.options[name] != self.installed.get(name)
 
     def needs_restart(self, server: Instance) -> bool:
-        """Return whether a server is known to run without a value that its next start would give it.
+        """Return whether a server is known to run with a wrong value that its next start would correct.
 
         Semi-sync does not count, because primacy also sets it while the server runs.
         """
         settings = server.settings
-        is_lacking = {
+        is_wrong_by_name = {
             "log_bin": server.log_bin is False,
             "log_slave_updates": server.log_replica_updates is False,
             "binlog_format": server.binlog_format not in ("", "ROW"),
@@ -40,10 +40,10 @@ class OptionFile:
             "innodb_flush_log_at_trx_commit": settings is not None
             and settings.flush_log_at_commit not in (None, *FLUSHING_AT_COMMIT),
         }
-        return any(lacks and self.awaits_start(name) for name, lacks in is_lacking.items())
+        return any(is_wrong and self.is_pending_restart(name) for name, is_wrong in is_wrong_by_name.items())
 
 
-def roll_advice(cluster_name: str) -> Advice:
+def advise_rolling_restart(cluster_name: str) -> Advice:
     """Return the advice to restart the MariaDB servers of a cluster, one at a time."""
     return by_hand(
         "restart the servers with their new option files:"

@@ -1,4 +1,9 @@
-"""The record of a cluster, as consensus stores it: its primary, its members with their roles, and its pause."""
+"""The record of a cluster, as consensus stores it: its primary, its members with their roles, and its pause.
+
+The record is primacy's memory of a cluster, shared by all nodes. It holds the facts that a probe cannot show, or that a
+restart erases. A *note* is a changed `MemberRecord` that recovery writes to the record. A mysqld *process* is
+identified by its start time in Unix seconds, so a different value means that the server has restarted.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +25,7 @@ from services.shared.topology.server import FLUSHING_AT_COMMIT, Flavor
 from services.shared.topology.snapshot import TopologySnapshot
 
 MAX_POSITION: Final = 16_000
-"""The most characters that consensus stores of a position in the record of a cluster."""
+"""The maximum length, in characters, of a position that consensus stores in a cluster record."""
 
 
 class StopCause(enum.Enum):
@@ -63,32 +68,31 @@ class MemberRecord:
     """A server in the record of a cluster, identified by its UUID.
 
     Attributes:
-        process: Start, in Unix seconds, of the mysqld process in which it was last confirmed read-only (the primary:
-            writable); 0 = not confirmed.
-        failures: Number of consecutive failed procedures of `failed_kind` for this member.
-        next_try_time: No automatic procedure of that kind starts earlier; stored in whole milliseconds.
-        position: A GTID set or position that it is known to have had; of a replaced primary, its entry of
-            `ClusterRecord.inherited`. Empty = not known.
-        acknowledged: The transactions that the member may have acknowledged to clients as the primary, according to the
-            failover that replaced it; None = not known.
-        errant: The classification of its errant transactions, by its last fence. Consensus removes both when the
-            member becomes the primary or a replica.
-        subcluster: Its part of a cluster with a standby; empty = there is none, or in a note: unchanged.
-        owes_writes: The primary has a pending rollback: a recovery has demoted or blocked it, and has neither replaced
-            it nor rolled back. Also set when an operator ends a write freeze.
+        process: The process in which the member was last confirmed read-only (for the primary: writable), or 0.
+        failures: The number of consecutive failed procedures of `failed_kind` for this member.
+        next_try_time: The earliest start of the next automatic procedure of that kind, in whole milliseconds.
+        position: A GTID set or position that the member is known to have had, or "". For a replaced primary, see
+            `ClusterRecord.inherited`.
+        acknowledged: For a replaced primary, the transactions that it may have acknowledged to clients, according to
+            the failover. None means unknown.
+        errant: The member's errant transactions, as its last fence classified them. Consensus removes this field and
+            `acknowledged` when the member becomes the primary or a replica.
+        subcluster: The member's subcluster, if the cluster has a standby. In a note, "" means unchanged.
+        owes_writes: True if the primary has a pending rollback: a recovery has demoted or blocked it, and has neither
+            replaced it nor rolled back. It is also set when an operator ends a write freeze.
         drift: Why the member may have other rows than its GTIDs imply. The primary's drift moves to all other members.
-        stop_cause: None = its replication was running when it was last read.
-        last_process: While `process` is 0, its last other value. The record already accounts for transactions that were
-            lost up to that process.
-        rewind_id: The recovery that has ordered its rewind; empty = none. Consensus removes it like `errant`.
-        has_privileged_clients: Clients have written to it despite `read_only`, and it has not been rebuilt since.
-        saved_flushing: The settings to restore, see `procedures/backlog.py`; None = its flushing is not relaxed.
-        discarded: The GTID set that its last rewind or rebuild has removed; see `procedures/discarded_gtids.py`.
-        fenced_process: The process in which it was last fenced; 0 = none. Consensus removes it like `errant`.
+        stop_cause: Why replication has stopped, or None if it was running at the last reading.
+        last_process: The previous value of `process`, while that is 0. The record already accounts for the transactions
+            that were lost up to that process.
+        rewind_id: The ID of the recovery that has ordered a rewind, or "". Consensus removes it like `errant`.
+        has_privileged_clients: True if clients have written despite `read_only`, and no rebuild has followed.
+        saved_flushing: The flush settings to restore, or None if they are not relaxed; see `procedures/backlog.py`.
+        discarded: The GTID set that the last rewind or rebuild has removed; see `procedures/discarded_gtids.py`.
+        fenced_process: The process in which the member was last fenced, or 0. Consensus removes it like `errant`.
         skip_trace: The last `Instance.skip_trace` that `drift` accounts for; see `skips.py`.
-        server_id: That of a MariaDB member whose UUID may be derived from another endpoint than its present one, so
-            that every node recognizes it there; else 0.
-        is_given_up: A purge has deleted binary logs that it needs, and it has not replicated since.
+        server_id: The server ID of a MariaDB member whose UUID may be derived from another endpoint, otherwise 0. It
+            lets every node recognize the member at its current endpoint.
+        is_given_up: True if a purge has deleted binary logs that the member needs, and it has not replicated since.
     """
 
     server_uuid: str
@@ -129,17 +133,17 @@ class MemberRecord:
     def needs_rebuild(self) -> bool:
         return self.role in (Role.DIVERGED, Role.COPYING)
 
-    def is_known_otherwise(self, server: Instance) -> bool:
+    def has_other_uuid_in_discovery(self, server: Instance) -> bool:
         """Return whether a MariaDB server at the member's endpoint is the member, but has another UUID in discovery.
 
         Discovery derives a UUID from the server's main endpoint until it has received the record.
         """
         if server.flavor is not Flavor.MARIADB or server.server_uuid in ("", self.server_uuid):
             return False
-        derived = mariadb_server_uuid(self.endpoint, server.server_id)
-        return derived == self.server_uuid or 0 != self.server_id == server.server_id
+        derived_uuid = mariadb_server_uuid(self.endpoint, server.server_id)
+        return derived_uuid == self.server_uuid or 0 != self.server_id == server.server_id
 
-    def unconfirmed(self) -> MemberRecord:
+    def without_confirmed_process(self) -> MemberRecord:
         """Return this record without a confirmed process, so that the member is not classified as restarted."""
         return replace(self, process=0, last_process=self.process or self.last_process)
 
@@ -156,7 +160,7 @@ class MemberRecord:
     def without_conflict(self) -> MemberRecord:
         """Return this record with the stop cause `CONFLICT` replaced by `LASTING`.
 
-        For use once it is known whether the transaction is retried or skipped, so that a running applier is no longer
+        Call this once it is known whether the transaction is retried or skipped, so that a running applier is no longer
         taken as a sign of a skip.
         """
         return replace(self, stop_cause=StopCause.LASTING) if self.stop_cause is StopCause.CONFLICT else self
@@ -177,7 +181,7 @@ class EffectKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class ServerEffect:
-    """The last effect of one kind on a server; `version` is the first one of the cluster's record that had it."""
+    """The last effect of one kind on a server. `version` is the first version of the cluster record that had it."""
 
     endpoint: InstanceKey
     kind: EffectKind | None
@@ -187,7 +191,7 @@ class ServerEffect:
 
 @dataclass(frozen=True, slots=True)
 class Pause:
-    """An operator has paused a cluster; `end_time` None = until it is resumed. An expired pause stays in the record."""
+    """An operator's pause of a cluster, until `end_time` or, if that is None, until resumed. It stays after expiry."""
 
     owner: str
     reason: str
@@ -231,14 +235,15 @@ class ClusterRecord:
     """The record of a cluster: its primary and its members; fields as in `Primary` and `ClusterRecord` of the protos.
 
     Attributes:
-        log_index: Log index of the entry: larger is newer, across all clusters; 0 = not known.
+        log_index: The index of the Raft log entry, or 0 if unknown. A larger index is newer, across all clusters.
         version: Increases with every change of the primary, the members, the pause or the partner.
-        members: Including the primary, by endpoint.
-        partner: Server UUID of the declared co-primary; empty = none. Its promotion makes the old primary the partner.
-        forgotten: Server UUIDs whose membership an operator has ended. A note makes such a server a member again.
-        merged_into: The cluster of which this one has become a standby; empty = none.
-        closure: The write freeze; None = there is none.
-        degrade_time: Since when the primary may have acknowledged writes that no replica has; None = not degraded.
+        members: All members including the primary, sorted by endpoint.
+        partner: The UUID of the declared co-primary, or "". If it is promoted, the old primary becomes the partner.
+        forgotten: The UUIDs of the servers that an operator has removed. A note makes such a server a member again.
+        merged_into: If this cluster has become a standby of another cluster, the ID of that cluster; otherwise "".
+        closure: The write freeze, if an operator has set one.
+        degrade_time: If the cluster is degraded, since when the primary may have acknowledged writes that no replica
+            has.
     """
 
     cluster_id: str
@@ -267,12 +272,15 @@ class ClusterRecord:
         return next((member for member in self.members if member.server_uuid == server_uuid), None)
 
     def member_at(self, snapshot: TopologySnapshot, endpoint: InstanceKey) -> MemberRecord | None:
-        """Return the member that responds at an endpoint, else the one that is recorded there; the primary first."""
-        recorded = (member for member in self.members if snapshot.known_as(member.endpoint) == endpoint)
-        at_address = min(recorded, key=lambda member: member.role is not Role.PRIMARY, default=None)
-        if at_address is not None and at_address.role is Role.PRIMARY:
-            return at_address
-        return self.member(snapshot.uuid_of(endpoint)) or at_address
+        """Return the member at an endpoint, or None.
+
+        The primary wins if it is recorded there. Next comes the member that responds there, then any recorded member.
+        """
+        recorded_members = (member for member in self.members if snapshot.known_as(member.endpoint) == endpoint)
+        recorded_member = min(recorded_members, key=lambda member: member.role is not Role.PRIMARY, default=None)
+        if recorded_member is not None and recorded_member.role is Role.PRIMARY:
+            return recorded_member
+        return self.member(snapshot.uuid_of(endpoint)) or recorded_member
 
     @property
     def is_forgotten(self) -> bool:
@@ -281,12 +289,12 @@ class ClusterRecord:
 
     @property
     def subclusters(self) -> list[str]:
-        """The sorted names of the cluster's subclusters; empty: the cluster has no standby."""
+        """The sorted names of the cluster's subclusters. The list is empty if the cluster has no standby."""
         return sorted({member.subcluster for member in self.members} - {""})
 
     @property
     def active_subcluster(self) -> str:
-        """The subcluster that has the primary. Every other one is a standby."""
+        """The subcluster that has the primary. Every other subcluster is a standby."""
         return next((member.subcluster for member in self.members if member.server_uuid == self.server_uuid), "")
 
     @property
@@ -313,7 +321,7 @@ class ClusterRecord:
 
 @dataclass(frozen=True, slots=True)
 class RecordUpdate:
-    """What an operator changes in the record of a cluster; fields as in `UpdateClusterRequest`, None = unchanged."""
+    """An operator's change of a cluster record; fields as in `UpdateClusterRequest`. None means unchanged."""
 
     notes: tuple[MemberRecord, ...] = ()
     forgotten: tuple[str, ...] = ()

@@ -13,7 +13,7 @@ from dataclasses import fields
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.servers.positions import purged, without
+from services.recovery.core.servers.positions import get_purged, subtract_if_known
 from services.shared.mysql.extra_transactions import would_skip, written_past
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
@@ -24,42 +24,46 @@ from services.shared.topology.server import Flavor
 from services.shared.topology.snapshot import TopologySnapshot
 
 FORMAT_ORDER: Final = {"STATEMENT": 0, "MIXED": 1, "ROW": 2}
-"""Binary log formats, smaller first: a replica with a binary log may not read a larger format than its own."""
+"""The order of binary log formats. A replica with a binary log cannot replicate from a source with a later format."""
 _NO_FILTERS: Final = ReplicationFilters()
-UNKNOWN_HOST: Final = 2005
+UNKNOWN_HOST_ERROR: Final = 2005
 """The error of an IO thread that cannot resolve the name of its source."""
 
 
-def binlog_format_rank(instance: Instance) -> int:
-    """Return the format's place in `FORMAT_ORDER`; an unread format counts as the largest."""
+def rank_binlog_format(instance: Instance) -> int:
+    """Return the place of a server's binary log format in `FORMAT_ORDER`. An unknown format comes last."""
     return FORMAT_ORDER.get(instance.binlog_format.upper(), len(FORMAT_ORDER))
 
 
 def rejects_row_events(replica: Instance) -> bool:
     """Return whether the applier of a replica stops at a row event, with error 1666. MariaDB applies it in any case."""
-    logs = replica.log_bin and replica.log_replica_updates
-    return bool(logs) and replica.flavor is not Flavor.MARIADB and replica.binlog_format.upper() == "STATEMENT"
+    logs_replicated_changes = replica.log_bin and replica.log_replica_updates
+    return (
+        bool(logs_replicated_changes)
+        and replica.flavor is not Flavor.MARIADB
+        and replica.binlog_format.upper() == "STATEMENT"
+    )
 
 
-def filters_of(instance: Instance) -> list[ReplicationFilters | None]:
-    """Return the filters of each channel; None = not read."""
+def list_filters(instance: Instance) -> list[ReplicationFilters | None]:
+    """Return the replication filters of each channel, with None for a channel whose settings were not read."""
     return [channel.settings.filters if channel.settings is not None else None for channel in instance.channels]
 
 
 def has_filters(instance: Instance) -> bool | None:
-    """Return whether an instance has replication filters; None = not read."""
-    filters = filters_of(instance)
+    """Return whether a server has replication filters, or None if its settings were not read."""
+    filters = list_filters(instance)
     if any(channel_filters is not None and channel_filters != _NO_FILTERS for channel_filters in filters):
         return True
     return None if None in filters else False
 
 
-def configured_delay(instance: Instance) -> timedelta:
+def get_configured_delay(instance: Instance) -> timedelta:
     """Return the largest configured delay of an instance's channels; zero without channels."""
     return max((channel.sql_delay for channel in instance.channels), default=timedelta())
 
 
-def _refusals(replica: Instance, source: Instance, policy: Policy, promoted: bool) -> Iterator[str]:
+def _list_refusals(replica: Instance, source: Instance, policy: Policy, promoted: bool) -> Iterator[str]:
     if replica.key == source.key:
         yield "it is the same instance"
     if not source.log_bin:
@@ -68,10 +72,10 @@ def _refusals(replica: Instance, source: Instance, policy: Policy, promoted: boo
         yield f"{source.key} does not log replicated changes"
     if not policy.lower_replica_version_allowed and replica.version_numbers < source.version_numbers:
         yield f"its version {replica.version} is lower than {source.version} of {source.key}"
-    logs = replica.log_bin and replica.log_replica_updates
+    logs_replicated_changes = replica.log_bin and replica.log_replica_updates
     # MIXED is MariaDB's default, so its clusters pass through this state while they restart with ROW.
     logs_any_format = replica.flavor is Flavor.MARIADB and replica.binlog_format.upper() == "MIXED"
-    if logs and not logs_any_format and binlog_format_rank(replica) < binlog_format_rank(source):
+    if logs_replicated_changes and not logs_any_format and rank_binlog_format(replica) < rank_binlog_format(source):
         yield f"its binary log format {replica.binlog_format} does not allow {source.binlog_format} of {source.key}"
     if policy.verify_replication_filters and has_filters(source) and has_filters(replica) is False:
         yield f"{source.key} has replication filters, and it has none"
@@ -80,92 +84,98 @@ def _refusals(replica: Instance, source: Instance, policy: Policy, promoted: boo
     # MariaDB has no server UUID; primacy derives one from the server ID and the endpoint.
     if replica.flavor is not Flavor.MARIADB and replica.server_uuid and replica.server_uuid == source.server_uuid:
         yield f"it has the same server UUID as {source.key}"
-    delay = configured_delay(source)
-    if configured_delay(replica) < delay and delay > policy.reasonable_maintenance_lag:
-        yield f"{source.key} is delayed by {delay.total_seconds():g} s, more than it"
+    source_delay = get_configured_delay(source)
+    if get_configured_delay(replica) < source_delay and source_delay > policy.reasonable_maintenance_lag:
+        yield f"{source.key} is delayed by {source_delay.total_seconds():g} s, more than it"
 
 
 def why_not_replicate_from(
     replica: Instance, source: Instance, policy: Policy = DEFAULT_POLICY, *, promoted: bool = False
 ) -> str:
-    """Return why a replica may not replicate from a source; empty if it may.
+    """Return why a replica may not replicate from a source, or "" if it may.
 
     Args:
-        promoted: The source is about to be promoted: after that it logs all its changes.
+        promoted: True if the source is about to be promoted, after which it logs all its changes.
     """
-    return next(_refusals(replica, source, policy, promoted), "")
+    return next(_list_refusals(replica, source, policy, promoted), "")
 
 
-def would_be_refused(has: GtidSet, source: Instance, of_source: GtidSet) -> bool:
+def would_be_refused(replica_gtids: GtidSet, source: Instance, source_gtids: GtidSet) -> bool:
     """Return whether a MySQL source is certain to refuse a replica with these transactions (error 1236).
 
-    It does so if the replica needs what it has purged, or has transactions with its UUID that it has lost.
+    The source refuses in two cases:
+
+    - The replica needs purged transactions. For example, it has 1-40, and the source has purged 1-50.
+    - The source has lost transactions with its own UUID. For example, it has 1-90, and the replica has 1-100.
     """
-    if not isinstance(has, MysqlGtidSet):
+    if not isinstance(replica_gtids, MysqlGtidSet):
         return False
-    gone = purged(source)
-    return bool(without(has.only_uuids([source.server_uuid]), of_source) or (gone and without(gone, has)))
+    purged_gtids = get_purged(source)
+    return bool(
+        subtract_if_known(replica_gtids.only_uuids([source.server_uuid]), source_gtids)
+        or (purged_gtids and subtract_if_known(purged_gtids, replica_gtids))
+    )
 
 
 def why_out_of_order(
     replica: Instance, source: Instance, snapshot: TopologySnapshot, inherited: Mapping[InstanceKey, str]
 ) -> str:
-    """Return why a server would skip transactions of a source, with the remedy; empty if it would not.
+    """Return why a replica would skip transactions of a source, with the remedy, or "" if it would skip none.
 
     Args:
         inherited: See `ClusterRecord.inherited` and `would_skip`.
     """
-    rebuild = "it needs a rebuild"
-    if passed := written_past(replica, source):
-        return f"it has written past {passed} of {source.key}, and would skip it: {rebuild}"
+    remedy = "it needs a rebuild"
+    if passed_gtids := written_past(replica, source):
+        return f"it has written past {passed_gtids} of {source.key}, and would skip it: {remedy}"
     for endpoint, promoted_state in inherited.items():
         if (former := snapshot.at(endpoint)) is not None and would_skip(replica, source, former, promoted_state):
             risk = "transactions of a former primary after newer ones, and this server would skip some"
             if source.state_before_writes is None:  # Discovery reads it at the first write, which a step may see first.
-                return f"{source.key} may have logged {risk}; if a later attempt is refused too, {rebuild}"
-            return f"{source.key} has logged {risk}: {rebuild}"
+                return f"{source.key} may have logged {risk}; if a later attempt is refused too, {remedy}"
+            return f"{source.key} has logged {risk}: {remedy}"
     return ""
 
 
-def endpoint_for(
+def choose_source_endpoint(
     replica: Instance,
     source: InstanceKey,
     snapshot: TopologySnapshot,
     lookup_hangs: Callable[[InstanceKey], bool] = lambda _: False,
 ) -> InstanceKey:
-    """Return the endpoint at which a replica is to connect to a server.
+    """Return the endpoint at which a replica should connect to a source: the host name, or the IP address.
 
-    A name that resolves on the nodes may fail or hang on the replica. The result is therefore the address if its
-    channel uses an address, or has failed to resolve this name. For a server without a channel, those of its cluster
-    count. A channel that verifies the host name always gets the name.
+    A name that resolves on the nodes may fail or hang on the replica. So the result is the IP address if the replica's
+    channel already uses an address, or has failed to resolve this name. If the replica has no channel, the channels of
+    the other cluster members decide. A channel that verifies the host name always gets the name.
 
     Args:
-        lookup_hangs: Returns whether the name server is silent. An IO thread cannot be stopped in a lookup, so a name
-            could only be replaced after the replica's resolver has given up, which takes 10 to 30 s each time.
+        lookup_hangs: Returns whether DNS lookups hang. An IO thread cannot be stopped during a lookup, so a name could
+            only be replaced after the replica's resolver has given up, which takes 10 to 30 s each time.
     """
     server = snapshot.at(source)
     if server is None or server.address is None or server.key != source:
         return source
-    examples = [replica] if replica.channels else snapshot.members(server.cluster_id)
-    channels = [channel for example in examples for channel in example.channels if channel.names_source]
-    if any(map(_checks_host_name, channels)):
+    model_servers = [replica] if replica.channels else snapshot.members(server.cluster_id)
+    channels = [channel for model_server in model_servers for channel in model_server.channels if channel.names_source]
+    if any(map(_verifies_host_name, channels)):
         return source
-    if any(channel.endpoint == source and channel.io_errno == UNKNOWN_HOST for channel in channels):
+    if any(channel.endpoint == source and channel.io_errno == UNKNOWN_HOST_ERROR for channel in channels):
         return server.address
     if channels:
         uses_names = not all(is_address(channel.endpoint.host) for channel in channels)
-    else:  # The only replica was promoted: the endpoints of the former primary show what that one used.
+    else:  # The only replica was promoted: the endpoints of the former primary show what that replica used.
         uses_names = not any(is_address(endpoint.host) for endpoint in (replica.key, *replica.other_endpoints))
     return source if uses_names and not lookup_hangs(source) else server.address
 
 
-def _checks_host_name(channel: ReplicationChannel) -> bool:
+def _verifies_host_name(channel: ReplicationChannel) -> bool:
     """Return whether a channel accepts only a certificate for the host that it names."""
     profile = channel.settings and channel.settings.tls_profile
     return channel.tls and bool(profile and profile.verify_server_certificate)
 
 
-def changed_settings(before: ReplicationChannel, after: ReplicationChannel) -> tuple[str, ...]:
+def describe_changed_settings(before: ReplicationChannel, after: ReplicationChannel) -> tuple[str, ...]:
     """Return every changed setting as `name: before -> after`, except the source and the position.
 
     A setting that is missing in one of the readings is not compared.
@@ -181,13 +191,13 @@ def changed_settings(before: ReplicationChannel, after: ReplicationChannel) -> t
         names = [field.name for field in fields(ChannelSettings)]
         pairs += [(name.replace("_", " "), getattr(old, name), getattr(new, name)) for name in names]
     differing = [pair for pair in pairs if None not in pair and pair[1] != pair[2]]
-    return tuple(f"{name}: {_shown(old)} -> {_shown(new)}" for name, old, new in differing)
+    return tuple(f"{name}: {_format_setting(old)} -> {_format_setting(new)}" for name, old, new in differing)
 
 
-def _shown(value: object) -> str:
+def _format_setting(value: object) -> str:
     return f"{value.total_seconds():g} s" if isinstance(value, timedelta) else str(value)
 
 
-def unread_settings(channel: ReplicationChannel) -> tuple[str, ...]:
+def list_unread_settings(channel: ReplicationChannel) -> tuple[str, ...]:
     """Return the unknown settings that a re-point would reset because they cannot be named in the statement."""
     return ("heartbeat period",) if channel.heartbeat_period is None else ()

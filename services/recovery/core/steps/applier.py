@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from services.recovery.core.model.recovery import PromotionPosition, RecoveryOptions
 from services.recovery.core.model.step import RecoveryKind, StepState
-from services.recovery.core.servers.positions import as_applied, by_position
+from services.recovery.core.servers.positions import uses_file_position, with_relay_log_applied
 from services.recovery.core.servers.record import SavedFlushing
 from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
 from services.shared.mysql.change_source import LATER
@@ -60,8 +60,8 @@ class ApplierCommand(Command):
 
     def assume_applied(self, server: Instance, dry_run: DryRun) -> StepResult:
         """Return the result of a dry run in which the replica reaches its target."""
-        dry_run.update(as_applied(server, fetched=self.target))
-        position = PromotionPosition(LATER, LATER) if by_position(server, self.source) else None
+        dry_run.update(with_relay_log_applied(server, fetched_gtids=self.target))
+        position = PromotionPosition(LATER, LATER) if uses_file_position(server, self.source) else None
         return ApplierResult(self.step.number, StepState.DONE, gtid_set=self.target, promotion_position=position)
 
 

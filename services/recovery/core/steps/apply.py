@@ -6,7 +6,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from services.recovery.core.model.operations import Operations, SetDelay, StartReplica, StopReplica, Threads, dialect_of
-from services.recovery.core.model.step import Step, StepKind, step_on
+from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.steps.applier import ApplierCommand
 from services.recovery.core.steps.command import DryRun, StepResult
 from services.recovery.core.steps.repoint import RepointCommand
@@ -34,7 +34,7 @@ class ApplyCommand(ApplierCommand):
 
 
 def apply_step(replica: Instance) -> Step:
-    step = step_on(replica, StepKind.APPLY, _start_applier_operations(replica), reversible=True)
+    step = make_step(replica, StepKind.APPLY, _start_applier_operations(replica), reversible=True)
     if step.undo or all(channel.gtid_positioning for channel in replica.channels):
         return step
     return replace(step, undo=(StartReplica(Threads.SQL),))  # The applier may be stopped to get its exact position.

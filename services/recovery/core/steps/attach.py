@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 
 from services.recovery.core.model.operations import ChangeSource, Operations, StartReplica, StopReplica
-from services.recovery.core.model.sequences import by_commit_times, new_channel
-from services.recovery.core.model.step import Step, StepKind, step_on
+from services.recovery.core.model.sequences import create_channel, position_by_commit_times
+from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.servers.record import EffectKind
 from services.recovery.core.steps.command import Command, Context
 from services.shared.topology.channel import ReplicationChannel
@@ -52,7 +52,9 @@ class AttachCommand(ChannelCommand):
 
 
 def attach_step(server: Instance, primary: InstanceKey, *, needs_match: bool = False) -> Step:
-    return step_on(server, StepKind.ATTACH, attach_operations(server, primary, needs_match=needs_match), source=primary)
+    return make_step(
+        server, StepKind.ATTACH, attach_operations(server, primary, needs_match=needs_match), source=primary
+    )
 
 
 def attach_operations(instance: Instance, source: InstanceKey, *, needs_match: bool = False) -> Operations:
@@ -61,6 +63,6 @@ def attach_operations(instance: Instance, source: InstanceKey, *, needs_match: b
     Args:
         needs_match: Find the start position by commit times, not by GTID.
     """
-    change = ChangeSource.of(instance.channels[0], source) if instance.channels else new_channel(instance, source)
+    change = ChangeSource.of(instance.channels[0], source) if instance.channels else create_channel(instance, source)
     stop = (StopReplica(),) if instance.channels else ()
-    return *stop, by_commit_times(change) if needs_match else change, StartReplica(channel=change.config.name)
+    return *stop, position_by_commit_times(change) if needs_match else change, StartReplica(channel=change.config.name)

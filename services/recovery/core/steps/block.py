@@ -15,11 +15,11 @@ from services.recovery.core.model.operations import (
     SetReadOnly,
     WaitForClients,
     WaitForLongWrites,
+    build_undo,
     dialect_of,
-    undo_of,
 )
 from services.recovery.core.model.recovery import RecoveryOptions
-from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.steps.command import Command, DryRun, StepResult
 from services.recovery.core.steps.fence import fence_operations
 from services.shared.topology.channel import BinlogPosition
@@ -51,9 +51,9 @@ def long_writes_step(primary: Instance, options: RecoveryOptions) -> Step:
     """Return the step that waits for long writes. By default it waits briefly, for a write that is about to end."""
     if options.kill_long_writes:  # A shutdown waits 30 s for its switchover.
         kill = WaitForLongWrites(kills=True, timeout=timedelta(seconds=20))
-        return step_on(primary, StepKind.AWAIT_WRITES, (kill,), hold=timedelta(seconds=25))
+        return make_step(primary, StepKind.AWAIT_WRITES, (kill,), hold=timedelta(seconds=25))
     wait = WaitForLongWrites(timeout=options.wait_for_writes or timedelta(seconds=3))
-    return step_on(primary, StepKind.AWAIT_WRITES, (wait,))
+    return make_step(primary, StepKind.AWAIT_WRITES, (wait,))
 
 
 @dataclass(frozen=True)
@@ -92,9 +92,11 @@ class BlockResult(StepResult):
 def block_step(primary: Instance, client_drain_timeout: timedelta = timedelta()) -> Step:
     """Return the step that blocks writes. If sessions obstruct it, it turns into a fence, so it has a fence's undo."""
     fence = fence_operations(primary)
-    undo = undo_of(fence, SetReadOnly(False).apply(primary))
+    undo = build_undo(fence, SetReadOnly(False).apply(primary))
     drain = (WaitForClients(timeout=client_drain_timeout),) if client_drain_timeout else ()
     if dialect_of(primary).mariadb:
-        return step_on(primary, StepKind.BLOCK, (*drain, SetReadLock(True), fence[0]), undo=(SetReadLock(False), *undo))
+        return make_step(
+            primary, StepKind.BLOCK, (*drain, SetReadLock(True), fence[0]), undo=(SetReadLock(False), *undo)
+        )
     kill_sessions = (KillSessions(),) if drain else ()  # On MariaDB, the fence kills them.
-    return step_on(primary, StepKind.BLOCK, (*drain, *kill_sessions, SetReadOnly(True)), undo=undo)
+    return make_step(primary, StepKind.BLOCK, (*drain, *kill_sessions, SetReadOnly(True)), undo=undo)

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from datetime import timedelta
 
 from services.recovery.core.model.operations import Operations, StartReplica
-from services.recovery.core.model.sequences import apply_received, channel_name_from, repoint
-from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.servers.positions import by_position
+from services.recovery.core.model.sequences import apply_received, find_channel_name, repoint
+from services.recovery.core.model.step import Step, StepKind, make_step
+from services.recovery.core.servers.positions import uses_file_position
 from services.recovery.core.steps.applier import ApplierCommand
 from services.recovery.core.steps.command import DryRun, StepResult
 from services.shared.topology.channel import BinlogPosition
@@ -36,14 +36,14 @@ class CatchUpCommand(ApplierCommand):
 
 def await_catch_up_step(target: Instance, primary: InstanceKey) -> Step:
     """Return the step that waits until a switchover's target has caught up. Without GTID, it may stop the applier."""
-    undo = apply_received(target, primary) if by_position(target, primary) else ()
-    return step_on(target, StepKind.CATCH_UP, source=primary, undo=undo)
+    undo = apply_received(target, primary) if uses_file_position(target, primary) else ()
+    return make_step(target, StepKind.CATCH_UP, source=primary, undo=undo)
 
 
 def catch_up_step(successor: Instance, failed: InstanceKey, donor: InstanceKey) -> Step:
     """Return the step in which the chosen replica fetches its missing transactions from a donor."""
     operations = _fetch_operations(successor, failed, donor)
-    return step_on(successor, StepKind.CATCH_UP, operations, source=donor, reversible=failed in successor.sources)
+    return make_step(successor, StepKind.CATCH_UP, operations, source=donor, reversible=failed in successor.sources)
 
 
 def _fetch_operations(replica: Instance, old_source: InstanceKey, new_source: InstanceKey) -> Operations:
@@ -52,5 +52,5 @@ def _fetch_operations(replica: Instance, old_source: InstanceKey, new_source: In
     This deletes the unapplied changes from the old source, which is safe because the new source has them.
     """
     if any(channel.source == new_source for channel in replica.channels):
-        return (StartReplica(channel=channel_name_from(replica, new_source)),)
+        return (StartReplica(channel=find_channel_name(replica, new_source)),)
     return repoint(replica, old_source, new_source, delay=timedelta())

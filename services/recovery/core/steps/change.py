@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import timedelta
 
 from services.recovery.core.model.operations import Operation, StartReplica, StopReplica, WaitForReplication
-from services.recovery.core.model.sequences import channel_name
-from services.recovery.core.model.step import Step, StepKind, step_on
+from services.recovery.core.model.sequences import get_channel_name
+from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.steps.command import Command
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -28,14 +28,14 @@ class UndoCommand(Command):
 
 def change_step(instance: Instance, purpose: str, *operations: Operation, reversible: bool = True) -> Step:
     """Return a step of a topology change, in its first lane."""
-    return step_on(instance, StepKind.CHANGE, operations, reversible=reversible, purpose=purpose, lane=1)
+    return make_step(instance, StepKind.CHANGE, operations, reversible=reversible, purpose=purpose, lane=1)
 
 
 def stop_step(replica: Instance, channel: ReplicationChannel) -> Step:
-    return change_step(replica, "stop replication", StopReplica(channel=channel_name(replica, channel)))
+    return change_step(replica, "stop replication", StopReplica(channel=get_channel_name(replica, channel)))
 
 
 def start_step(replica: Instance, channel: ReplicationChannel, timeout: timedelta) -> Step:
-    start = StartReplica(channel=channel_name(replica, channel))
+    start = StartReplica(channel=get_channel_name(replica, channel))
     wait = WaitForReplication(channel.source, channel=channel.name, timeout=timeout)
     return change_step(replica, "start replication", start, wait)

@@ -153,7 +153,7 @@ class Command:
     @property
     def source(self) -> InstanceKey:
         """The source of the server before the recovery changed it."""
-        return self.recovery.source_before(self.step.instance)
+        return self.recovery.get_old_source(self.step.instance)
 
     @property
     def successor(self) -> InstanceKey:
@@ -223,9 +223,9 @@ class Command:
         The intent already stores that a replica acknowledges, or that the cluster is degraded. So the record never
         promises more durability than the servers provide.
         """
-        if step.is_first_entry and any(switch.replica for switch in step.operations_of(SetSemiSync)):
+        if step.is_first_entry and any(switch.replica for switch in step.get_operations(SetSemiSync)):
             yield EffectKind.ACKNOWLEDGES
-        if step.is_first_entry and step.operations_of(Degrade):
+        if step.is_first_entry and step.get_operations(Degrade):
             yield EffectKind.DEGRADED
-        if step.state is StepState.DONE and step.operations_of(EndDegradation):
+        if step.state is StepState.DONE and step.get_operations(EndDegradation):
             yield EffectKind.IN_SYNC

@@ -15,8 +15,8 @@ from services.recovery.core.model.operations import (
     Threads,
 )
 from services.recovery.core.model.recovery import SemiSyncSource
-from services.recovery.core.model.sequences import acknowledge
-from services.recovery.core.model.step import Step, StepKind, step_on
+from services.recovery.core.model.sequences import set_acknowledging
+from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.servers.record import SavedFlushing
 from services.recovery.core.steps.command import Command, DryRun, StepResult
 from services.shared.topology.instance import Instance
@@ -38,7 +38,7 @@ class ConfigureCommand(Command):
 def release_commits_step(primary: Instance) -> Step:
     """Return the step that completes the waiting commits of a primary, once enough replicas acknowledge again."""
     purpose = "have any waiting commits acknowledged by a replica"
-    return step_on(primary, StepKind.CONFIGURE, [ReleaseCommits()], purpose=purpose)
+    return make_step(primary, StepKind.CONFIGURE, [ReleaseCommits()], purpose=purpose)
 
 
 def enlistment_step(replica: Instance, successor: InstanceKey) -> Step:
@@ -46,32 +46,34 @@ def enlistment_step(replica: Instance, successor: InstanceKey) -> Step:
 
     A rollback keeps the setting, and only starts the IO thread again.
     """
-    operations, undo = acknowledge(replica, True), (StartReplica(Threads.IO),)
-    return step_on(replica, StepKind.CONFIGURE, operations, purpose="acknowledge commits", undo=undo, source=successor)
+    operations, undo = set_acknowledging(replica, True), (StartReplica(Threads.IO),)
+    return make_step(
+        replica, StepKind.CONFIGURE, operations, purpose="acknowledge commits", undo=undo, source=successor
+    )
 
 
 def is_enlistment(step: Step) -> bool:
-    return step.kind is StepKind.CONFIGURE and any(switch.replica for switch in step.operations_of(SetSemiSync))
+    return step.kind is StepKind.CONFIGURE and any(switch.replica for switch in step.get_operations(SetSemiSync))
 
 
 def relax_flushing_step(replica: Instance, saved: SavedFlushing) -> Step:
     purpose, undo = "apply the backlog without a flush at each commit", restore_flushing_step(replica, saved).operations
-    return step_on(replica, StepKind.CONFIGURE, [RelaxFlushing()], purpose=purpose, undo=undo)
+    return make_step(replica, StepKind.CONFIGURE, [RelaxFlushing()], purpose=purpose, undo=undo)
 
 
 def restore_flushing_step(server: Instance, saved: SavedFlushing) -> Step:
     restore = RestoreFlushing(saved.sync_binlog, saved.flush_log, saved.relay_log_purge)
-    return step_on(server, StepKind.CONFIGURE, [restore], purpose="restore the flush settings, and flush the logs")
+    return make_step(server, StepKind.CONFIGURE, [restore], purpose="restore the flush settings, and flush the logs")
 
 
 def degrade_step(primary: Instance) -> Step:
     """Return the step after which a strict primary acknowledges commits that no replica has."""
-    return step_on(primary, StepKind.CONFIGURE, [Degrade()], purpose="commit without a replica")
+    return make_step(primary, StepKind.CONFIGURE, [Degrade()], purpose="commit without a replica")
 
 
 def record_degradation_step(primary: Instance) -> Step:
     """Return the step that records a degradation which primacy has not caused. It changes no server."""
-    return step_on(primary, StepKind.CONFIGURE, [Degrade(source=None)], purpose="record that the cluster is degraded")
+    return make_step(primary, StepKind.CONFIGURE, [Degrade(source=None)], purpose="record that the cluster is degraded")
 
 
 class SemiSyncCommand(Command):

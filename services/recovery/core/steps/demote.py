@@ -5,9 +5,9 @@ from __future__ import annotations
 from datetime import timedelta
 
 from services.recovery.core.model.operations import ChangeSource, Operations, ResetReplica, StopReplica
-from services.recovery.core.model.sequences import NOT_YET_KNOWN, new_channel, remove_channels
-from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.servers.positions import channel_from
+from services.recovery.core.model.sequences import NOT_YET_KNOWN, create_channel, remove_channels
+from services.recovery.core.model.step import Step, StepKind, make_step
+from services.recovery.core.servers.positions import find_channel
 from services.recovery.core.steps.command import Command
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -24,11 +24,11 @@ class DemoteCommand(Command):
 
 def demote_step(primary: Instance, target: Instance) -> Step:
     """Return the step that configures the old primary's channel from the target, while the primary is writable."""
-    template_channel = channel_from(target, primary.key)
+    template_channel = find_channel(target, primary.key)
     assert template_channel is not None, "the candidate replicates from it"
     operations = (*_drop_left_over_operations(primary), _build_reverse_channel(primary, target.key, template_channel))
     undo = StopReplica(channel=""), ResetReplica()  # A restart of the server starts the channel.
-    return step_on(primary, StepKind.DEMOTE, operations, undo=undo)
+    return make_step(primary, StepKind.DEMOTE, operations, undo=undo)
 
 
 def _build_reverse_channel(
@@ -39,7 +39,7 @@ def _build_reverse_channel(
     Without GTID the start position is set later, when the target has reached the primary's final position.
     """
     position = None if template_channel.gtid_positioning else NOT_YET_KNOWN
-    return new_channel(primary, target, position).copying(template_channel)
+    return create_channel(primary, target, position).with_settings_from(template_channel)
 
 
 def _drop_left_over_operations(primary: Instance) -> Operations:

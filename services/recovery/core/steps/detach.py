@@ -7,8 +7,8 @@ from datetime import timedelta
 from services.recovery.core.model.operations import ChangeSource, StopReplica
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.sequences import repoint, stop_receiving
-from services.recovery.core.model.step import Step, StepKind, StepState, step_on
-from services.recovery.core.servers.positions import kept
+from services.recovery.core.model.step import Step, StepKind, StepState, make_step
+from services.recovery.core.servers.positions import describe_kept_relay_log
 from services.recovery.core.steps.command import Command
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import DETACHED, InstanceKey
@@ -35,9 +35,9 @@ def detach_step(replica: Instance, source: InstanceKey) -> Step:
 
     If the replica has an unapplied relay log, it only stops receiving, so that the relay log is kept.
     """
-    outcome = kept(replica, source)
+    outcome = describe_kept_relay_log(replica, source)
     operations = stop_receiving(replica, source) if outcome else detach_operations(replica, source)
-    return step_on(replica, StepKind.DETACH, operations, outcome=outcome)
+    return make_step(replica, StepKind.DETACH, operations, outcome=outcome)
 
 
 def detach_operations(instance: Instance, source: InstanceKey) -> tuple[StopReplica, ChangeSource]:

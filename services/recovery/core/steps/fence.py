@@ -26,7 +26,7 @@ from services.recovery.core.model.operations import (
     SetSemiSync,
     dialect_of,
 )
-from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.servers.record import EffectKind
 from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
 from services.recovery.core.steps.read_only import refuse_writes
@@ -122,7 +122,7 @@ def fence_step(server: Instance, *, read_only_has_failed: bool = False) -> Step:
     operations = fence_operations(server, read_only_has_failed=read_only_has_failed)
     if server.stalled:  # The full fence follows only if the disk works again. The undo must cover it too.
         operations = tuple(dict.fromkeys((*_stalled_lock_out_operations(server), *operations)))
-    return step_on(server, StepKind.FENCE, operations, reversible=server.read_only is False)
+    return make_step(server, StepKind.FENCE, operations, reversible=server.read_only is False)
 
 
 def final_fence_step(server: Instance, *, read_only_has_failed: bool = False) -> Step:
@@ -175,7 +175,7 @@ def may_have_ended_wait(step: Step) -> bool:
     """
     if (step.kind, step.state) != (StepKind.FENCE, StepState.UNKNOWN) or step.end_time is None:
         return False
-    return bool(step.operations_of(SetSemiSync)) and not step.operations_of(RefuseWriteTransactions)
+    return bool(step.get_operations(SetSemiSync)) and not step.get_operations(RefuseWriteTransactions)
 
 
 class LockOutCommand(Command):
@@ -190,4 +190,4 @@ def lock_out_step(failed: Instance) -> Step:
     That statement waits for no lock, so it can be sent as soon as the server responds again.
     """
     outcome = "sent as soon as this server responds again"
-    return step_on(failed, StepKind.LOCK_OUT, fence_step(failed).operations[:1], outcome=outcome)
+    return make_step(failed, StepKind.LOCK_OUT, fence_step(failed).operations[:1], outcome=outcome)

@@ -9,8 +9,8 @@ from typing import Final
 
 from services.recovery.core.model.operations import StartReplica, StopReplica
 from services.recovery.core.model.sequences import stop_receiving
-from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.servers.positions import applied_all, read_from
+from services.recovery.core.model.step import Step, StepKind, make_step
+from services.recovery.core.servers.positions import get_failover_source, has_applied_relay_log
 from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -43,13 +43,13 @@ class FreezeCommand(Command):
         step = super().finish_step(result, now)
         if result.operations is None or not step.undo:
             return step
-        starts = (StartReplica(stop.threads, stop.channel) for stop in step.operations_of(StopReplica))
+        starts = (StartReplica(stop.threads, stop.channel) for stop in step.get_operations(StopReplica))
         return replace(step, undo=tuple(starts))
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
         assert self.instance is not None
         # MariaDB would delete the relay log of a stopped applier, so its IO thread is stopped only after the choice.
-        has_backlog = StartReplica().discards_relay_log(server) and not applied_all(server, self.source)
+        has_backlog = StartReplica().discards_relay_log(server) and not has_applied_relay_log(server, self.source)
         if has_backlog and self.recovery.successor is None:
             dry_run.update(server := self.instance)
         return self.done(reading=server)
@@ -64,9 +64,9 @@ def freeze_steps(replicas: Sequence[Instance], failed: InstanceKey) -> tuple[Ste
 
 
 def _freeze_step(replica: Instance, failed: InstanceKey) -> Step:
-    source = read_from(replica, failed)
+    source = get_failover_source(replica, failed)
     operations = stop_receiving(replica, source)
-    return step_on(replica, StepKind.FREEZE, operations, reversible=True, source=None if source == failed else source)
+    return make_step(replica, StepKind.FREEZE, operations, reversible=True, source=None if source == failed else source)
 
 
 def is_reading_current(instance: Instance, failed: Instance | None, now: datetime) -> bool:

@@ -20,12 +20,12 @@ from services.recovery.core.model.operations import (
     WaitForReplication,
     WaitForSource,
     WaitForTransactions,
+    build_undo,
     dialect_of,
-    undo_of,
 )
-from services.recovery.core.model.sequences import channel_name
-from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.servers.positions import channel_from
+from services.recovery.core.model.sequences import get_channel_name
+from services.recovery.core.model.step import Step, StepKind, make_step
+from services.recovery.core.servers.positions import find_channel
 from services.recovery.core.steps.command import Command
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -45,7 +45,7 @@ class LogInCommand(Command):
 def trial_login_step(primary: Instance, target: InstanceKey) -> Step:
     """Return the step in which the old primary starts and stops the IO thread of its new channel."""
     start, stop = StartReplica(Threads.IO, ""), StopReplica(Threads.IO, "")
-    return step_on(primary, StepKind.LOG_IN, (start, WaitForLogin(target, timeout=_WAIT_TIMEOUT), stop))
+    return make_step(primary, StepKind.LOG_IN, (start, WaitForLogin(target, timeout=_WAIT_TIMEOUT), stop))
 
 
 def move_step(replica: Instance, primary: InstanceKey, target: InstanceKey, *, acknowledges: bool) -> Step:
@@ -55,15 +55,15 @@ def move_step(replica: Instance, primary: InstanceKey, target: InstanceKey, *, a
         *_connect_operations(replica, primary, target, switch),
         WaitForReplication(target, timeout=_WAIT_TIMEOUT),
     )
-    return step_on(replica, StepKind.LOG_IN, operations, reversible=True, source=target)
+    return make_step(replica, StepKind.LOG_IN, operations, reversible=True, source=target)
 
 
 def visit_step(replica: Instance, primary: InstanceKey, target: InstanceKey) -> Step:
     """Return the step in which a replica connects to the target, and returns to the primary."""
     connect = _connect_operations(replica, primary, target)
-    return_operations = undo_of(connect, replica)
+    return_operations = build_undo(connect, replica)
     operations = (*connect, *return_operations, WaitForReplication(primary, timeout=_WAIT_TIMEOUT))
-    return step_on(replica, StepKind.LOG_IN, operations, undo=return_operations, source=target)
+    return make_step(replica, StepKind.LOG_IN, operations, undo=return_operations, source=target)
 
 
 def is_move(step: Step, target: InstanceKey) -> bool:
@@ -77,7 +77,7 @@ def is_visit(step: Step, primary: InstanceKey) -> bool:
 def _is_login_ending_below(step: Step, source: InstanceKey) -> bool:
     """Return whether a step is a login after which its server replicates from the given source."""
     return step.kind is StepKind.LOG_IN and any(
-        wait.source == source for wait in step.operations_of(WaitForReplication)
+        wait.source == source for wait in step.get_operations(WaitForReplication)
     )
 
 
@@ -85,13 +85,13 @@ def _connect_operations(
     replica: Instance, primary: InstanceKey, target: InstanceKey, settings: Operations = ()
 ) -> Operations:
     """Return the operations that connect a replica to the target. Its IO thread restarts with `settings`."""
-    channel = channel_from(replica, primary)
+    channel = find_channel(replica, primary)
     assert channel is not None
-    name, change = channel_name(replica, channel), ChangeSource.of(channel, target)
+    name, change = get_channel_name(replica, channel), ChangeSource.of(channel, target)
     leave = StopReplica(Threads.IO, name), WaitForSource(target, channel=channel.name, timeout=_WAIT_TIMEOUT), *settings
     login = WaitForLogin(target, channel=channel.name, timeout=_WAIT_TIMEOUT)
     if not dialect_of(replica).mariadb:
-        return *leave, change.of_receiver(), StartReplica(Threads.IO, name), login
+        return *leave, change.for_io_thread_only(), StartReplica(Threads.IO, name), login
     # MariaDB must stop the applier too, which fails while the applier waits for a lock.
     await_applier = WaitForTransactions(primary, channel=channel.name, timeout=timedelta(seconds=1))
     return await_applier, *leave, StopReplica(channel=name), change, StartReplica(channel=name), login

@@ -13,7 +13,7 @@ from datetime import timedelta
 from services.recovery.core.model.operations import EnableEvent, Operations, SetReadOnly, StartReplica, dialect_of
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.sequences import remove_channels, repoint, resume_replication
-from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.servers.record import EffectKind
 from services.recovery.core.steps.command import Command, Context, DryRun, StepResult
 from services.recovery.core.steps.read_only import refuse_writes
@@ -71,7 +71,9 @@ class PromoteResult(StepResult):
 def promote_step(chosen: Instance, failed: Instance, donor: InstanceKey | None = None) -> Step:
     """Return the step that promotes a replica. A co-primary keeps replicating from its partner."""
     if chosen.key not in failed.sources:
-        return step_on(chosen, StepKind.PROMOTE, _promotion_operations(chosen), undo=_undo_promotion_operations(chosen))
+        return make_step(
+            chosen, StepKind.PROMOTE, _promotion_operations(chosen), undo=_undo_promotion_operations(chosen)
+        )
     if donor is not None:
         channels = (
             channel.from_source(donor) if channel.source == failed.key else channel for channel in chosen.channels
@@ -79,7 +81,7 @@ def promote_step(chosen: Instance, failed: Instance, donor: InstanceKey | None =
         chosen = replace(chosen, channels=tuple(channels))
     writable = () if chosen.read_only is False and not chosen.super_read_only else (SetReadOnly(False),)
     operations = (*writable, *_restore_pair_operations(chosen, failed.key))
-    return step_on(chosen, StepKind.PROMOTE, operations, source=failed.key)
+    return make_step(chosen, StepKind.PROMOTE, operations, source=failed.key)
 
 
 def _promotion_operations(server: Instance) -> Operations:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from datetime import timedelta
 
 from services.recovery.core.model.operations import StartReplica, StopReplica, Threads
-from services.recovery.core.model.sequences import channel_name_from
-from services.recovery.core.model.step import Step, StepKind, step_on
+from services.recovery.core.model.sequences import find_channel_name
+from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.steps.command import Command
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
@@ -20,6 +20,6 @@ class ReconnectCommand(Command):
 
 
 def reconnect_step(replica: Instance, source: InstanceKey) -> Step:
-    channel = channel_name_from(replica, source)
+    channel = find_channel_name(replica, source)
     operations = StopReplica(Threads.IO, channel), StartReplica(Threads.IO, channel)
-    return step_on(replica, StepKind.RECONNECT, operations, source=source)
+    return make_step(replica, StepKind.RECONNECT, operations, source=source)

@@ -15,11 +15,11 @@ from services.recovery.core.model.operations import (
     StartReplica,
     Threads,
     dialect_of,
-    leaving_stopped,
+    start_without_threads,
 )
-from services.recovery.core.model.sequences import by_commit_times, repoint
-from services.recovery.core.model.step import Step, StepKind, step_on
-from services.recovery.core.servers.positions import channel_from
+from services.recovery.core.model.sequences import position_by_commit_times, repoint
+from services.recovery.core.model.step import Step, StepKind, make_step
+from services.recovery.core.servers.positions import find_channel
 from services.recovery.core.steps.applier import ApplierCommand
 from services.recovery.core.steps.command import StepResult
 from services.shared.mysql.change_source import LATER
@@ -77,8 +77,12 @@ def repoint_step(
         needs_match: Find the start position by commit times, not by GTID.
     """
     stop, change, start = repoint(replica, failed, source)
-    operations = (stop, by_commit_times(change) if needs_match else change, *leaving_stopped(kept_stopped, start))
-    return step_on(replica, StepKind.REPOINT, operations, source=None if source == successor else source)
+    operations = (
+        stop,
+        position_by_commit_times(change) if needs_match else change,
+        *start_without_threads(kept_stopped, start),
+    )
+    return make_step(replica, StepKind.REPOINT, operations, source=None if source == successor else source)
 
 
 def follow_new_primary_step(primary: Instance, target: Instance, *, by_position: bool = False) -> Step:
@@ -88,21 +92,21 @@ def follow_new_primary_step(primary: Instance, target: Instance, *, by_position:
     """
     set_position = set_start_position_step(primary, target).operations if by_position else ()
     operations = (KillSessions(), *swap_semi_sync(primary, target), *set_position, StartReplica())
-    return step_on(primary, StepKind.REPOINT, operations)
+    return make_step(primary, StepKind.REPOINT, operations)
 
 
 def set_start_position_step(primary: Instance, target: Instance) -> Step:
     """Return the step that makes an old primary without GTID start at the new primary's position."""
-    template_channel = channel_from(target, primary.key)
+    template_channel = find_channel(target, primary.key)
     channel = ReplicationChannel(
         target.key, heartbeat_period=template_channel.heartbeat_period if template_channel is not None else None
     )
-    return step_on(primary, StepKind.REPOINT, (ChangeSource.of(channel, target.key, LATER),))
+    return make_step(primary, StepKind.REPOINT, (ChangeSource.of(channel, target.key, LATER),))
 
 
 def leave_unstarted_step(primary: Instance, target: Instance, *, by_position: bool) -> Step | None:
     """Return the last step for an old primary whose replication the operator will start, or None if it needs none."""
-    step = set_start_position_step(primary, target) if by_position else step_on(primary, StepKind.REPOINT)
+    step = set_start_position_step(primary, target) if by_position else make_step(primary, StepKind.REPOINT)
     if dialect_of(primary).mariadb:
         return replace(step, operations=(*step.operations, SetReadLock(False)))
     return step if by_position else None

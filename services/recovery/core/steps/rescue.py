@@ -7,9 +7,14 @@ from datetime import datetime, timedelta
 
 from services.recovery.core.model.operations import EndRescue, StartRescue
 from services.recovery.core.model.sequences import stop_and_start
-from services.recovery.core.model.step import Step, StepKind, StepState, step_on
-from services.recovery.core.servers.agents import LogOffer, host_of, verification_of
-from services.recovery.core.servers.positions import as_applied, channel_from, executed, read_from
+from services.recovery.core.model.step import Step, StepKind, StepState, make_step
+from services.recovery.core.servers.agents import LogOffer, get_primary_host, get_tls_profile_for_agent
+from services.recovery.core.servers.positions import (
+    find_channel,
+    get_executed,
+    get_failover_source,
+    with_relay_log_applied,
+)
 from services.recovery.core.steps.command import Command, DryRun, StepResult
 from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel
@@ -42,9 +47,9 @@ class RescueCommand(Command):
         return replace(step, operations=(), undo=()) if sent_nothing else step
 
     def assume_success(self, server: Instance, dry_run: DryRun) -> StepResult:
-        reading = dry_run.update(as_applied(server, fetched=self.primary.executed_gtid_set))
+        reading = dry_run.update(with_relay_log_applied(server, fetched_gtids=self.primary.executed_gtid_set))
         return RescueResult(
-            self.step.number, StepState.DONE, reading=reading, offer=LogOffer("…"), logged=executed(reading)
+            self.step.number, StepState.DONE, reading=reading, offer=LogOffer("…"), logged=get_executed(reading)
         )
 
 
@@ -72,12 +77,12 @@ def rescue_step(replica: Instance, failed: InstanceKey) -> Step:
     The replica's own channel is stopped completely. If MariaDB restarted only the IO thread later, it would continue
     from the old position, and apply the same transactions again.
     """
-    source = read_from(replica, failed)
-    channel = channel_from(replica, source) or ReplicationChannel(source)
+    source = get_failover_source(replica, failed)
+    channel = find_channel(replica, source) or ReplicationChannel(source)
     own_settings = channel.settings or ChannelSettings()
     settings = ChannelSettings(
         retry_count=1,
-        tls_profile=verification_of(replica),
+        tls_profile=get_tls_profile_for_agent(replica),
         bind=own_settings.bind,
         network_namespace=own_settings.network_namespace,
         privilege_checks_user=own_settings.privilege_checks_user,
@@ -85,8 +90,8 @@ def rescue_step(replica: Instance, failed: InstanceKey) -> Step:
         require_primary_key_check=own_settings.require_primary_key_check,
     )
     stop, _ = stop_and_start(replica, channel)
-    operations = (EndRescue(), stop, StartRescue(host_of(replica, failed), settings))
-    return step_on(replica, StepKind.RESCUE, operations, reversible=True)
+    operations = (EndRescue(), stop, StartRescue(get_primary_host(replica, failed), settings))
+    return make_step(replica, StepKind.RESCUE, operations, reversible=True)
 
 
 class EndRescueCommand(Command):
@@ -101,4 +106,4 @@ class EndRescueCommand(Command):
 
 
 def end_rescue_step(replica: Instance) -> Step:
-    return step_on(replica, StepKind.END_RESCUE, (EndRescue(),))
+    return make_step(replica, StepKind.END_RESCUE, (EndRescue(),))

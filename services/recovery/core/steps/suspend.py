@@ -7,7 +7,7 @@ from datetime import timedelta
 from typing import Final
 
 from services.recovery.core.model.operations import KillSessions, RefuseWriteTransactions, SetReadOnly, SetSemiSync
-from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.servers.record import EffectKind
 from services.recovery.core.steps.command import Command
 from services.shared.topology.instance import Instance
@@ -31,9 +31,9 @@ class SuspendCommand(Command):
 
 def suspend_step(primary: Instance) -> Step:
     """Return the step after which a primary can be copied. The primary keeps its semi-sync wait."""
-    return step_on(primary, StepKind.SUSPEND, (*_END_OF_WRITES, SetSemiSync(source=True)))
+    return make_step(primary, StepKind.SUSPEND, (*_END_OF_WRITES, SetSemiSync(source=True)))
 
 
 def import_step(primary: Instance, member: InstanceKey) -> Step:
     """Return the step that lets a primary import from its upstreams until it reaches a member. Semi-sync stays off."""
-    return step_on(primary, StepKind.SUSPEND, (*_END_OF_WRITES, SetSemiSync(source=False)), source=member)
+    return make_step(primary, StepKind.SUSPEND, (*_END_OF_WRITES, SetSemiSync(source=False)), source=member)

@@ -36,9 +36,9 @@ from services.recovery.core.model.hooks import (
     Hooks,
     PostEvent,
     RunProgram,
-    environment_of,
-    last_lines,
-    substituted,
+    build_environment,
+    substitute_placeholders,
+    summarize_output,
 )
 from services.recovery.core.model.step import StepState
 from services.recovery.core.steps.command import Command, StepResult
@@ -112,7 +112,7 @@ def variables_of(call: HookCall, term: int, own: Mapping[str, str], more: Mappin
         "PRIMACY_TERM": str(term),
         **{name.upper(): value for name, value in trace_headers(call.facts.recovery).items()},
     }
-    return {**inherited, **more, **environment_of(call.facts), **variables}
+    return {**inherited, **more, **build_environment(call.facts), **variables}
 
 
 _KEPT_BYTES: Final = 8192
@@ -186,7 +186,7 @@ async def _kill(process: asyncio.subprocess.Process) -> None:
 
 
 def _with_output(how: str, output: bytes) -> str:
-    lines = last_lines(output)
+    lines = summarize_output(output)
     return f"{how}: {lines}" if lines else how
 
 
@@ -211,7 +211,7 @@ async def call_service(
             )
         except grpc.aio.AioRpcError as error:
             end_if_cancelled()
-            return HookOutcome(False, last_lines(f"{endpoint}: {transport_message(error)}".encode()))
+            return HookOutcome(False, summarize_output(f"{endpoint}: {transport_message(error)}".encode()))
     elapsed_ms = (monotonic_s() - started) * 1000
     return HookOutcome(True, _with_output(f"OK after {elapsed_ms:.0f} ms", answer.message.encode()))
 
@@ -309,7 +309,7 @@ class HookCaller:
         """Call the hook of a command, unless the lease no longer allows it."""
         assert isinstance(command, HookCommand)
         call = command.call
-        await asyncio.sleep(call.hook.pause_before(call.attempt).total_seconds())
+        await asyncio.sleep(call.hook.compute_pause(call.attempt).total_seconds())
         guard.check(0)
         outcome = await self.call(call)
         if outcome.succeeded:
@@ -324,7 +324,7 @@ class HookCaller:
         match next(current, call.hook).action:
             case RunProgram(argv, environment):
                 variables = variables_of(call, self._term(), os.environ, environment)
-                return await run_program(substituted(argv, call.facts), variables, timeout)
+                return await run_program(substitute_placeholders(argv, call.facts), variables, timeout)
             case CallService(endpoint):
                 return await call_service(endpoint, event_to_proto(call, self._term()), timeout, self._connect, trace)
             case PostEvent(url, headers):

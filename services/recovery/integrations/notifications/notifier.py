@@ -16,7 +16,7 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final, NoReturn, Protocol
 
-from services.recovery.core.model.recovery import trace_ids
+from services.recovery.core.model.recovery import derive_trace_ids
 from services.recovery.integrations.hooks.caller import run_program
 from services.recovery.integrations.notifications.messages import Notification, Severity, Target, digest
 from services.recovery.integrations.notifications.send import VARIABLE
@@ -120,7 +120,7 @@ class Notifier:
     def _linked(self, notification: Notification) -> Notification:
         if notification.recovery is None:
             return notification
-        recovery_id, trace_id = notification.recovery.recovery_id, f"{trace_ids(notification.recovery)[0]:032x}"
+        recovery_id, trace_id = notification.recovery.recovery_id, f"{derive_trace_ids(notification.recovery)[0]:032x}"
         links = (link.format(recovery_id=recovery_id, trace_id=trace_id) for link in self._links if link)
         return replace(notification, lines=(*notification.lines, *links))
 

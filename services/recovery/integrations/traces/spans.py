@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 
 from services.recovery.core.model.finding import Finding
-from services.recovery.core.model.recovery import Recovery, trace_ids
+from services.recovery.core.model.recovery import Recovery, derive_trace_ids
 from services.recovery.core.model.step import Step, StepState
 from services.shared.runtime.telemetry.spans import PastSpan, Value
 from services.shared.topology.instance import Instance
@@ -48,7 +48,7 @@ def trace_headers(recovery: Recovery) -> dict[str, str]:
     """Return the W3C header with which hooks join the trace of a recovery; none for a detection without a recovery."""
     if not recovery.recovery_id:
         return {}
-    trace_id, span_id = trace_ids(recovery)
+    trace_id, span_id = derive_trace_ids(recovery)
     return {"traceparent": f"00-{trace_id:032x}-{span_id:016x}-01"}
 
 

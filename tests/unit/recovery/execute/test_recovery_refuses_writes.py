@@ -10,7 +10,7 @@ from datetime import timedelta
 import pytest
 
 from services.recovery.core.model.operations import DEFAULT_DIALECT, Operation, SetReadOnly, SetSemiSync
-from services.recovery.core.model.step import StepKind, StepState, step_on
+from services.recovery.core.model.step import StepKind, StepState, make_step
 from services.recovery.core.steps.fence import FenceCommand
 from services.recovery.core.steps.promote import PromoteCommand, promote_step
 from services.recovery.execute.fence import release_commits
@@ -84,7 +84,7 @@ async def test_server_that_hangs_is_unpromoted_only_before_writes_are_enabled(
         chosen, short = replace(replica("a"), key=server.key, version="8.4.2"), timedelta(milliseconds=500)
         connection = ConnectionSettings("user", "", connect_timeout=short, read_timeout=short)
         executor = MysqlExecutor(ExecutorSettings(connection, StepLimits(statement=short, semi_sync=short)))
-        step = step_on(chosen, StepKind.PROMOTE, (SetSemiSync(source=True), SetReadOnly(False)))
+        step = make_step(chosen, StepKind.PROMOTE, (SetSemiSync(source=True), SetReadOnly(False)))
         result = await executor.execute(PromoteCommand(step, RECOVERY, chosen), FakeLease(7).guard())
         executor.stop()
         test_ended.set()
@@ -103,7 +103,7 @@ def test_fence_restores_the_wait_if_its_release_is_not_answered() -> None:
     adapter = MysqlAdapter(settings)
     with mysql_stand_in(answer) as server, adapter.session(server.key, 7) as session:
         fenced = primary(key=server.key)
-        command = FenceCommand(step_on(fenced, StepKind.FENCE), RECOVERY, fenced)
+        command = FenceCommand(make_step(fenced, StepKind.FENCE), RECOVERY, fenced)
         with pytest.raises(ServerTimeout):
             release_commits(Work(command, session, FakeLease(7).guard(), settings, adapter), lambda: False)
         test_ended.set()

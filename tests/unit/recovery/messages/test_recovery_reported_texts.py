@@ -23,7 +23,7 @@ from services.ctl.views.recoveries import recoveries_lines, recovery_lines
 from services.ctl.views.topology import topology_lines
 from services.gateway.console import rows
 from services.gateway.orchestrator import values
-from services.recovery.core.model.operations import ConnectUpstream, SetFilters, StartReplica, sql_of
+from services.recovery.core.model.operations import ConnectUpstream, SetFilters, StartReplica, render_sql
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.messages import convert
@@ -106,7 +106,7 @@ def test_channel_is_stored_in_a_recovery_and_listed(channel: ReplicationChannel,
 
     assert recovery.steps == (step,)
     message = convert.recovery_in_view(recovery, recovery_pb2.RECOVERY_VIEW_FULL)
-    assert tuple(message.steps[0].statements) == sql_of(operations, dialect)
+    assert tuple(message.steps[0].statements) == render_sql(operations, dialect)
     _show([*recoveries_lines([message]), *recovery_lines(message)])
     assert json_line({"steps": values.steps(message), **values.recovery(message)}).isprintable()
 

@@ -20,7 +20,7 @@ from services.recovery.core.model.change import (
     LeftOut,
     Refused,
 )
-from services.recovery.core.model.step import Step, numbered
+from services.recovery.core.model.step import Step, number_steps
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
@@ -179,7 +179,7 @@ class ChangeContext:
             cluster_id="" if instance is None else instance.cluster_id,
             instance=self.request.instance,
             target=self.request.target,
-            steps=numbered(steps),
+            steps=number_steps(steps),
             left_out=tuple(left_out),
             notes=tuple(notes),
             owner=self.request.owner,

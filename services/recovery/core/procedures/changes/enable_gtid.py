@@ -27,7 +27,7 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.changes.context import ChangeContext, GtidReadiness
 from services.recovery.core.procedures.repoint import change_source_step, check_channel_settings, check_gtid_sets
-from services.recovery.core.servers.positions import executed, missing
+from services.recovery.core.servers.positions import get_executed, subtract
 from services.recovery.core.steps.change import change_step
 from services.shared.mysql.gtid import GTID_MODES, MariadbGtidSet
 from services.shared.replication.upstreams import described
@@ -161,7 +161,7 @@ def _check_positioning(context: ChangeContext, replica: Instance, channel: Repli
     """Check that the GTIDs of a replica describe its place in the log of its source."""
     check_channel_settings(replica, channel)
     check_gtid_sets(context.snapshot, replica, context.get_responding(channel.source), channel.source)
-    replica_gtids, gtid_state = executed(replica), replica.mariadb_gtid_state
+    replica_gtids, gtid_state = get_executed(replica), replica.mariadb_gtid_state
     if not isinstance(replica_gtids, MariadbGtidSet) or gtid_state is None:
         return
     if len(replica.channels) > 1 or replica.upstreams:
@@ -170,7 +170,7 @@ def _check_positioning(context: ChangeContext, replica: Instance, channel: Repli
             f"{replica.key} has several channels, which share one GTID position: if each source has a gtid_domain_id"
             f" of its own, switch each channel to GTID separately",
         )
-    if own_gtids := missing(replica_gtids, MariadbGtidSet.parse(gtid_state.replica_position)):
+    if own_gtids := subtract(replica_gtids, MariadbGtidSet.parse(gtid_state.replica_position)):
         raise Refused(
             ChangeRefusal.POSITION_UNKNOWN,
             f"gtid_slave_pos of {replica.key} lacks {own_gtids}, which it has written itself, so it would fetch"

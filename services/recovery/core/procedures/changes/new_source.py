@@ -23,7 +23,7 @@ from services.recovery.core.model.operations import (
     WaitForReplication,
     WaitForTransactions,
     dialect_of,
-    sql_of,
+    render_sql,
 )
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.changes.context import ChangeContext
@@ -307,9 +307,9 @@ def plan_co_primary(context: ChangeContext) -> ChangePlan:
             f"no replication account is known for {primary.key}; set mysql.replication_user and "
             "its password file, or a query, or grant primacy's account SELECT on mysql.slave_master_info",
         )
-    attach = sequences.new_channel(primary, replica.key).copying(channel, user), StartReplica(channel="")
+    attach = sequences.create_channel(primary, replica.key).with_settings_from(channel, user), StartReplica(channel="")
     try:
-        sql_of(attach, dialect_of(primary))
+        render_sql(attach, dialect_of(primary))
     except ValueError as error:
         raise Refused(ChangeRefusal.SETTING_LOST, f"a setting of the channel of {replica.key}: {error}") from None
     purpose = f"replicate from {replica.key}, which already replicates from it"

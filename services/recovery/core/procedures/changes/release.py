@@ -17,7 +17,7 @@ from services.recovery.core.model.operations import (
     SetSemiSync,
     WriteOptionFile,
     dialect_of,
-    sql_of,
+    render_sql,
 )
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.reconcile import WRITE_OPTION_FILE
@@ -110,7 +110,7 @@ def describe_remaining_settings(server: Instance, *, stays_read_only: bool, is_u
         yield f"{key} was not read, and may keep settings of primacy: see docs/how-to/remove.md before you use it again"
         return
     starts_read_only = any(_get_persisted_options(server).get(name) == "ON" for name in _READ_ONLY_VARIABLES)
-    if statements := "; ".join(sql_of(undo_settings_operations(server, stays_read_only=stays_read_only), dialect)):
+    if statements := "; ".join(render_sql(undo_settings_operations(server, stays_read_only=stays_read_only), dialect)):
         if is_undone:
             yield f"the settings of primacy are undone on {key}: `{statements}`"
         else:

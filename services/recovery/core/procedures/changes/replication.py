@@ -20,7 +20,7 @@ from services.recovery.core.model.operations import (
     WaitForReplication,
     dialect_of,
 )
-from services.recovery.core.model.sequences import channel_name
+from services.recovery.core.model.sequences import get_channel_name
 from services.recovery.core.model.step import Step
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.repoint import (
@@ -51,7 +51,9 @@ def plan_start(context: ChangeContext) -> ChangePlan:
     start = _start_channel_step(context, replica, channel)
     if channel.io_state is ThreadState.CONNECTING and not why_not_reconnect(replica, channel.source):
         # START REPLICA does not wake a thread that waits for its next attempt, by default for a minute.
-        start = replace(start, operations=(StopReplica(Threads.IO, channel_name(replica, channel)), *start.operations))
+        start = replace(
+            start, operations=(StopReplica(Threads.IO, get_channel_name(replica, channel)), *start.operations)
+        )
     return context.plan((*_semi_sync_at_start_steps(context, replica), start))
 
 
@@ -64,7 +66,7 @@ def _start_channel_step(context: ChangeContext, replica: Instance, channel: Repl
     source = context.cluster.snapshot.at(channel.source)
     if source is None or not source.reading.has_failed or ThreadState.OFF not in (channel.io_state, channel.sql_state):
         return start_step(replica, channel, context.request.timeout)
-    start = StartReplica(channel=channel_name(replica, channel))
+    start = StartReplica(channel=get_channel_name(replica, channel))
     return change_step(replica, f"start replication, although {source.key} does not respond", start)
 
 
@@ -97,7 +99,7 @@ def plan_stop(context: ChangeContext) -> ChangePlan:
             f"{replica.key} applies changes only after {channel.sql_delay.total_seconds():g} s: "
             "stop it at once, or change the delay first",
         )
-    name, timeout = channel_name(replica, channel), context.request.timeout
+    name, timeout = get_channel_name(replica, channel), context.request.timeout
     return context.plan(
         (
             change_step(replica, "stop the IO thread", StopReplica(Threads.IO, name), StartReplica(Threads.SQL, name)),
@@ -203,7 +205,7 @@ def plan_delay(context: ChangeContext) -> ChangePlan:
             ChangeRefusal.NOT_A_REPLICA,
             f"the IO thread of {replica.key} is stopped: its relay logs would be deleted; start replication first",
         )
-    stop = StopReplica(Threads.BOTH if is_mariadb else Threads.SQL, channel_name(replica, channel))
+    stop = StopReplica(Threads.BOTH if is_mariadb else Threads.SQL, get_channel_name(replica, channel))
     change = SetDelay(channel.name, delay, receiving=not is_mariadb, heartbeat_period=channel.heartbeat_period)
     wait = (
         (WaitForReplication(channel.source, channel=channel.name),)
@@ -303,7 +305,7 @@ def _replica_side_step(context: ChangeContext, instance: Instance, enabled: bool
                 f"{len(other_acknowledgers)} acknowledge: they would wait until the timeout",
             )
     purpose = "acknowledge received transactions" if enabled else "stop acknowledging"
-    operations, undo = (sequences.acknowledge(instance, value) for value in (enabled, not enabled))
+    operations, undo = (sequences.set_acknowledging(instance, value) for value in (enabled, not enabled))
     return replace(change_step(instance, purpose, *operations), undo=undo)
 
 

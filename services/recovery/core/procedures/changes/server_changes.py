@@ -26,7 +26,7 @@ from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.safety.durability import plan_semi_sync_before_writes
 from services.recovery.core.safety.no_avoidable_loss import why_abandons
 from services.recovery.core.safety.single_writer import find_possible_writers, why_never_writable, why_second_writer
-from services.recovery.core.servers.positions import executed, missing
+from services.recovery.core.servers.positions import get_executed, subtract
 from services.recovery.core.steps.change import change_step
 from services.shared.mysql.gtid import GtidFormatError, MysqlGtidSet
 from services.shared.topology.instance import Instance
@@ -37,13 +37,13 @@ def find_transactions_to_inject(context: ChangeContext) -> MysqlGtidSet:
     """Return the requested errant transactions, or raise `Refused`."""
     replica = context.instance
     primary = _require_writable_primary(context, replica)
-    replica_gtids, primary_gtids = executed(replica), executed(primary)
+    replica_gtids, primary_gtids = get_executed(replica), get_executed(primary)
     if not isinstance(replica_gtids, MysqlGtidSet) or not isinstance(primary_gtids, MysqlGtidSet):
         raise Refused(
             ChangeRefusal.UNSUPPORTED,
             f"empty transactions need MySQL GTIDs, and cannot be injected in MariaDB: {replica.key} needs a rebuild",
         )
-    errant_gtids = missing(replica_gtids, primary_gtids)
+    errant_gtids = subtract(replica_gtids, primary_gtids)
     assert isinstance(errant_gtids, MysqlGtidSet)
     # The primary is still writable: transactions with its UUID are being replicated, and never errant.
     errant_gtids = errant_gtids.without_uuids((primary.server_uuid,))

@@ -49,7 +49,7 @@ from services.recovery.core.safety.durability import (
     is_only_replica_drained,
 )
 from services.recovery.core.safety.startup_options import build_required_options, describe_needed_lines
-from services.recovery.core.servers.positions import executed, lag_of, received, without
+from services.recovery.core.servers.positions import get_executed, get_lag, get_received, subtract_if_known
 from services.recovery.core.servers.replicate_from import has_filters
 from services.shared.advice.advice import Advice, by_hand
 from services.shared.mysql.auth_plugins import PLUGIN_NOT_LOADED
@@ -443,7 +443,7 @@ def _restore_replication(context: JobContext, server: Instance, owner: str) -> M
         if not channel.replicating:
             return Waiting(f"{key} does not replicate from {channel.source}")
         if not _has_caught_up(context, server, channel):
-            lag = lag_of(server, channel.source)
+            lag = get_lag(server, channel.source)
             return Waiting(f"{key} is catching up" + (f", {lag.total_seconds():.0f} s behind" if lag else ""))
     return None
 
@@ -457,17 +457,17 @@ def _has_caught_up(context: JobContext, replica: Instance, channel: ReplicationC
 
     The lag alone does not show that, because it omits transactions that the replica has not received.
     """
-    mark, lag = context.marks.get(channel.source), lag_of(replica, channel.source)
+    mark, lag = context.marks.get(channel.source), get_lag(replica, channel.source)
     if not channel.sql_delay and (lag is None or lag > _MAX_CAUGHT_UP_LAG):
         return False
     if mark is None:  # A source outside the cluster is not read.
         return context.server(channel.source).cluster_id != context.record.cluster_id
     if channel.gtid_positioning and not has_filters(replica):
         source_gtids, replica_gtids = (
-            executed(mark),
-            received(replica, channel.source) if channel.sql_delay else executed(replica),
+            get_executed(mark),
+            get_received(replica, channel.source) if channel.sql_delay else get_executed(replica),
         )
-        return source_gtids is not None and not without(source_gtids, replica_gtids)
+        return source_gtids is not None and not subtract_if_known(source_gtids, replica_gtids)
     position = channel.read_position if channel.sql_delay else channel.executed_position
     return position is not None and mark.binlog_position is not None and not mark.binlog_position.follows(position)
 

@@ -16,7 +16,7 @@ from services.recovery.core.model.change import ChangeRequest
 from services.recovery.core.model.planned_work import DrainedServer, PlannedWork
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.software import Software
-from services.recovery.core.servers.positions import executed
+from services.recovery.core.servers.positions import get_executed
 from services.recovery.core.servers.record import ClusterRecord
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.instance import Instance
@@ -93,8 +93,8 @@ class JobContext:
         if not (is_read and self._is_reconciled_replica(replica)):
             return None
         replica_gtids, primary_gtids, discovered_replica = (
-            executed(replica),
-            executed(self.primary),
+            get_executed(replica),
+            get_executed(self.primary),
             instance_of(self.discovered, replica.key),
         )
         if not isinstance(replica_gtids, MysqlGtidSet) or not isinstance(primary_gtids, MysqlGtidSet):

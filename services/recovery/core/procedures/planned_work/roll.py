@@ -179,7 +179,7 @@ def _assume_new_binary_logs(context: JobContext, keys: Sequence[InstanceKey]) ->
         replace(server, log_bin=True, log_replica_updates=True)
         for server in map(context.server, keys)
         if server.key != context.primary.key and (file := get_writable_option_file(context.cluster, server)) is not None
-        if file.awaits_start("log_slave_updates") and (server.log_bin or file.awaits_start("log_bin"))
+        if file.is_pending_restart("log_slave_updates") and (server.log_bin or file.is_pending_restart("log_bin"))
     ]
     return replace(context, situation=context.situation.with_readings(restarted)) if restarted else context
 

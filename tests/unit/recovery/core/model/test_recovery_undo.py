@@ -21,7 +21,7 @@ from services.recovery.core.model.operations import (
     Threads,
     apply_all,
 )
-from services.recovery.core.model.step import Step, StepKind, StepState, step_on
+from services.recovery.core.model.step import Step, StepKind, StepState, make_step
 from services.recovery.core.steps.apply import apply_step
 from services.recovery.core.steps.catch_up import catch_up_step
 from services.recovery.core.steps.fence import fence_step
@@ -114,7 +114,7 @@ OPERATIONS = st.one_of(
 def test_undo_from_the_journal_restores_the_server_after_any_operations(operations: list[Operation]) -> None:
     without_relay_log = ChangeSource.of(replica("a").channels[0], key("c"))
     before = apply_all((SetReadOnly(True), SetSemiSync(False, True), StartReplica(), without_relay_log), replica("a"))
-    step = step_on(before, StepKind.CHANGE, operations, reversible=True)
+    step = make_step(before, StepKind.CHANGE, operations, reversible=True)
     stored = step_from_proto(step_to_proto(step, journal=True))
     assert stored == step
     assert apply_all((*stored.operations, *stored.undo), before) == before

@@ -10,7 +10,13 @@ import pytest
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.plan import Plan
 from services.recovery.core.procedures.rebuild import plan_rebuild
-from services.recovery.core.servers.copies import BY_AGENTS, CopyHost, history_before, progress_text, why_files_unusable
+from services.recovery.core.servers.copies import (
+    BY_AGENTS,
+    CopyHost,
+    format_copy_progress,
+    list_earlier_primaries_gtids,
+    why_files_unusable,
+)
 from services.shared.registry.policy import Policy
 from services.shared.topology.channel import ChannelSettings, ReplicationFilters, ThreadState
 from services.shared.topology.server import Flavor
@@ -67,8 +73,8 @@ def test_files_of_another_format_and_encrypted_ones_are_refused() -> None:
 
 
 def test_history_has_only_earlier_writers() -> None:
-    assert history_before("0-2-9,3-7-1", "0-1-5,0-2-8,3-7-1") == ["0-1-5"]
+    assert list_earlier_primaries_gtids("0-2-9,3-7-1", "0-1-5,0-2-8,3-7-1") == ["0-1-5"]
 
 
 def test_progress_has_bytes_rate_and_time_left() -> None:
-    assert progress_text(1 << 30, 31 << 30, 8) == "copied 1.0 GiB of 31.0 GiB at 128.0 MiB/s, about 4 min left"
+    assert format_copy_progress(1 << 30, 31 << 30, 8) == "copied 1.0 GiB of 31.0 GiB at 128.0 MiB/s, about 4 min left"

@@ -3,7 +3,7 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from services.recovery.core.servers.replicate_from import changed_settings, unread_settings
+from services.recovery.core.servers.replicate_from import describe_changed_settings, list_unread_settings
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel
 from services.shared.topology.key import InstanceKey
 
@@ -15,13 +15,13 @@ BEFORE = ReplicationChannel(
 
 def test_changed_settings_are_named_and_unread_ones_are_not() -> None:
     after = replace(BEFORE, source=InstanceKey("db2", 1), heartbeat_period=timedelta(seconds=30))
-    assert changed_settings(BEFORE, BEFORE) == ()
-    assert changed_settings(BEFORE, after) == ("heartbeat period: 3.5 s -> 30 s",)
+    assert describe_changed_settings(BEFORE, BEFORE) == ()
+    assert describe_changed_settings(BEFORE, after) == ("heartbeat period: 3.5 s -> 30 s",)
     lost = replace(BEFORE, settings=replace(SETTINGS, compression_algorithms="", get_public_key=None))
-    assert changed_settings(BEFORE, lost) == ("compression algorithms: zstd,uncompressed -> ",)
-    assert changed_settings(BEFORE, replace(BEFORE, settings=None)) == ()
+    assert describe_changed_settings(BEFORE, lost) == ("compression algorithms: zstd,uncompressed -> ",)
+    assert describe_changed_settings(BEFORE, replace(BEFORE, settings=None)) == ()
 
 
 def test_heartbeat_period_that_was_not_read_would_be_dropped() -> None:
-    assert unread_settings(BEFORE) == ()
-    assert unread_settings(replace(BEFORE, heartbeat_period=None)) == ("heartbeat period",)
+    assert list_unread_settings(BEFORE) == ()
+    assert list_unread_settings(replace(BEFORE, heartbeat_period=None)) == ("heartbeat period",)

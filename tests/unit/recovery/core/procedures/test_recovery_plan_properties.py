@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from services.recovery.core.model.plan import CandidateVerdict, LossState
 from services.recovery.core.model.step import RecoveryKind, StepKind
-from services.recovery.core.servers.positions import missing, union_all
+from services.recovery.core.servers.positions import subtract, union_all
 from services.shared.mysql.gtid import parse_gtid_set
 from services.shared.registry.policy import LossRule, Policy
 from services.shared.topology.channel import ThreadState
@@ -96,8 +96,8 @@ def test_plan_never_loses_more_than_stated(fleet: list[dict[str, Any]], policy: 
     stated = parse_gtid_set(Flavor.MYSQL, made.loss.gtid_set)
     readable = [each for each in made.candidates if instances[each.instance].reading.last_check_valid]
     seen = union_all(Flavor.MYSQL, (received[each.instance] for each in readable))
-    assert not missing(missing(seen, had), stated)
-    assert made.loss.state is not LossState.PROVEN_NONE or not missing(seen, had)
+    assert not subtract(subtract(seen, had), stated)
+    assert made.loss.state is not LossState.PROVEN_NONE or not subtract(seen, had)
 
 
 @given(FLEET, POLICY, KIND)

@@ -17,9 +17,17 @@ from services.recovery.core.engine.machine import PROCEDURES, RecoveryMachine
 from services.recovery.core.model.change import ChangeKind, ChangePlan
 from services.recovery.core.model.operations import ResetReplica, SetReadOnly, StartReplica, StopReplica, Threads
 from services.recovery.core.model.recovery import Recovery, RecoveryOptions
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState, numbered, step_on
+from services.recovery.core.model.step import (
+    RecoveryKind,
+    RecoveryState,
+    Step,
+    StepKind,
+    StepState,
+    make_step,
+    number_steps,
+)
 from services.recovery.core.procedures.planning import plan_recovery
-from services.recovery.core.servers.positions import applied_all, as_applied
+from services.recovery.core.servers.positions import has_applied_relay_log, with_relay_log_applied
 from services.recovery.core.steps.command import Command
 from services.recovery.messages.convert import recovery_from_proto, recovery_to_proto, step_from_proto, step_to_proto
 from services.shared.registry.policy import Durability, LossRule, Policy
@@ -118,7 +126,7 @@ def shown(step: Step) -> tuple[object, ...]:
 
 
 def change_of(server: Instance, *operations: Any) -> Recovery:
-    steps = numbered([step_on(server, StepKind.CHANGE, operations, lane=1)])
+    steps = number_steps([make_step(server, StepKind.CHANGE, operations, lane=1)])
     return recovery_of(
         RecoveryKind.TOPOLOGY_CHANGE,
         failed=server.key,
@@ -317,8 +325,8 @@ def with_local_writes(received: int, applied: int) -> Instance:
 
 
 def test_local_writes_on_mariadb_do_not_hide_a_relay_log() -> None:
-    assert applied_all(with_local_writes(103, 100), P) is False
-    assert applied_all(as_applied(with_local_writes(103, 100)), P)
+    assert has_applied_relay_log(with_local_writes(103, 100), P) is False
+    assert has_applied_relay_log(with_relay_log_applied(with_local_writes(103, 100)), P)
 
 
 def test_local_writes_on_mariadb_are_neither_progress_nor_loss() -> None:
@@ -332,7 +340,7 @@ def test_start_that_would_delete_the_only_copy_on_mariadb_is_refused(sql_state: 
     holder = replace(holder, channels=(replace(holder.channels[0], sql_state=sql_state),))
     machine = RecoveryMachine(recovery_of(RecoveryKind.DEAD_PRIMARY))
     machine.observe((), snapshot(mariadb_primary(), holder), NOW)
-    restore = step_on(holder, StepKind.RESTORE, [StartReplica(Threads.IO)])
+    restore = make_step(holder, StepKind.RESTORE, [StartReplica(Threads.IO)])
     assert machine.find_servers_to_read(restore) == [holder]
     refusal = machine.check_guards(restore)
     assert (refusal is not None and "RELAY_LOG_POS" in refusal.error) is is_refused

@@ -10,7 +10,7 @@ import pytest
 
 from services.recovery.core.decision.notes import build_final_notes
 from services.recovery.core.model.plan import ExtraTransactions, Plan, PlanRefusal
-from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState, numbered
+from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState, number_steps
 from services.recovery.core.procedures.run import Run
 from services.recovery.core.safety.durability import FOREVER
 from services.shared.mysql.gtid import MysqlGtidSet
@@ -135,7 +135,7 @@ def test_primary_is_owed_its_writes_unless_it_was_reopened_after_its_import(
     history: str, is_rollback_pending: bool
 ) -> None:
     record, pairs = record_of(present(), fenced=former()), map(str.split, history.split(", "))
-    taken = numbered(Step(0, StepKind(kind), N, state=StepState(state)) for kind, state in pairs)
+    taken = number_steps(Step(0, StepKind(kind), N, state=StepState(state)) for kind, state in pairs)
     rejoin = replace(RECOVERY, kind=RecoveryKind.REJOIN, successor=N, steps=taken)
     run = Run(rejoin, cluster_of(record=record), timedelta(seconds=10))
     run.snapshot, run.now = cluster_of(former(), present()).snapshot, NOW

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.servers.replicate_from import endpoint_for, would_be_refused
+from services.recovery.core.servers.replicate_from import choose_source_endpoint, would_be_refused
 from services.shared.mysql.gtid import MysqlGtidSet
 from services.shared.topology.channel import ChannelSettings, TlsProfile
 from services.shared.topology.instance import Instance
@@ -36,21 +36,21 @@ VERIFYING = ChannelSettings(tls_profile=TlsProfile(verify_server_certificate=Tru
     ],
 )
 def test_name_needs_evidence_that_servers_use_names(server: Instance, others: list[Instance], expected: object) -> None:
-    assert endpoint_for(server, NAME, snapshot(NEW, server, *others)) == expected
+    assert choose_source_endpoint(server, NAME, snapshot(NEW, server, *others)) == expected
 
 
 @pytest.mark.parametrize(
     ("server", "expected"), [(BY_NAME, ADDRESS), (replica("r", tls=True, settings=VERIFYING), NAME)]
 )
 def test_name_is_avoided_while_the_name_server_hangs(server: Instance, expected: object) -> None:
-    assert endpoint_for(server, NAME, snapshot(NEW, server), lambda _: True) == expected
+    assert choose_source_endpoint(server, NAME, snapshot(NEW, server), lambda _: True) == expected
 
 
 @pytest.mark.parametrize("doubt", [{"addresses": ()}, {"resolves_elsewhere": True}, {"reading": UNREADABLE}])
 def test_address_is_used_only_while_the_server_responds_there(doubt: dict[str, Any]) -> None:
     known = snapshot(replace(NEW, **doubt), BY_ADDRESS)
 
-    assert endpoint_for(BY_ADDRESS, NAME, known) == NAME
+    assert choose_source_endpoint(BY_ADDRESS, NAME, known) == NAME
     assert known.known_as(ADDRESS) == ADDRESS
 
 

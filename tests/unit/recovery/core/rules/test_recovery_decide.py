@@ -326,7 +326,7 @@ LOST = Setback(NOW, f"{uuid(1)}:91-100", reused=True, process=PROCESS)
 def test_setback_is_settled_by_a_confirmation(confirmed: int, set_back: int, running: int, is_new: bool) -> None:
     server = replace(A, process=running, setback=replace(LOST, process=set_back))
     member = MemberRecord(A.server_uuid, A.key, Role.REPLICA, confirmed)
-    for record in (member, member.unconfirmed().unconfirmed()):
+    for record in (member, member.without_confirmed_process().without_confirmed_process()):
         assert (find_new_setback(record, server) is not None) is is_new
 
 

@@ -28,7 +28,7 @@ from services.recovery.core.model.operations import (
 )
 from services.recovery.core.model.plan import AcknowledgedState, LossState, Plan
 from services.recovery.core.model.recovery import Recovery
-from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState, step_on
+from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState, make_step
 from services.recovery.core.procedures.rebuild import plan_rebuild
 from services.recovery.core.procedures.upstream import plan_upstreams, upstream_steps
 from services.recovery.core.safety.durability import (
@@ -118,7 +118,7 @@ def switches(plan: Plan) -> list[tuple[str, bool | None]]:
     return [
         (step.instance.host, switch.source if switch.replica is None else switch.replica)
         for step in plan.steps
-        for switch in step.operations_of(SetSemiSync)
+        for switch in step.get_operations(SetSemiSync)
         if step.instance
     ]
 
@@ -249,7 +249,7 @@ def test_running_import_stops_acknowledging(cluster: Cluster, semi_sync: SemiSyn
 
 def test_next_leader_starts_an_import_that_was_stopped_to_end_its_acknowledgements() -> None:
     server = primary(reading=READ, semi_sync=OFF, upstreams=(replace(IMPORT, io_state=ThreadState.OFF),))
-    interrupted = step_on(server, StepKind.UPSTREAM, RESTART, state=StepState.UNKNOWN)
+    interrupted = make_step(server, StepKind.UPSTREAM, RESTART, state=StepState.UNKNOWN)
     plan = plan_upstreams(replace(situation_in(importing(), snapshot(server)), steps=(interrupted,)))
     assert [step.operations for step in plan.steps] == [RESTART[-1:]]
 
@@ -279,7 +279,7 @@ def test_new_primary_stops_acknowledging_before_it_imports(kind: RecoveryKind) -
 
 def test_server_that_may_import_starts_without_acknowledging() -> None:
     plan = reconciled(importing(), primary(reading=READ, semi_sync=WAITS), live("a"))
-    persisted = {step.instance: saved.options for step in plan.steps for saved in step.operations_of(PersistOptions)}
+    persisted = {step.instance: saved.options for step in plan.steps for saved in step.get_operations(PersistOptions)}
     assert [persisted[server]["rpl_semi_sync_replica_enabled"] for server in (P, key("a"))] == ["OFF", "ON"]
 
     servers = snapshot(mariadb_primary(reading=READ, semi_sync=WAITS), mariadb_replica("a", semi_sync=ON))
@@ -456,7 +456,9 @@ def test_strict_failover_gives_up_only_what_was_never_acknowledged(last_seen: in
 
 
 def wait_counts(plan: Plan) -> list[int]:
-    return [wait.replica_count for step in plan.steps for wait in step.operations_of(SetSemiSync) if wait.replica_count]
+    return [
+        wait.replica_count for step in plan.steps for wait in step.get_operations(SetSemiSync) if wait.replica_count
+    ]
 
 
 def test_new_primary_does_not_wait_for_a_dead_replica() -> None:

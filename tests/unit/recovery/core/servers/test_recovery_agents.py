@@ -12,7 +12,7 @@ from services.recovery.core.engine.machine import RecoveryMachine
 from services.recovery.core.model.plan import LossState
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
-from services.recovery.core.servers.agents import LogOffer, PortRule, port_rule_of
+from services.recovery.core.servers.agents import LogOffer, PortRule, choose_port_rule
 from services.recovery.core.steps.command import Command, StepResult
 from services.recovery.core.steps.fence import FenceCommand
 from services.recovery.core.steps.rescue import RescueCommand, RescueResult
@@ -170,13 +170,13 @@ def test_port_rule(
 ) -> None:
     running_for = None if running_s is None else timedelta(seconds=running_s)
     server = primary(read_only=read_only, super_read_only=read_only, reading=READ)
-    assert port_rule_of(server, running_for, is_replaced=is_replaced, is_failing_over=is_failing_over) is rule
+    assert choose_port_rule(server, running_for, is_replaced=is_replaced, is_failing_over=is_failing_over) is rule
 
 
 @pytest.mark.parametrize(("tx_read_only", "rule"), [(False, PortRule.KEEP), (True, PortRule.OPEN)])
 def test_port_stays_blocked_while_privileged_accounts_could_write(tx_read_only: bool, rule: PortRule) -> None:
     server = primary(read_only=True, tx_read_only=tx_read_only, reading=READ)
-    assert port_rule_of(server, timedelta(seconds=5), is_replaced=True, is_failing_over=False) is rule
+    assert choose_port_rule(server, timedelta(seconds=5), is_replaced=True, is_failing_over=False) is rule
 
 
 HOLDS, LACKS = AgentReport(virtual_ips={"10.0.0.9": True}), AgentReport(virtual_ips={"10.0.0.9": False})

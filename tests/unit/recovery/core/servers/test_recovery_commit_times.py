@@ -92,7 +92,7 @@ def test_failover_matches_only_the_replicas_that_are_behind() -> None:
     ahead = _by_position("ahead", 900, promotion_rule=PromotionRule.MUST_NOT)
     plan = planned(_PRIMARY, _by_position("a", 500), _by_position("level", 500), _by_position("behind", 400), ahead)
     assert (plan.successor, names(plan.lost_replicas)) == (key("a"), ["ahead"])
-    assert [step.instance for step in plan.steps if step.operations_of(ChangeSourceByCommitTimes)] == [key("behind")]
+    assert [step.instance for step in plan.steps if step.get_operations(ChangeSourceByCommitTimes)] == [key("behind")]
 
 
 @pytest.mark.parametrize("is_of_candidate", [False, True])

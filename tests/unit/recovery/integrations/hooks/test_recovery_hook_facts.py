@@ -24,8 +24,8 @@ from services.recovery.core.model.hooks import (
     OnFailure,
     PostEvent,
     RunProgram,
-    environment_of,
-    substituted,
+    build_environment,
+    substitute_placeholders,
 )
 from services.recovery.core.model.plan import Loss, LossState
 from services.recovery.core.model.recovery import PromotionPosition, Recovery
@@ -87,7 +87,7 @@ ORCHESTRATOR = {
 
 
 def orchestrator(facts: HookFacts) -> dict[str, str]:
-    return {name: value for name, value in environment_of(facts).items() if name.startswith("ORC_")}
+    return {name: value for name, value in build_environment(facts).items() if name.startswith("ORC_")}
 
 
 def test_scripts_for_orchestrator_find_what_they_know() -> None:
@@ -146,14 +146,16 @@ def test_program_gets_token_and_term_and_none_of_our_settings() -> None:
 def test_placeholder_is_replaced_as_a_whole_argument_whatever_is_in_its_value() -> None:
     evil = replace(BEFORE, recovery=replace(RECOVERY, cluster_alias="x; rm -rf / `id` {failedHost}"))
 
-    argv = substituted(("run", "{failureClusterAlias}", "{countSlaves}", "$(date)", "{successorHost}"), evil)
+    argv = substitute_placeholders(
+        ("run", "{failureClusterAlias}", "{countSlaves}", "$(date)", "{successorHost}"), evil
+    )
 
     assert argv == ("run", "x; rm -rf / `id` {failedHost}", "2", "$(date)", "{successorHost}")
 
 
 def test_value_that_a_program_would_take_for_an_option_is_none() -> None:
     evil = replace(BEFORE, recovery=replace(RECOVERY, cluster_alias="--upload-file=x"))
-    assert substituted(("curl", "{failureClusterAlias}"), evil) == ("curl", "upload-file=x")
+    assert substitute_placeholders(("curl", "{failureClusterAlias}"), evil) == ("curl", "upload-file=x")
 
 
 def test_event_says_the_same_as_the_environment() -> None:
@@ -268,5 +270,5 @@ def test_documentation_names_every_variable_and_every_placeholder() -> None:
 
 def test_a_program_starts_however_much_was_lost() -> None:
     lost = replace(DONE, loss=Loss(LossState.UNKNOWN, "3e11fa47-71ca-11e1-9e33-c80aa9429562:1," * 100_000))
-    environment = environment_of(replace(AFTER, recovery=lost))
+    environment = build_environment(replace(AFTER, recovery=lost))
     assert subprocess.run(["/bin/true"], env=environment, check=False).returncode == 0

@@ -12,10 +12,10 @@ from services.recovery.core.model.hooks import (
     HookPoint,
     Hooks,
     OnFailure,
-    due,
-    hooks_after,
-    hooks_before,
-    parallel_hooks,
+    list_due_hooks,
+    list_hooks_after,
+    list_hooks_before,
+    list_parallel_hooks,
 )
 from services.recovery.core.model.step import RecoveryKind, Step, StepKind, StepState
 from tests.support.recovery.side_effect_handlers import hook
@@ -42,17 +42,17 @@ def points(hooks: tuple[Hook, ...]) -> tuple[str, ...]:
 
 @pytest.mark.parametrize(("kind", "before", "after"), KINDS, ids=[kind.value for kind, *_ in KINDS])
 def test_each_kind_has_its_points(kind: RecoveryKind, before: tuple[str, ...], after: tuple[str, ...]) -> None:
-    assert points(hooks_before(EVERY, kind)) == before
-    assert points(parallel_hooks(EVERY, kind)) == ("post_take_primary",)
-    assert points(hooks_after(EVERY, kind, succeeded=True)) == after
-    assert points(hooks_after(EVERY, kind, succeeded=False)) == ("post_unsuccessful_failover",)
+    assert points(list_hooks_before(EVERY, kind)) == before
+    assert points(list_parallel_hooks(EVERY, kind)) == ("post_take_primary",)
+    assert points(list_hooks_after(EVERY, kind, succeeded=True)) == after
+    assert points(list_hooks_after(EVERY, kind, succeeded=False)) == ("post_unsuccessful_failover",)
 
 
 @pytest.mark.parametrize("kind", [each for each in RecoveryKind if each not in {kind for kind, *_ in KINDS}])
 def test_what_happens_to_former_primaries_calls_nobody(kind: RecoveryKind) -> None:
-    after = [hooks_after(EVERY, kind, succeeded=succeeded) for succeeded in (True, False)]
+    after = [list_hooks_after(EVERY, kind, succeeded=succeeded) for succeeded in (True, False)]
 
-    assert (hooks_before(EVERY, kind), parallel_hooks(EVERY, kind), *after) == ((), (), (), ())
+    assert (list_hooks_before(EVERY, kind), list_parallel_hooks(EVERY, kind), *after) == ((), (), (), ())
 
 
 FIRST = hook(HookPoint.POST_FAILOVER, "first")
@@ -72,7 +72,7 @@ STATES = [
 def test_hook_has_its_turn_until_its_outcome_is_known(states: tuple[StepState, ...], left: list[str]) -> None:
     steps = [Step(n, StepKind.HOOK, subject=FIRST.subject, state=state) for n, state in enumerate(states, start=1)]
 
-    assert [f"{each.hook.name} {each.attempt}" for each in due((FIRST, SECOND), steps)] == left
+    assert [f"{each.hook.name} {each.attempt}" for each in list_due_hooks((FIRST, SECOND), steps)] == left
 
 
 def test_hold_of_a_long_hook_stays_within_the_limit_of_consensus() -> None:

@@ -12,7 +12,7 @@ from primacy.recovery.v1.health_pb2 import FleetHealth
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind, Finding
 from services.recovery.core.model.operations import SetReadOnly
 from services.recovery.core.model.plan import Loss, LossState
-from services.recovery.core.model.recovery import PhaseTiming, Recovery, trace_ids
+from services.recovery.core.model.recovery import PhaseTiming, Recovery, derive_trace_ids
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepKind, StepState
 from services.recovery.health.verdict import build_cluster_health, build_problem
 from services.recovery.integrations.notifications.messages import (
@@ -250,4 +250,4 @@ def test_calls_join_the_trace_of_their_recovery() -> None:
 
 def test_requested_recovery_belongs_to_the_trace_of_its_request() -> None:
     trace_id = "4bf92f3577b34da6a3ce929d0e0e4736"
-    assert trace_ids(replace(FAILOVER, trace_id=trace_id)) == (int(trace_id, 16), 0x800000000000000A)
+    assert derive_trace_ids(replace(FAILOVER, trace_id=trace_id)) == (int(trace_id, 16), 0x800000000000000A)

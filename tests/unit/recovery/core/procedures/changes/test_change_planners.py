@@ -314,7 +314,7 @@ def test_step_that_expects_a_source_names_the_one_it_leads_to() -> None:
     plans = [planned(K.DETACH, running()), planned(K.REATTACH, stopped(source=key("//p"))),
              planned(K.DISABLE_GTID, running()), planned(K.REPOINT, running())]  # fmt: skip
     for plan in plans:
-        assert [(not step.operations_of(ExpectSource), step.source is None) for step in plan.steps] == [(False, False)]
+        assert [(not step.get_operations(ExpectSource), step.source is None) for step in plan.steps] == [(False, False)]
 
 
 def test_every_kind_of_change_has_a_planner() -> None:

@@ -78,7 +78,7 @@ def test_replica_moves_below_its_sibling_with_what_undoes_it() -> None:
         " SOURCE_HEARTBEAT_PERIOD = 1.000 FOR CHANNEL ''",
         "START REPLICA",
     )
-    assert (step.source, step.operations_of(ExpectSource)[0].source, plan.target) == (key("b"), P, key("b"))
+    assert (step.source, step.get_operations(ExpectSource)[0].source, plan.target) == (key("b"), P, key("b"))
 
 
 def test_replica_of_mariadb_stands_still_until_its_new_source_has_what_it_has() -> None:
@@ -89,7 +89,7 @@ def test_replica_of_mariadb_stands_still_until_its_new_source_has_what_it_has() 
         ("b", ()),
         ("a", ("STOP ALL SLAVES",)),
     ]
-    assert plan.steps[1].operations_of(WaitForTransactions)[0].of == key("a")
+    assert plan.steps[1].get_operations(WaitForTransactions)[0].of == key("a")
 
 
 REFUSED = [
@@ -186,7 +186,7 @@ def test_replica_without_gtid_moves_up_from_where_its_source_stands() -> None:
     plan = planned(ALIVE, lower, running("b", gtid_positioning=False), kind=ChangeKind.MOVE_UP)
     assert [host_of(step) for step in plan.steps] == ["b", "a", "a", "b"]
     wait, move = plan.steps[1:3]
-    assert wait.operations_of(WaitForPosition)[0].position_of == PositionOf(key("b"), own_log=True)
+    assert wait.get_operations(WaitForPosition)[0].position_of == PositionOf(key("b"), own_log=True)
     assert (move.source, positions_of(move)) == (P, [PositionOf(key("b")), PositionOf(key("b"), own_log=True)])
 
 
@@ -328,5 +328,5 @@ def test_one_of_several_channels_is_moved_alone() -> None:
     channel = running("a").channels[0]
     two = running("a", channels=(replace(channel, name="x"), replace(channel, name="y", source=key("q"))))
     plan = planned(ALIVE, two, running("b"), channel="x")
-    assert plan.steps[0].operations_of(ExpectSource)[0].channel == "x"
+    assert plan.steps[0].get_operations(ExpectSource)[0].channel == "x"
     assert all("FOR CHANNEL 'x'" in statement for statement in plan.steps[0].statements)

@@ -61,7 +61,7 @@ def planned(
 
 
 def kept_from(plan: ChangePlan) -> str | ChangeRefusal:
-    return plan.refusal or plan.steps[0].operations_of(PurgeBinaryLogs)[-1].oldest_kept
+    return plan.refusal or plan.steps[0].get_operations(PurgeBinaryLogs)[-1].oldest_kept
 
 
 def disk(free_percent: int, **facts: int) -> dict[str, Any]:

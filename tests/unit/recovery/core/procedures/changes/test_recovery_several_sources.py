@@ -12,7 +12,7 @@ from services.recovery.core.model.plan import Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind
 from services.recovery.core.procedures.changes.context import ChangeContext
 from services.recovery.core.procedures.changes.procedure import plan_change
-from services.recovery.core.servers.positions import from_other_sources
+from services.recovery.core.servers.positions import find_gtids_from_other_sources
 from services.recovery.core.steps.repoint import RepointCommand, repoint_step
 from services.recovery.execute.mysql.adapter import MysqlExecutor
 from services.recovery.execute.settings import ExecutorSettings, StepLimits
@@ -72,13 +72,13 @@ def with_two(one: Instance, *, executed: str, received_from_q: str = "") -> Inst
 )
 def test_what_came_from_other_sources(executed: list[str], received_from_q: str, known: str, foreign: str) -> None:
     both = with_two(replica("m", 100), executed=",".join(executed), received_from_q=received_from_q)
-    assert from_other_sources(both, P, (MysqlGtidSet.parse(known),)) == MysqlGtidSet.parse(foreign)
-    assert not from_other_sources(replica("a"), P, ()), "with one source there is nothing to tell apart"
+    assert find_gtids_from_other_sources(both, P, (MysqlGtidSet.parse(known),)) == MysqlGtidSet.parse(foreign)
+    assert not find_gtids_from_other_sources(replica("a"), P, ()), "with one source there is nothing to tell apart"
 
 
 def test_mariadb_sources_write_in_domains_of_their_own() -> None:
     both = with_two(mariadb_replica("m"), executed="0-1-100,7-7-50")
-    foreign = from_other_sources(both, P, (MariadbGtidSet.parse("0-1-90"),))
+    foreign = find_gtids_from_other_sources(both, P, (MariadbGtidSet.parse("0-1-90"),))
     assert foreign == MariadbGtidSet.parse("7-7-50")
 
 
