@@ -32,14 +32,14 @@ PATTERN_LABELS: Final = ("data_center", "region", "environment", "cluster_alias"
 
 @dataclass(frozen=True, slots=True)
 class Classification:
-    """A server's labels, such as its data center, from the operator's queries or host name pattern; None = unknown.
+    """A server's labels from the operator's queries or host name pattern. An unknown label is None.
 
     Attributes:
         environment: `prod`, `test`, …
         cluster_alias: The alias of the cluster. Only the primary's value is used.
         cluster_domain: The domain name of the cluster. Only the primary's value is used.
         promotion_rule: Whether the server is preferred or avoided when a replica is chosen for promotion.
-        semi_sync_priority: Replicas with a higher number acknowledge first; 0 = never.
+        semi_sync_priority: Replicas with a higher number acknowledge first. A replica with 0 never does.
         lag: The replication lag that the operator's lag query returned.
     """
 
@@ -133,7 +133,7 @@ def _get_first_value(rows: Rows) -> str:
 
 
 def _parse_lag(text: str) -> timedelta | None:
-    """Parse a lag in seconds; None if it is invalid. A negative lag, caused by clock skew, becomes zero."""
+    """Parse a lag in seconds, or None if it is invalid. A negative lag, caused by clock skew, becomes zero."""
     try:
         return reported_span(float(text))
     except (ValueError, OverflowError):

@@ -123,7 +123,7 @@ def build_cluster(
 
 
 def find_primary(members: Sequence[Instance], record: DirectoryEntry | None) -> InstanceKey | None:
-    """Return the primary of a cluster; None if there is none, or if it is ambiguous.
+    """Return the primary of a cluster, or None if there is none, or if it is ambiguous.
 
     If the cluster record names a primary, only that member qualifies, and only while it has no source.
 

@@ -69,7 +69,7 @@ class Records:
         )
 
     def find_member(self, cluster_id: str, server_uuid: str) -> RecordedMember | None:
-        """Return the entry of a server in the record of a cluster; None if the server is not a member."""
+        """Return the entry of a server in the record of a cluster, or None if the server is not a member."""
         recorded_id, member = self._members.get(server_uuid, ("", None))
         return member if recorded_id == cluster_id else None
 
@@ -115,7 +115,7 @@ class Records:
         return {entry.endpoint: entry.server_uuid for entry in self._entries.values() if entry.endpoint is not None}
 
     def get_entry(self, cluster_id: str) -> DirectoryEntry | None:
-        """Return the stored record of a cluster, with its primary and members; None if it has none."""
+        """Return the stored record of a cluster, with its primary and members, or None if it has none."""
         return self._entries.get(cluster_id)
 
 
@@ -177,11 +177,11 @@ class Membership:
         return self._members
 
     def get_member_keys(self, cluster_id: str) -> frozenset[InstanceKey]:
-        """Return the instances of a cluster; empty for an unknown one."""
+        """Return the instances of a cluster. An unknown cluster has none."""
         return frozenset(self._members.get(cluster_id, ()))
 
     def get_cluster_id(self, key: InstanceKey) -> str:
-        """Return the cluster id of an instance; empty if it has none yet."""
+        """Return the cluster id of an instance, or "" if it has none yet."""
         return self._cluster_ids.get(key, "")
 
     def find_role(self, instance: Instance) -> Role | None:
@@ -219,7 +219,7 @@ class Membership:
         return self._depths.get(key)
 
     def get_record(self, cluster_id: str) -> DirectoryEntry | None:
-        """Return the stored record of a cluster, with its primary and members; None if it has none."""
+        """Return the stored record of a cluster, with its primary and members, or None if it has none."""
         return self._records.get_entry(cluster_id)
 
     @property

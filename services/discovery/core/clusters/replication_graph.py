@@ -117,7 +117,7 @@ class Graph:
             _remove_from_index(self._groups, old.group.name, key)
 
     def get(self, key: InstanceKey) -> Instance | None:
-        """Return the last known state of the server at this host and port; None if it is not in the graph."""
+        """Return the last known state of the server at this host and port, or None if it is not in the graph."""
         return self._instances.get(key)
 
     def get_replicas(self, key: InstanceKey) -> frozenset[InstanceKey]:

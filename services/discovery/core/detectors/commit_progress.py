@@ -78,7 +78,7 @@ class CommitProgress:
         return altered(instance, commit_wait=wait)
 
     def _refine_cause(self, cause: WaitCause, activity_rows: Rows, now: datetime) -> WaitCause | None:
-        """Refine the suspected cause of a stall by the disk activity; None if the wait is harmless.
+        """Refine the suspected cause of a stall by the disk activity, or None if the wait is harmless.
 
         `cause` is `STORAGE` for a long commit, or `UNKNOWN` for a long change of rows. A long commit, or pending I/O,
         counts as a storage failure only if the disk is idle, and otherwise as `BUSY`. A long change of rows is harmless
@@ -101,7 +101,7 @@ class CommitProgress:
 
 
 def _parse_blocker(rows: Rows, previous_blocker: BlockingSession | None, now: datetime) -> BlockingSession | None:
-    """Return the session that blocks commits, from the rows of `select_blocker`; None if there is none.
+    """Return the session that blocks commits, from the rows of `select_blocker`, or None if there is none.
 
     A session that was seen before keeps its start time, so that the reading does not change with each probe.
     """

@@ -22,7 +22,7 @@ _MAX_FILE_SIZE: Final = 16 << 20
 
 
 def select_first_events(old: Instance, new: Instance) -> str:
-    """Return the statement that lists the first events of the current binary log; empty if it is not needed.
+    """Return the statement that lists the first events of the current binary log, or "" if it is not needed.
 
     The events are needed once the server has written in a GTID domain that also has another server's transactions.
     """

@@ -23,7 +23,7 @@ class ReadOnlyWrites:
         """Whether the previous probe found new GTIDs of the server itself, but could not list their log events."""
 
     def select_events(self, instance: Instance) -> str:
-        """Return the `SHOW BINLOG EVENTS` that lists what a read-only server has newly written; empty if not needed."""
+        """Return the `SHOW BINLOG EVENTS` that lists what a read-only server has newly written, or "" if not needed."""
         baseline = self._baseline
         if baseline is None or baseline.read_only_write_time is not None or not self._has_new_own_gtids(instance):
             return ""

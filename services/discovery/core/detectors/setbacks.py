@@ -62,7 +62,7 @@ def find_truncated_log_end(old: Instance, log_rows: Rows) -> BinlogPosition | No
 
 
 def select_log_head(restarted: Instance) -> str:
-    """Return the statement that lists a server's first binary log events since its restart; empty if not needed."""
+    """Return the statement that lists a server's first binary log events since its restart, or "" if not needed."""
     start = _find_log_start(restarted)
     if start is None or len(restarted.executed_gtid_set) > _MAX_GTID_SET_LENGTH:
         return ""
@@ -133,7 +133,7 @@ def find_lost_transactions(
 def _update_loss(
     setback: Setback, old: Instance, new: Instance, replicas: Iterable[Instance], *, was_primary: bool
 ) -> Setback | None:
-    """Update a known loss of transactions, such as by marking its GTIDs as reused; None if it is resolved."""
+    """Update a known loss of transactions, such as by marking its GTIDs as reused, or None if it is resolved."""
     if setback.reused:
         return setback
     if _has_reused_gtids(new, setback.gtid_set) and not (setback.of_replica and _only_replicates(old, new)):

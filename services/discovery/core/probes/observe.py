@@ -48,7 +48,7 @@ _ROLES: Final = {role.value: role for role in GroupMemberRole}
 
 
 def parse_number(text: str | None) -> int | None:
-    """Return the value of an integer variable; None for anything else."""
+    """Return the value of an integer variable, or None for anything else."""
     return int(text) if text is not None and text.isdecimal() else None
 
 

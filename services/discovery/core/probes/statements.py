@@ -317,7 +317,7 @@ def describe_gap(statement_name: str, error_number: int, problem: str, user: str
 
 
 def suggest_grant(statement_name: str, user: str, *, mariadb: bool) -> str:
-    """Return the GRANT statement that permits an account to run a probe statement; empty if unknown."""
+    """Return the GRANT statement that permits an account to run a probe statement, or "" if unknown."""
     if statement_name in _PERFORMANCE_SCHEMA_STATEMENTS:
         grant, scope = "SELECT", "performance_schema.*"
     else:

@@ -372,7 +372,7 @@ class Frontier:
         """Return the new sources, replicas and group members of a server that discovery should start to probe now.
 
         Filtered endpoints are left out, and the rate is limited for each cluster. For example, of 60 new replicas, 50
-        are admitted at once, and the other 10 after five seconds.
+        are admitted at once, and the other 10 over five seconds.
         """
         start_ns = self._exploration_start_ns.setdefault(instance.cluster_id, now_ns)
         new_keys = [key for key in self._list_unknown_neighbours(instance) if key not in self._pending]

@@ -100,7 +100,7 @@ class Schedule:
         self._heaps: tuple[_Heap, _Heap] = ([], [])  # Index 1 has the primaries, index 0 all other servers.
         self._on_time_count = 0  # Successive probes that started on time.
         self.stretch = 1.0
-        """The factor by which the probe interval of healthy replicas is lengthened under overload; 1 = none."""
+        """The factor by which the probe interval of healthy replicas is lengthened under overload, normally 1."""
         self._is_starting = True  # Some instances have never been probed: in a large fleet, these come first.
 
     def get_pause_ns(self, key: InstanceKey) -> int:

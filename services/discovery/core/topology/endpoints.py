@@ -255,13 +255,13 @@ class Endpoints:
         }.values()
 
     def at(self, endpoint: InstanceKey) -> Instance | None:
-        """Return the instance at an endpoint; None = unknown."""
+        """Return the instance at an endpoint, or None if the endpoint is unknown."""
         return self._instances.get(self.known_as(endpoint))
 
     def uuid_of(self, key: InstanceKey) -> str:
-        """Return the server UUID of an instance; empty if it was never read."""
-        known = self._instances.get(key)
-        return known.server_uuid if known is not None else ""
+        """Return the server UUID of an instance, or "" if it was never read."""
+        stored = self._instances.get(key)
+        return stored.server_uuid if stored is not None else ""
 
     def with_uuid(self, server_uuid: str) -> Collection[InstanceKey]:
         """Return the MySQL instances with a server UUID: more than one if a data directory was copied."""
@@ -269,7 +269,7 @@ class Endpoints:
 
 
 def get_identity(instance: Instance) -> tuple[object, ...] | None:
-    """Return the identity of a server, which is the same at all its endpoints; None if it was never read."""
+    """Return the identity of a server, which is the same at all its endpoints, or None if it was never read."""
     if not instance.server_uuid:
         return None
     return _get_process_constants(instance) if instance.flavor is Flavor.MARIADB else (instance.server_uuid,)

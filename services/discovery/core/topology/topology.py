@@ -531,7 +531,7 @@ class Topology:
         return [self.instances[key] for key in sorted(keys - {instance.key}) if key in self.instances]
 
     def get_member_keys(self, cluster_id: str) -> frozenset[InstanceKey]:
-        """Return the instances of a cluster; empty for an unknown one."""
+        """Return the instances of a cluster. An unknown cluster has none."""
         return self._membership.get_member_keys(cluster_id)
 
     def get_record(self, cluster_id: str) -> DirectoryEntry | None:

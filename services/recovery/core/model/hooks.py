@@ -374,7 +374,7 @@ class HookOutcome:
 
 
 def summarize_output(output: bytes) -> str:
-    """Return the last lines of an output, joined and shortened; empty if there are none."""
+    """Return the last lines of an output, joined and shortened, or "" if there are none."""
     lines = [line.strip() for line in output.decode(errors="replace").splitlines() if line.strip()]
     text = " | ".join(
         "".join(character for character in line if character.isprintable()) for line in lines[-_MAX_OUTPUT_LINES:]

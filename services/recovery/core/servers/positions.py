@@ -106,7 +106,7 @@ def get_executed(instance: Instance) -> GtidSet | None:
 
 
 def get_purged(instance: Instance) -> GtidSet | None:
-    """Return the transactions purged from the binary logs of an instance; None if the set cannot be parsed."""
+    """Return the transactions purged from the binary logs of an instance, or None if the set cannot be parsed."""
     return try_parse_gtids(instance.flavor, instance.purged_gtid_set)
 
 
