@@ -35,7 +35,7 @@ from services.recovery.core.servers.positions import (
     union,
     union_all,
 )
-from services.recovery.core.servers.replicate_from import get_configured_delay, rank_binlog_format
+from services.recovery.core.servers.replicate_from import get_configured_delay, has_filters, rank_binlog_format
 from services.shared.mysql.gtid import GtidSet
 from services.shared.replication.readiness import MismatchSeverity, readiness_of, text_of
 from services.shared.topology.drift import Use, drift_text, handling_of
@@ -195,7 +195,11 @@ def _is_indirect_candidate(
     ):
         return False
     source = next(replica for replica in replica_set.replicas if replica.key in indirect_replica.sources)
-    is_usable = source.key not in refusals or refusals[source.key][0].is_by_policy
+    refusal = refusals.get(source.key)
+    if source.promotion_rule is PromotionRule.MUST_NOT and has_filters(source) is False:
+        # A relay often has this rule, which does not prevent it from passing on its transactions.
+        refusal = _find_refusal(replica_set, replace(source, promotion_rule=PromotionRule.NEUTRAL), excluded)
+    is_usable = refusal is None or refusal[0].is_by_policy
     return is_usable and not (
         why_no_source(source) or replica_set.cluster.drift_of(source) or get_configured_delay(source)
     )

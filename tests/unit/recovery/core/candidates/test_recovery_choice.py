@@ -98,6 +98,23 @@ def test_replica_that_was_below_filters_comes_last_and_hands_over_only_later_tra
     assert "filters have excluded" in alone.loss.proof
 
 
+@pytest.mark.parametrize(
+    ("relay_facts", "is_promoted"),
+    [
+        pytest.param({"settings": filtered()}, True, id="complete"),
+        pytest.param({"settings": filtered("shop")}, False, id="filtered"),
+        pytest.param({"settings": filtered(), "reading": UNREADABLE}, False, id="unreachable"),
+    ],
+)
+def test_replica_below_a_relay_with_must_not_is_promoted(relay_facts: dict[str, Any], is_promoted: bool) -> None:
+    relay = replica("m", promotion_rule=MUST_NOT, **relay_facts)
+    leaf = replica("l", 90, source=relay.key, source_uuid=relay.server_uuid, io_state=ThreadState.ON)
+
+    plan = planned(primary(), relay, leaf)
+
+    assert (plan.successor, plan.interim) == ((leaf.key, relay.key) if is_promoted else (None, None))
+
+
 def test_delayed_replica_comes_first_where_only_it_has_everything_and_nothing_may_be_lost() -> None:
     servers = (
         primary(semi_sync=SEMI_SYNC),
