@@ -10,7 +10,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Any
 
-from services.discovery.core.detectors import log_order, setbacks
+from services.discovery.core.detectors import log_gaps, log_order, setbacks
 from services.discovery.core.detectors.commit_progress import CommitProgress
 from services.discovery.core.detectors.read_only_writes import ReadOnlyWrites
 from services.discovery.core.detectors.semi_sync_waits import SemiSyncWaits
@@ -187,6 +187,7 @@ class _Reader:
         self._last = Instance(key)
         self._contacts = ContactTimes()
         self._writes = ReadOnlyWrites()
+        self._log_gaps = log_gaps.LogGaps()
         self._commits = CommitProgress()
         self._semi_sync_waits = SemiSyncWaits()
         self._results = ProbeRows({})
@@ -221,6 +222,7 @@ class _Reader:
         seen = parse_probe(
             last, last.flavor, ProbeRows(**results), now, self._contacts if last.mariadb_gtid_state else None
         )
+        seen = self._log_gaps.with_skip_trace(seen)
         seen = self._semi_sync_waits.with_wait_start_time(self._writes.with_write_time(seen, (), now), status, now)
         self._last = self._commits.with_commit_wait(last, seen, None, (), status, now)
         return ProbeResult(last.key, ProbeDepth.ROUTINE, self._last, response.started_ns, response.finished_ns, now)
@@ -249,6 +251,8 @@ class _Reader:
         if is_fresh:
             self._writes = ReadOnlyWrites()
             seen = self._with_state_at_start(server, seen) if has_restarted(last, seen) else seen
+            self._find_log_gap(server, seen)
+        seen = self._log_gaps.with_skip_trace(seen)
         is_asked = log_order.select_first_events(last, seen)
         first_events = rows.log_head(server, server.data.end.file, count=100) if is_asked else None
         seen = log_order.with_state_before_writes(last, seen, first_events)
@@ -261,6 +265,12 @@ class _Reader:
             last, seen, cause, rows.disk_activity(server), results.status or (), now
         )
         return self._last
+
+    def _find_log_gap(self, server: Server, restarted: Instance) -> None:
+        start = self._log_gaps.take_start(self._last, restarted)
+        if start is not None and log_gaps.select_around_restart(start, restarted, rows.log_sizes(server)):
+            head = rows.log_head(server, server.data.end.file)
+            self._log_gaps.record_gap(self._last, restarted, rows.log_tail(server, start), head)
 
     def _with_state_at_start(self, server: Server, restarted: Instance) -> Instance:
         sizes = rows.log_sizes(server) if setbacks.needs_log_sizes(self._last, restarted) else ()

@@ -11,6 +11,7 @@ from typing import Final
 
 from services.discovery.convert import instance_to_bytes
 from services.discovery.core.detectors.commit_progress import CommitProgress
+from services.discovery.core.detectors.log_gaps import LogGaps, select_around_restart
 from services.discovery.core.detectors.log_order import select_first_events, with_state_before_writes
 from services.discovery.core.detectors.read_only_writes import ReadOnlyWrites
 from services.discovery.core.detectors.semi_sync_waits import SemiSyncWaits
@@ -153,6 +154,7 @@ class Session:
         self._rows: dict[str, LazyRows] = {}
         self._signs = ContactTimes()
         self._writes = ReadOnlyWrites()
+        self._log_gaps = LogGaps()
         self._commits = CommitProgress()
         self._semi_sync_waits = SemiSyncWaits()
         self._begin_time = clock.utc_now()
@@ -216,6 +218,7 @@ class Session:
         result = ProbeResult(self.key, ProbeDepth.ROUTINE, self._last, *times, (), self._peer, response.late_ns)
         try:
             seen = self._writes.with_write_time(self._observed(self._dialect, rows, now), (), now)
+            seen = self._log_gaps.with_skip_trace(seen)
             seen = self._commits.with_commit_wait(self._last, seen, None, (), status, now)
             self._last = self._semi_sync_waits.with_wait_start_time(seen, status, now - result.latency)
         except (ResultsBroken, *_MISSHAPEN) as error:
@@ -393,6 +396,8 @@ class Session:
         seen = with_distinct_clients(seen, client_threads)
         if fresh and has_restarted(self._last, seen):
             seen = self._with_state_at_start(connection, seen)
+            self._find_log_gap(connection, seen)
+        seen = self._log_gaps.with_skip_trace(seen)
         seen = with_state_before_writes(self._last, seen, first_events)
         seen = self._writes.with_write_time(seen, events, now)
         seen = self._commits.with_commit_wait(self._last, seen, cause, activity, rows.get("status", ()), now)
@@ -440,6 +445,18 @@ class Session:
         restarted = altered(restarted, truncated_log_end=find_truncated_log_end(self._last, logs))
         log_head = read("binlog_head", select_log_head(restarted))
         return altered(restarted, restart_gtid_set=find_gtids_at_start(restarted, log_head))
+
+    def _find_log_gap(self, connection: MysqlConnection, restarted: Instance) -> None:
+        """Search the binary log of a MariaDB replica for a transaction that it has skipped before its restart."""
+        if (start := self._log_gaps.take_start(self._last, restarted)) is None or self._hanging:
+            return
+        logs = self._run(connection, {"binlog_sizes": "SHOW BINARY LOGS"}).get("binlog_sizes", ())
+        statements = select_around_restart(start, restarted, logs)
+        events = self._run(connection, statements)
+        for name in statements:  # A crash can cut off the last event, and no operator can fix that.
+            self._gaps.pop(name, None)
+        if statements and events.keys() == statements.keys():
+            self._log_gaps.record_gap(self._last, restarted, events["previous_events"], events["current_events"])
 
     def _has_new_starts(self, starts: Sequence[Row] | None) -> bool:
         before = self._rows.get("thread_starts", ())

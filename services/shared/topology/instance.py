@@ -9,6 +9,7 @@ import enum
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import Final
 
 from msgspec import field
 
@@ -30,6 +31,9 @@ from services.shared.topology.server import (
 )
 from services.shared.topology.shortfall import Shortfall
 from services.shared.topology.value import Value
+
+GAP_IN_LOG: Final = "gap"
+"""Ends the `skip_trace` of a MariaDB replica whose binary log lacks a transaction from just before its restart."""
 
 
 class PromotionRule(enum.Enum):

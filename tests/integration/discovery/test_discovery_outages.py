@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import sqlite3
 from contextlib import closing
 from datetime import datetime, timedelta
@@ -16,7 +17,7 @@ from services.shared.mysql.connect import ConnectionSettings
 from services.shared.mysql.results import Columns
 from services.shared.runtime.system import RealSystem
 from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Instance
+from services.shared.topology.instance import GAP_IN_LOG, Instance
 from services.shared.topology.key import InstanceKey
 from services.shared.topology.server import Flavor
 from tests.integration.discovery.conftest import StartDiscovery
@@ -222,6 +223,56 @@ async def test_replica_that_was_promoted_unseen_is_read_although_a_probe_hangs_b
         promoted = await read()
         assert isinstance(promoted, Instance), promoted
         assert (promoted.read_only, promoted.channels) == (False, ())
+
+
+@pytest.mark.mariadb
+async def test_transaction_that_mariadb_skips_just_before_a_crash_leaves_a_trace(lab: Lab) -> None:
+    primary, replica = await lab.deploy("p -> r", flavor=Flavor.MARIADB)
+    account, ids = replica.credentials.reader, itertools.count(1)
+    settings = ConnectionSettings(account.user, account.password, read_timeout=timedelta(seconds=30))
+
+    async def write(row_id: int) -> None:
+        await primary.execute(f"INSERT INTO app.writes (id) VALUES ({row_id})")
+
+    async def has_caught_up() -> bool:
+        return await replica.variable("gtid_slave_pos") == await primary.variable("gtid_binlog_pos")
+
+    async def has_stopped() -> bool:
+        return await replica.status("Slave_running") == "OFF"
+
+    async def replicate(count: int) -> None:
+        for _ in range(count):
+            await write(next(ids))
+        await eventually(has_caught_up, within=30)
+
+    async def skip() -> None:
+        row_id = next(ids)
+        await replica.execute("SET sql_log_bin = 0", f"INSERT INTO app.writes (id) VALUES ({row_id})")
+        await write(row_id)
+        await eventually(has_stopped, within=30)
+        await replica.execute("STOP SLAVE", "SET GLOBAL sql_slave_skip_counter = 1", "START SLAVE")
+
+    with closing(Session(InstanceKey.parse(replica.endpoint), settings, RealSystem(), Columns())) as session:
+
+        async def trace() -> str:
+            session.begin()
+            reading = await asyncio.to_thread(session.read, ProbeDepth.FULL)
+            assert isinstance(reading.outcome, Instance), reading
+            assert not reading.gaps
+            return reading.outcome.skip_trace.partition("/")[2]
+
+        assert await trace() == ""
+        earlier = ""
+        for skips, later_count in ((False, 2), (True, 2), (True, 0), (False, 0)):
+            await replicate(2)
+            assert await trace() == earlier
+            if skips:
+                await skip()
+            await replicate(later_count)
+            await replica.execute("FLUSH LOCAL ENGINE LOGS")  # A skip that the crash undoes is no skip.
+            replica.kill()
+            await replica.start()
+            assert (earlier := await trace()) == (GAP_IN_LOG if skips else ""), (skips, later_count)
 
 
 @pytest.mark.needs_mysql("5.7.23", "semi-sync")

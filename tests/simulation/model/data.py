@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 from services.shared.topology.channel import BinlogPosition
@@ -202,6 +203,11 @@ class Data:
         file = self.files[-1]
         skipped = (position.position - _HEAD_BYTES) // _TRANSACTION_BYTES if position.file == file.name else 0
         return self.history[file.start + skipped :]
+
+    def rest_of_file(self, position: BinlogPosition) -> list[Transaction]:
+        """Return the transactions after a position in a closed file."""
+        file, newer = next(pair for pair in pairwise(self.files) if pair[0].name == position.file)
+        return self.history[file.start + (position.position - _HEAD_BYTES) // _TRANSACTION_BYTES : newer.start]
 
     def _position(self, file: LogFile, count: int) -> BinlogPosition:
         return BinlogPosition(file.name, _HEAD_BYTES + _TRANSACTION_BYTES * (count - file.start))

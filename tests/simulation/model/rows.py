@@ -57,9 +57,18 @@ def log_head(server: Server, file_name: str, count: int = 1) -> Rows:
         first = data.history[len(earlier) : next(ends, None)][:count]
         return [
             {"Event_type": "Gtid_list", "Info": f"[{_positions(*newest_by_writer(earlier).values())}]"},
-            *({"Event_type": "Gtid", "Info": f"BEGIN GTID {transaction.mariadb_gtid}"} for transaction in first),
+            *map(_gtid_event, first),
         ]
     return [{"Event_type": "Previous_gtids", "Info": str(Gtids(earlier))}]
+
+
+def log_tail(server: Server, start: BinlogPosition) -> Rows:
+    """Return the starts of MariaDB's transactions from a position to the end of its file."""
+    return list(map(_gtid_event, server.data.rest_of_file(start)))
+
+
+def _gtid_event(transaction: Transaction) -> Row:
+    return {"Event_type": "Gtid", "Info": f"BEGIN GTID {transaction.mariadb_gtid}"}
 
 
 def log_events(server: Server, since: BinlogPosition) -> Rows:

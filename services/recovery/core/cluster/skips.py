@@ -6,6 +6,8 @@ new trace marks the member with data drift only once.
 MariaDB shows only that `sql_slave_skip_counter` was set at some time since mysqld started. From then on, any start of a
 replication thread may be a skip, so the trace has the form `PROCESS/STARTS`. While primacy expects a start, it stores
 only `PROCESS/`, which matches any number. Otherwise each switchover and each nightly backup would cause drift.
+
+A restart erases that evidence. Discovery then searches the binary log for a gap, and reports it as `PROCESS/gap`.
 """
 
 from __future__ import annotations
@@ -14,7 +16,8 @@ from dataclasses import replace
 
 from services.recovery.core.servers.record import MemberRecord, StopCause
 from services.shared.topology.channel import ThreadState
-from services.shared.topology.instance import Instance
+from services.shared.topology.drift import Cause
+from services.shared.topology.instance import GAP_IN_LOG, Instance
 from services.shared.topology.role import Role
 from services.shared.topology.server import Flavor
 
@@ -23,6 +26,8 @@ def may_have_skipped(record: MemberRecord, server: Instance) -> bool:
     """Return whether a replica has a skip trace that primacy has not recorded yet."""
     if record.role is Role.PRIMARY or server.skip_trace in ("", record.skip_trace):
         return False
+    if server.skip_trace.endswith(GAP_IN_LOG) and any(drift.cause is Cause.FILTERED for drift in record.drift):
+        return False  # A filter leaves gaps too, also that of a source.
     if server.flavor is Flavor.MARIADB:
         return record.skip_trace != _with_any_starts(server.skip_trace)
     # MySQL's trace is the error itself. If a probe has seen that error, `has_passed_conflict` decides instead.

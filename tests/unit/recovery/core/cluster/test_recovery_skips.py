@@ -32,6 +32,8 @@ RECORD = MemberRecord(A.server_uuid, A.key, Role.REPLICA)
         pytest.param(Flavor.MYSQL, "10:00", {"role": Role.PRIMARY}, False, id="the primary"),
         pytest.param(Flavor.MARIADB, "7/12", {"skip_trace": "7/1"}, True, id="further starts"),
         pytest.param(Flavor.MARIADB, "8/2", {"skip_trace": "7/"}, True, id="another process"),
+        pytest.param(Flavor.MARIADB, "8/gap", {"skip_trace": "7/"}, True, id="a gap in the log"),
+        pytest.param(Flavor.MARIADB, "8/gap", {"drift": (Drift(Cause.FILTERED),)}, False, id="the gap of a filter"),
     ],
 )
 def test_only_a_new_trace_is_suspicious(flavor: Flavor, trace: str, facts: dict[str, Any], expected: bool) -> None:
