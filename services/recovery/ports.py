@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import Any, Protocol
 
 from primacy.analysis.v1.analysis_pb2 import Condition
-from primacy.consensus.v1.registry_pb2 import Downtime
+from primacy.consensus.v1.registry_pb2 import Downtime, DurabilityState
 from primacy.recovery.v1.agent_pb2 import CopyOrder, CopyStatus
 from primacy.recovery.v1.health_pb2 import AgentReport
 from primacy.recovery.v1.node_report_pb2 import CheckRoutersRequest, RouterReport
@@ -149,6 +149,9 @@ class Consensus(Protocol):
 
     async def end_downtime(self, downtime: Downtime, reason: str) -> None:
         """End the downtime of a server; raise `JournalRefused` if it has changed or ended, or `JournalUnavailable`."""
+
+    async def set_durability_state(self, node: str, state: DurabilityState) -> None:
+        """Store the semi-sync state of a cluster."""
 
     async def acknowledge(self, owner: str, reason: str, which: RecoverySelection) -> int:
         """Acknowledge recoveries; return how many were not acknowledged before.

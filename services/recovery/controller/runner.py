@@ -35,6 +35,7 @@ from services.recovery.core.model.operations import WaitForClients, WriteOptionF
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, InterruptedStep, JournalRecord, Recovery
 from services.recovery.core.model.step import Step, StepKind, StepState
+from services.recovery.core.safety.durability import build_state_before_step
 from services.recovery.core.servers.copies import (
     BY_AGENTS,
 )
@@ -472,6 +473,8 @@ class RecoveryRunner:
         if step.get_operations(WriteOptionFile):
             return await self._unless_cancelled(step, write_option_file(command, guard, self._node.agents))
         if recovery.kind.reconciles and step.kind is not StepKind.UNDO:
+            if (state := build_state_before_step(self._machine.run.cluster, step)) is not None:
+                await self._repeat(lambda: self._node.consensus.set_durability_state(self._node.name, state))
             # A failover must not wait for a statement on a hung server. The end of this recovery aborts its sessions.
             if self._cancelled:
                 return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {self._cancelled}")

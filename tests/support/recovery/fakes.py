@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
-from primacy.consensus.v1.registry_pb2 import Downtime
+from primacy.consensus.v1.registry_pb2 import Downtime, DurabilityState
 
 from services.recovery.api.agent_server import AgentServicer
 from services.recovery.controller.audit import Audit
@@ -275,6 +275,10 @@ class FakeConsensus(FakeJournal, FakeDirectory, FakeConsent):
         FakeJournal.__init__(self)
         FakeDirectory.__init__(self)
         FakeConsent.__init__(self)
+        self.durability_states: list[DurabilityState] = []
+
+    async def set_durability_state(self, node: str, state: DurabilityState) -> None:
+        self.durability_states.append(state)
 
 
 def recovery_node(

@@ -21,7 +21,7 @@ from services.recovery.core.candidates.worst_case import WeaknessKind, find_weak
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import Situation
 from services.recovery.core.model.operations import Degrade, SetSemiSync
-from services.recovery.core.model.step import StepKind
+from services.recovery.core.model.step import Step, StepKind
 from services.recovery.core.servers.positions import (
     get_executed,
     get_received,
@@ -313,6 +313,23 @@ def has_replicated_commits(situation: Situation) -> bool:
 
 def get_remembered_channel(state: DurabilityState) -> ReplicationChannel | None:
     return channel_from_proto(state.channel) if state.HasField("channel") else None
+
+
+def build_state_before_step(cluster: Cluster, step: Step) -> DurabilityState | None:
+    """Return the state to store before a step first enables strict durability; None for any other step.
+
+    Clients rely on the wait from its first commit, so every later recovery must restore it before writes.
+    The state has no primary and no time, so it proves nothing about earlier writes. `build_durability_state` replaces
+    it once the replicas are in sync.
+    """
+    waits = (switch for switch in step.get_operations(SetSemiSync) if switch.source and switch.timeout == FOREVER)
+    if cluster.remembered.strict or not cluster.policy.is_strict or not any(waits):
+        return None
+    state = DurabilityState()
+    state.CopyFrom(cluster.remembered)
+    state.cluster_id, state.strict, state.primary = cluster.cluster_id, True, ""
+    state.ClearField("read_time")
+    return state
 
 
 def build_durability_state(situation: Situation, read_time: datetime, record_version: int) -> DurabilityState | None:
