@@ -190,7 +190,20 @@ def advise_restoring_writes(inputs: DecisionInput, primary: InstanceKey) -> Advi
             return prepend_mode_change(
                 inputs, primary, by_hand(f"remove the channel of {primary} by SQL").then(request)
             )
+    elif _reopens_automatically(inputs, primary):  # That recovery would refuse the request.
+        return Advice.of(WaitUntil("primacy has made it writable"))
     return advise_change(inputs, opening, request)
+
+
+def _reopens_automatically(inputs: DecisionInput, server: InstanceKey) -> bool:
+    """Return whether primacy is about to make the primary writable, after a restart or for a pending rollback."""
+    primary = inputs.cluster.primary
+    if primary is None or primary.key != server or not (primary.has_restarted or primary.record.owes_writes):
+        return False
+    kind = RecoveryKind.RESTARTED_PRIMARY if primary.has_restarted else RecoveryKind.READ_ONLY_PRIMARY
+    if inputs.cluster.is_closed or primary.record.failed_kind is kind or advise_opening_gate(inputs, kind, server):
+        return False
+    return inputs.dry_run(kind, server).successor is not None
 
 
 # Promotions.

@@ -15,6 +15,7 @@ from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.advice.problem import Problem
 from services.recovery.core.cluster.errant import ErrantContent, has_only_harmless_errant
 from services.recovery.core.model import advised
+from services.recovery.core.model.step import RecoveryKind
 from services.shared.advice.advice import (
     NO_ADVICE,
     Advice,
@@ -407,3 +408,23 @@ def test_reset_of_a_binary_log_is_not_advised_if_it_could_do_harm() -> None:
     assert not _discard_statements(*states, io_state=ThreadState.OFF)
     assert not _discard_statements(*states, mariadb_replica("b", source=key("a")))
     assert not _discard_statements("0-1-40,0-2-101", "0-1-40", "0-2-100,0-1-105"), "it has applied nothing since"
+
+
+@pytest.mark.parametrize(
+    ("facts", "policy", "waits"),
+    [
+        pytest.param({"owes_writes": True}, {}, True, id="pending rollback"),
+        pytest.param({"process": 1}, {}, True, id="restarted"),
+        pytest.param({"process": 1}, {"reopen_restarted_primary": False}, False, id="disabled"),
+        pytest.param({"owes_writes": True, "failed_kind": RecoveryKind.READ_ONLY_PRIMARY}, {}, False, id="failed"),
+        pytest.param({}, {}, False, id="by an operator"),
+    ],
+)
+def test_no_request_is_advised_that_a_reopening_would_overtake(
+    facts: dict[str, Any], policy: dict[str, Any], waits: bool
+) -> None:
+    closed = replace(UP, read_only=True, process=2)
+    node = Node(FakeFleet(closed, A), Mode.ACT, planning=Policy(**policy))
+    node.publish(with_facts(record_of(closed, A), closed, **facts))
+    (given,) = node.app.decisions.advice_for(CLUSTER, [Problem(K.NO_WRITABLE_PRIMARY, closed.key)], ())
+    assert steps(given) == ([WaitUntil] if waits else ["server read-only p off"])
