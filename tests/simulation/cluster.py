@@ -81,6 +81,7 @@ class Cluster:
         passed_over: Those of them that were owed; primacy must not adopt the server while a member has them.
         touched: Members that a person has changed, and whose repair is therefore not owed.
         edited: Rows that a person has written on a replica, or has skipped there.
+        flushes: The transactions of a person's `FLUSH PRIVILEGES` on MariaDB.
         forgotten: Members that are gone, and that an operator has removed.
         replaced: Former primaries that have not been attached to a successor.
         destroyed: Rows of which a fault has destroyed every copy.
@@ -110,6 +111,7 @@ class Cluster:
     passed_over: set[int] = field(default_factory=set)
     touched: set[Server] = field(default_factory=set)
     edited: set[int] = field(default_factory=set)
+    flushes: set[Transaction] = field(default_factory=set)
     forgotten: set[Server] = field(default_factory=set)
     replaced: set[Server] = field(default_factory=set)
     destroyed: set[int] = field(default_factory=set)
@@ -165,6 +167,11 @@ class Cluster:
         imported = {entry.row for entry in replica.data.history if entry.domain != replica.domain}
         is_filtered = any(member.has_filter for member in self.members)
         return {row for row in rows - imported if not (is_filtered and is_report(row))}
+
+    def has_only_flushed(self, replica: Server) -> bool:
+        """Return whether a MariaDB member is ahead of the primary by a person's `FLUSH`, and by nothing else."""
+        extra = set(replica.data.history).difference(self.rightful.data.history)
+        return bool(extra) and extra <= self.flushes
 
     def has_diverged(self, replica: Server) -> bool:
         """Return whether a member has or has received a transaction that the primary lacks, and does not import."""

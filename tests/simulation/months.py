@@ -106,6 +106,8 @@ def _why_person(cluster: Cluster) -> Incident:
         return Incident.WRITE_ON_A_REPLICA
     if any((primary.rows - data.rows) & cluster.edited for data in others):
         return Incident.SKIPPED_ROW
+    if any(map(cluster.has_only_flushed, cluster.members)):
+        return Incident.FLUSH_ON_A_REPLICA
     # The recommended policy allows no copy for this reason. A server without rows has had one that was interrupted.
     purged = {transaction.row for transaction in primary.purged} - {None}
     if any(data.rows and data.rows <= primary.rows and not purged <= data.rows for data in others):

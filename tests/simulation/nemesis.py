@@ -513,7 +513,11 @@ class Nemesis:
         for server in (member for member in self._cluster.members if member.runs):
             with Session(server, server.host, Account.PRIVILEGED, read_only=False) as session:
                 server.sessions.append(session)
+                earlier = len(server.data.history)
                 await server.write(session, None)
+            if server.release.mariadb:
+                logged = (entry for entry in server.data.history[earlier:] if entry.server_id == server.server_id)
+                self._cluster.flushes.update(entry for entry in logged if entry.row is None)
 
     # Agents and nodes.
 

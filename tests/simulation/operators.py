@@ -49,6 +49,7 @@ _ADVISED_S: Final = 7.0
 """Longer than a poll interval, so that the advice is about the present state."""
 _REMEDY_S: Final = 6.0
 _MAX_REMEDIES: Final = 16
+_RESET: Final = "RESET MASTER"
 
 
 def is_whole(fleet: Fleet) -> bool:
@@ -64,13 +65,14 @@ def _has_drift(fleet: Fleet) -> bool:
 def recommended(fleet: Fleet) -> Option:
     """Return what `primacy status` recommends; an option without steps if there is nothing to do."""
     story = health_of(fleet).story
-    return _modelled(advice_from_proto(story.advice)).options[0] if story.action else Option(())
+    return _modelled(fleet, advice_from_proto(story.advice)).options[0] if story.action else Option(())
 
 
-def _modelled(advice: Advice) -> Advice:
+def _modelled(fleet: Fleet, advice: Advice) -> Advice:
     """Return the options that this operator can follow now.
 
-    The model cannot reset a binary log, and the steps after the wait for a working primary are not due yet.
+    A reset of the binary log is only for a server that has run nothing but `FLUSH`. The steps after the wait for a
+    working primary are not due yet.
     """
 
     def until_wait(option: Option) -> Option:
@@ -78,10 +80,12 @@ def _modelled(advice: Advice) -> Advice:
         is_early = WORKING_PRIMARY in steps and not changes_of(Option(steps[: steps.index(WORKING_PRIMARY)]))
         return replace(option, steps=steps[: steps.index(WORKING_PRIMARY) + 1]) if is_early else option
 
-    def resets_log(option: Option) -> bool:
-        return any(isinstance(step, RunSql) and "RESET MASTER" in step.statements for step in option.steps)
+    def applies(option: Option) -> bool:
+        resets = (step for step in option.steps if isinstance(step, RunSql) and _RESET in step.statements)
+        servers = (fleet.world.server_at(step.instance) for step in resets)
+        return all(server and fleet.checker.cluster_of(server).has_only_flushed(server) for server in servers)
 
-    return Advice(tuple(until_wait(option) for option in advice.options if not resets_log(option)))
+    return Advice(tuple(until_wait(option) for option in advice.options if applies(option)))
 
 
 async def settle(fleet: Fleet, within_s: float) -> None:
@@ -166,7 +170,7 @@ class Operator:
         """Follow one option; return whether there was any."""
         if recommended(self._fleet).steps:
             advised = [advice_from_proto(health_of(self._fleet).story.advice), *advised]
-        advised = list(map(_modelled, advised))
+        advised = [_modelled(self._fleet, advice) for advice in advised]
         for step in (step for advice in advised for option in advice.options for step in option.steps):
             if await self._work(step):
                 return True
@@ -250,7 +254,7 @@ class Operator:
                 return await self._upgrade(server)
             case RunSql(key) if (server := self._server(key)) and step not in self._tried:
                 self._tried.append(step)
-                return await self._apply_relay_log(server)
+                return await (self._reset_log if _RESET in step.statements else self._apply_relay_log)(server)
             case ByHand(_, InstanceKey() as key) if server := self._server(key):
                 return await self._remove_foreign_channel(server)
         return False
@@ -289,8 +293,20 @@ class Operator:
         await settle(self._fleet, SETTLE_S)
         return True
 
+    async def _reset_log(self, server: Server) -> bool:
+        """Remove the GTIDs of `FLUSH` from a MariaDB replica, and start its applier."""
+        if server.data.channel is None or not server.runs:
+            return False
+        self._begin(f"reset the binary log of {server}")
+        await server.channel.stop(receiver=False, applier=True)
+        cluster = self._checker.cluster_of(server)
+        server.data.reset_log(cluster.flushes.difference(cluster.rightful.data.history))
+        server.channel.start(receiver=False, applier=True)
+        await asyncio.sleep(2 * _ADVISED_S)  # For a probe, and the comparison of its rows that primacy then starts.
+        return True
+
     async def _apply_relay_log(self, server: Server) -> bool:
-        """Do the only SQL that is advised for the model: apply the relay log, without a delay."""
+        """Apply the relay log, without a delay."""
         if server.data.channel is None or not server.runs:
             return False
         self._begin(f"apply the relay log of {server}")

@@ -396,7 +396,7 @@ def _draw_month(seed: int) -> Scenario:
 def _hazard(chance: random.Random, flavor: Flavor) -> tuple[Event, ...]:
     """Return a last incident for half of the months: a hazard, during half of which the primary crashes."""
     fault, notice_s = chance.choice(list(incidents.HAZARDS.items()))
-    # The transcript `month_flush_privileges_on_mariadb` has this known fault.
+    # That prevents a failover until a person has acted: see the transcript `month_flush_privileges_on_mariadb`.
     if chance.random() < 0.5 or (fault.action is Action.FLUSH_PRIVILEGES and flavor is Flavor.MARIADB):
         return ()
     hazard = Event(fault, 2 * AN_HOUR_S, notice_s + 6, chance.getrandbits(32))

@@ -82,6 +82,8 @@ class Incident(enum.Enum):
     """Only a replica has a row that a person has written there."""
     SKIPPED_ROW = enum.auto()
     """A replica lacks a row that a person has skipped."""
+    FLUSH_ON_A_REPLICA = enum.auto()
+    """A person's `FLUSH` has taken a GTID on a MariaDB replica. The repair deletes logs that backups may need."""
     ALARM_AFTER_AN_EDIT = enum.auto()
     """All rows are equal after such a write or skip, but an alarm has stayed."""
     POLICY_FORBIDS = enum.auto()

@@ -6,7 +6,7 @@ GTIDs are implemented here a second time on purpose: a mistake in the product's 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import Final, NamedTuple
@@ -257,6 +257,12 @@ class Data:
         """Start a new file, and delete all others."""
         self.rotate()
         del self.files[:-1]
+
+    def reset_log(self, discarded: Collection[Transaction]) -> None:
+        """Run MariaDB's `RESET MASTER`, and set `gtid_binlog_state` to what it was without some transactions."""
+        kept = [index for index, transaction in enumerate(self.history) if transaction not in discarded]
+        self.history[:], self.logged_s[:] = [self.history[i] for i in kept], [self.logged_s[i] for i in kept]
+        self.files, self.binlog_state = [LogFile(1, len(kept))], newest_by_writer(self.history)
 
     def discard_relay_log(self) -> None:
         self.relay_log.clear()
