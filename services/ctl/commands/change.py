@@ -262,8 +262,15 @@ async def purge_logs(
     keep_from: Annotated[
         str, typer.Option(metavar="LOG", help="Oldest binary log to keep; default: the oldest that a member needs.")
     ] = "",
+    yes: YesOption = False,
 ) -> Exit:
     """Purge binary logs that no member of the cluster needs, not even after a failover."""
+    which = f"before {keep_from}" if keep_from else "that no member needs"
+    warning = (
+        f"This deletes the binary logs of {change.instance} {which}; --plan lists them. A point-in-time recovery, or a"
+        " reader of the binary log that is not connected, may still need them."
+    )
+    confirm_destruction(session.output, warning, skip=yes or change.plan)
     request = pb.PurgeBinaryLogsRequest(oldest_log=keep_from)
     return await change.run(session, request, "The old binary logs of {instance} are purged.")
 

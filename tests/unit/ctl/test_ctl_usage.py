@@ -129,7 +129,7 @@ def test_help_of_the_policy_has_sections(capsys: pytest.CaptureFixture[str]) -> 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("words", ["rebuild", "replication skip", "replication reset"])
+@pytest.mark.parametrize("words", ["rebuild", "purge-logs", "replication skip", "replication reset"])
 def test_destructive_command_asks_at_a_terminal_before_it_calls_a_node(words: str) -> None:
     keyboard, terminal = os.openpty()
     os.write(keyboard, b"n\n")
