@@ -214,6 +214,7 @@ def register_from_proto(request: journal_pb2.RegisterRecoveryRequest) -> Registe
         expected_version=request.expected_version if request.HasField("expected_version") else None,
         notes=_notes_from_request(request.notes),
         closure=_closure_from_request(request),
+        routine=request.routine,
     )
 
 

@@ -153,7 +153,7 @@ def recovery_row(record: journal_pb2.RecoveryRecord) -> Row:
         alias=recovery.cluster_alias,
         kind=_word(recovery_pb2.RecoveryKind, recovery.kind, "RECOVERY_KIND_"),
         state="running" if record.open else _word(recovery_pb2.Recovery.State, recovery.state, "STATE_"),
-        failed=record.failed_instance,
+        failed=record.failed_instance or recovery.instance,
         successor=recovery.successor or None,
         change=_word(change_pb2.ChangeKind, change.kind, "CHANGE_KIND_") if recovery.HasField("change") else None,
         source=change.source or None,

@@ -112,6 +112,7 @@ class ConsensusClient:
             expected_epoch=recovery.expected_epoch,
             expected_version=recovery.expected_version,
             notes=members_to_proto(notes),
+            routine=recovery.is_routine,
         )
         if (closure := get_requested_closure(recovery)) is not None:
             request.closure.CopyFrom(closure_to_proto(closure))

@@ -193,7 +193,9 @@ _plan_to_proto = mapping(Plan, pb.Plan, names={"failed": "instance", "followers"
 mapping(GateState, pb.PassedGate, names={"advice": ""})
 mapping(Acknowledgement, policy_pb2.Acknowledgement, names={"time": "acknowledge_time"})
 _recovery_to_proto, _recovery_from_proto = mapping(
-    Recovery, pb.Recovery, names={"failed": "instance", "failed_server_uuid": "server_uuid", "expected_version": ""}
+    Recovery,
+    pb.Recovery,
+    names={"failed": "instance", "failed_server_uuid": "server_uuid", "expected_version": "", "is_routine": ""},
 )
 mapping(GateState, pb.GateState)  # From here on, for blocked findings.
 FINDING_KINDS: Final = {

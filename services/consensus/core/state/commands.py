@@ -284,6 +284,7 @@ class RegisterRecovery(LogCommand, frozen=True, tag="register_recovery"):
         expected_epoch: Epoch that the cluster must have; None = not checked.
         expected_version: Version that the record of the cluster must have; None = not checked.
         closure: Closes the writes of the cluster; None opens them; unset = unchanged.
+        routine: It is routine work; see `RecoveryRecord.is_routine`.
     """
 
     recovery_id: str
@@ -299,6 +300,7 @@ class RegisterRecovery(LogCommand, frozen=True, tag="register_recovery"):
     expected_version: int | None = None
     notes: tuple[ClusterMember, ...] = ()
     closure: Closure | UnsetType | None = UNSET
+    routine: Annotated[bool, GroupVersion.V0_3] = False
 
 
 class AdoptRecovery(LogCommand, frozen=True, tag="adopt_recovery"):

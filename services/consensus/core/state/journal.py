@@ -64,7 +64,10 @@ from services.consensus.core.state.rows import (
 from services.shared.runtime.errors import DomainError, InvalidField, StaleFencingToken
 
 MAX_CLOSED: Final = 1_000
-"""Maximum number of closed records; registering a recovery deletes the oldest."""
+"""Maximum number of closed records; registering a recovery deletes the oldest.
+
+Routine records are counted separately, so that regular purges of binary logs do not displace failovers.
+"""
 MAX_STOPS: Final = 16
 """Maximum number of stops per record."""
 
@@ -162,7 +165,7 @@ class Journal:
         recovery = RecoveryRecord(
             recovery_id=command.recovery_id,
             cluster_id=command.cluster_id,
-            failed_instance=command.failed_instance,
+            failed_instance=_failed_instance(command),
             fencing_token=command.fencing_token,
             is_open=True,
             successful=False,
@@ -174,7 +177,7 @@ class Journal:
         )
         steps = [_first_step(command.fencing_token, index, now_ms, write) for write in command.steps]
         changes = self._put_steps(recovery, steps, data=command.data, log_index=index)
-        return (*changes, *self._forget_oldest()), self._recoveries[recovery.recovery_id]
+        return (*changes, *self._forget_oldest(routine=recovery.is_routine)), self._recoveries[recovery.recovery_id]
 
     def adopt(self, index: int, command: AdoptRecovery) -> Written:
         """Take over an open recovery with a newer token (F10)."""
@@ -305,8 +308,9 @@ class Journal:
             if concerned and ended_ms is not None and now_ms < ended_ms + command.block_period_ms:
                 yield recovery
 
-    def _forget_oldest(self) -> tuple[Change, ...]:
-        closed = [recovery for recovery in self._recoveries.values() if not recovery.is_open]
+    def _forget_oldest(self, *, routine: bool) -> tuple[Change, ...]:
+        records = self._recoveries.values()
+        closed = [recovery for recovery in records if not recovery.is_open and recovery.is_routine == routine]
         if len(closed) <= MAX_CLOSED:
             return ()
         oldest = min(closed, key=_age)
@@ -347,8 +351,12 @@ def _is_selected(recovery: RecoveryRecord, command: AcknowledgeRecoveries) -> bo
     )
 
 
+def _failed_instance(command: RegisterRecovery) -> str:
+    return "" if command.routine else command.failed_instance
+
+
 def _registered_again(known: RecoveryRecord, command: RegisterRecovery) -> RecoveryRecord | DomainError:
-    if (known.cluster_id, known.failed_instance) != (command.cluster_id, command.failed_instance):
+    if (known.cluster_id, known.failed_instance) != (command.cluster_id, _failed_instance(command)):
         return RequestIdReused(command.recovery_id)
     if known.is_open and known.fencing_token != command.fencing_token:
         return RecoveryOpen(known.recovery_id, known.cluster_id, known.fencing_token)

@@ -89,7 +89,7 @@ class RecoveryRecord(Record, frozen=True):
     """A recovery in the journal. Times are Unix milliseconds of the log's clock.
 
     Attributes:
-        failed_instance: `host:port` of the instance that failed.
+        failed_instance: `host:port` of the instance that failed; empty for routine work.
         fencing_token: Token that is required for writes.
         successful: A new primary was promoted; counts for anti-flapping.
         close_ms: None while open.
@@ -115,6 +115,11 @@ class RecoveryRecord(Record, frozen=True):
     steps: tuple[StepRecord, ...] = ()
     stops: tuple[StopRecord, ...] = ()
     acknowledgement: Acknowledgement | None = None
+
+    @property
+    def is_routine(self) -> bool:
+        """Whether it is frequent work without a failure, such as a purge of binary logs."""
+        return not self.failed_instance
 
     @property
     def newest_index(self) -> int:

@@ -137,6 +137,7 @@ class Recovery:
     Attributes:
         expected_version: The version that the cluster record must have when the recovery is registered, or None for any
             version. It is not stored.
+        is_routine: Its record must not displace those of failovers from the journal. Used only at registration.
     """
 
     recovery_id: str
@@ -186,6 +187,7 @@ class Recovery:
     failure_time: datetime | None = None
     rewound: str = ""
     log_readers: tuple[str, ...] = ()
+    is_routine: bool = False
 
     @property
     def counts_as_promotion(self) -> bool:
@@ -252,6 +254,14 @@ class Recovery:
         if self.kind is RecoveryKind.SWITCHOVER:
             return self.last_step(StepKind.BLOCK) is None
         return self.kind.attaches or self.kind.reconciles or self.kind is RecoveryKind.TOPOLOGY_CHANGE
+
+    def admits_purge(self, server: InstanceKey) -> bool:
+        """Return whether a purge of a server's binary logs may run as a further step of this recovery.
+
+        A cluster runs one recovery at a time, and a rebuild may take longer than the disks take to fill.
+        """
+        is_long = self.kind in (RecoveryKind.REBUILD, RecoveryKind.STOPPED_REPLICA)
+        return is_long and server != self.failed and self.state is RecoveryState.RUNNING and not self.cancelled_by
 
     @property
     def suspended(self) -> InstanceKey | None:

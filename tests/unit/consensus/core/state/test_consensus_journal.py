@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from services.consensus.core.errors import (
     AntiFlapping,
@@ -272,3 +273,15 @@ def test_oldest_closed_record_goes_when_there_are_too_many() -> None:
         (RECOVERIES, ("r00000",)),
         (STEPS, ("r00000", 1)),
     ]
+
+
+def test_routine_records_displace_only_each_other(journal: Journal) -> None:
+    closed(journal)
+    for number in range(MAX_CLOSED + 2):
+        purge = replace(opening(f"purge{number:05}", block_ms=0), routine=True)
+        _, record = journal.register(20 + 2 * number, NOW_MS + 10 + number, purge)
+        assert journal.register(20 + 2 * number, NOW_MS + 10 + number, purge) == ((), record)
+        journal.close(21 + 2 * number, NOW_MS + 10 + number, CloseRecovery(purge.recovery_id, TOKEN, b"", False))
+    assert journal.get("r1") is not None
+    assert journal.get("purge00000") is None
+    assert journal.get("purge00001") is not None
