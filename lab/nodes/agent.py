@@ -8,7 +8,7 @@ import getpass
 import os
 import signal
 import tempfile
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -208,7 +208,9 @@ def is_swap_due(data: Path) -> bool:
 
 
 @contextlib.asynccontextmanager
-async def copying_agent(suite: Suite, directory: Path, server: LabInstance) -> AsyncIterator[Agent]:
+async def copying_agent(
+    suite: Suite, directory: Path, server: LabInstance, may_restart: Callable[[], bool] = lambda: True
+) -> AsyncIterator[Agent]:
     """Run an agent that allows copies of a MariaDB server, and start that server again after each order to swap.
 
     It is yielded when all nodes know that it is ready. For a server that they do not watch, it is yielded at once.
@@ -223,7 +225,7 @@ async def copying_agent(suite: Suite, directory: Path, server: LabInstance) -> A
     async def supervise() -> None:
         while True:
             await asyncio.sleep(0.05)
-            if not server.running and is_swap_due(server.data):
+            if not server.running and is_swap_due(server.data) and may_restart():
                 await agent.before_start(server.port)
                 await server.start()
 

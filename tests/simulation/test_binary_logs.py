@@ -14,7 +14,7 @@ from tests.simulation.model.server import Server
 from tests.simulation.rounds import play
 from tests.simulation.scenario import Day, draw
 from tests.simulation.test_promises import STRICT, THREE, run
-from tests.simulation.test_roles import wait
+from tests.simulation.test_roles import leader, wait
 from tests.simulation.test_routine_work import takes_writes
 
 POLICY = "--purge-logs-older-than 1s"
@@ -64,6 +64,65 @@ def test_absent_replica_is_given_up_before_the_disks_are_full_and_then_rebuilt(f
         assert await fleet.world.until(lambda: r2.channel.replicates and written <= r2.data.rows, 120)
 
     run(script, THREE, f"{STRICT} {POLICY}", flavor, node_count=1, agents=Agents.ALL, log_disk_bytes=DISK_BYTES)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_new_leader_purges_up_to_the_last_reading_of_an_absent_member(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        p, r1, r2 = fleet.clusters[0].members
+        assert await fleet.world.until(lambda: fleet.agents[p].free_percent < 35, 600)
+        r2.kill()
+        await wait(fleet, 2)
+        former = leader(fleet)
+        former.kill()
+        assert not p.data.purged
+        assert await fleet.world.until(lambda: bool(p.data.purged and r1.data.purged), 120)
+        assert leader(fleet) is not former
+        assert not fleet.checker.purges.given_up
+        written = set(p.data.rows)
+        r2.start()
+        assert await fleet.world.until(lambda: r2.channel.replicates and written <= r2.data.rows, 60)
+        assert not r2.copies
+
+    run(script, THREE, f"{STRICT} {POLICY}", flavor, agents=Agents.ALL, log_disk_bytes=DISK_BYTES)
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_no_disk_fills_during_a_long_copy(flavor: Flavor) -> None:
+    async def script(fleet: Fleet) -> None:
+        p, r1, r2 = fleet.clusters[0].members
+        assert await fleet.world.until(lambda: fleet.agents[p].free_percent < 50, 600)
+        assert await fleet.workstation.run(f"server rebuild {r2.key} --no-wait"), fleet.workstation.refusal
+        async with asyncio.timeout(600):
+            while not r2.copies:
+                await pass_time(fleet, 1, p, r1)
+        assert len(p.data.purged) > len(p.data.history) / 2
+        written = set(p.data.rows)
+        assert await fleet.world.until(lambda: r2.channel.replicates and written <= r2.data.rows, 60)
+        assert r2.copies == [True]
+
+    policy = f"{STRICT} {POLICY}"
+    run(script, THREE, policy, flavor, node_count=1, agents=Agents.ALL, log_disk_bytes=DISK_BYTES, copy_s=150)
+
+
+@pytest.mark.parametrize("lost", ["leader", "primary"])
+def test_replica_is_not_left_stopped_between_two_batches(lost: str) -> None:
+    async def script(fleet: Fleet) -> None:
+        p, r1, r2 = fleet.clusters[0].members
+        r2.kill()
+        assert await fleet.world.until(lambda: fleet.agents[p].free_percent < 50, 600)
+        r2.start(skips_replica_start=True)
+        assert await fleet.world.until(lambda: r2.channel.replicates, 15)
+        assert await fleet.world.until(lambda: not r2.channel.replicates, 15)
+        (leader(fleet) if lost == "leader" else p).kill()
+        await wait(fleet, 1)
+        assert await fleet.world.until(lambda: r2.channel.replicates, 30)
+        await wait(fleet, 10)
+        assert r2.channel.replicates
+        assert await takes_writes(fleet, p if lost == "leader" else r1)
+
+    node_count = 3 if lost == "leader" else 1
+    run(script, THREE, f"{STRICT} {POLICY}", node_count=node_count, agents=Agents.ALL, log_disk_bytes=DISK_BYTES // 3)
 
 
 @pytest.mark.parametrize("seed", range(6))

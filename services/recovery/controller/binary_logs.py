@@ -12,14 +12,15 @@ import math
 from collections import defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from pathlib import PurePosixPath
 from typing import Final, NoReturn
 
 from primacy.recovery.v1.health_pb2 import AgentReport
 
+from services.recovery.controller.backlog import REPORT_S, disk_of
 from services.recovery.controller.loop import RecoveryApp
 from services.recovery.core.model.binary_logs import LogDisk, LogFile, LogUsage
 from services.recovery.core.model.change import ChangeKind, ChangeRequest
+from services.recovery.core.model.operations import PurgeBinaryLogs
 from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.safety.binary_logs import (
     LOW_PERCENT,
@@ -45,8 +46,6 @@ _MAX_RETRY_S: Final = 300.0
 """A failed purge takes a place in the history, and a listing that hangs on a full disk takes a connection."""
 _REACTION_S: Final = 10.0
 """The longest usual time from a write to the end of the purge that it causes, with the purges of the other members."""
-_REPORT_S: Final = 3.0
-"""An agent reads its disks every 2 s, and reports every second."""
 _MAX_LISTINGS: Final = 4
 
 
@@ -87,6 +86,7 @@ class BinaryLogs:
 
     def __init__(self, app: RecoveryApp) -> None:
         self._requests = app.requests
+        self._running_copy = app.running_copy
         self._node = app.node
         self._state = app.node.state
         self._watches: dict[InstanceKey, _Watch] = {}
@@ -149,7 +149,7 @@ class BinaryLogs:
         async with self._listing:
             details = await executor.details(replace(request, check_only=True), server)
             growth_bytes = watch.note_listing(details.binary_logs) if details.binary_logs else 0
-            if (disk := _disk_of(report, details.log_directory)) is not None:
+            if (disk := disk_of(report, details.log_directory)) is not None:
                 disk = replace(disk, growth_bytes=growth_bytes, backlog_bytes=self._backlog_bytes(server))
             is_low = disk is not None and disk.free_percent < LOW_PERCENT
             is_low = is_low or bool(compute_excess_bytes(policy, details.binary_logs, disk))
@@ -165,7 +165,7 @@ class BinaryLogs:
 
         cluster = self._node.policies.cluster(server.cluster_id, self._node.policies.topology())
         server = cluster.snapshot.instances.get(server.key, server)
-        needs = find_needs(cluster, server, logs)
+        needs = find_needs(cluster, server, logs, self._running_copy(server.cluster_id))
         count = min([count_old_logs(logs), *(need.count for need in needs)])
         is_due = choose_purge(policy, logs, needs, disk).count > 0
         age = f"the minimum age of {value_text(policy.purge_logs_older_than)}" if count < len(logs) - 1 else ""
@@ -199,14 +199,14 @@ class BinaryLogs:
         if server.downtime is not None and server.downtime.is_drain:  # A drained replica still logs every write.
             server = replace(server, downtime=None)
         running = self._state.open_record(server.cluster_id)
-        if running is not None and not _is_purge(running.recovery):
+        if running is not None and not (_is_purge(running.recovery) or running.recovery.admits_purge(server.key)):
             return f"a {running.recovery.kind.value.replace('_', ' ')} of {running.recovery.failed} is running"
         return self._node.policies.why_not_reconciled(server)
 
     def _last_failure(self, server: Instance) -> str:
         history = reversed(self._state.history_of(server.cluster_id))
-        ended = (recovery for recovery in history if recovery.failed == server.key and recovery.end_time)
-        last = next(filter(_is_purge, ended), None)
+        steps = (step for recovery in history for step in reversed(recovery.steps) if step.instance == server.key)
+        last = next((step for step in steps if step.state.ended and step.get_operations(PurgeBinaryLogs)), None)
         return f"the last purge has failed: {last.error}" if last is not None and last.error else ""
 
     async def _purge(self, request: ChangeRequest, server: Instance, watch: _Watch) -> None:
@@ -221,18 +221,11 @@ class BinaryLogs:
             watch.back_off()
         else:
             # The agent's next report shows the freed space. With the old one, a member might be given up needlessly.
-            watch.retry_s, watch.earliest_s = _MIN_PAUSE_S, monotonic_s() + _REPORT_S
+            watch.retry_s, watch.earliest_s = _MIN_PAUSE_S, monotonic_s() + REPORT_S
 
 
 def _is_purge(recovery: Recovery) -> bool:
     return recovery.change is not None and recovery.change.kind is ChangeKind.PURGE_BINARY_LOGS
-
-
-def _disk_of(report: AgentReport, log_directory: str) -> LogDisk | None:
-    """Return the file system with the binary logs; the fullest one if the agent knows it by another path."""
-    names = [name for name in report.size_bytes if PurePosixPath(name) == PurePosixPath(log_directory)]
-    name = min(names or sorted(report.size_bytes), key=lambda name: report.free_percent.get(name, 0), default=None)
-    return None if name is None else LogDisk(name, report.size_bytes[name], report.free_percent.get(name, 0))
 
 
 def _bytes_after(logs: Sequence[LogFile], position: BinlogPosition | None) -> int:

@@ -97,6 +97,7 @@ class RecoveryApp:
         self.durability_keeper = partial(DurabilityKeeper, node, self._recoveries, self._report_difference)
         self.publish_adopted = self._recoveries.publish_adopted
         self.side_effects = self._recoveries.side_effects
+        self.running_copy = self._recoveries.running_copy
         self.archive = RecoveryQueries(node.state)
         self.attempts = Attempts()
         self.start_time = utc_now()

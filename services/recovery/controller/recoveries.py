@@ -21,6 +21,7 @@ from services.recovery.controller.runner import RecoveryRunner
 from services.recovery.core.decision.registry_gates import describe_policy
 from services.recovery.core.engine.lease import LeaseGuard
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
+from services.recovery.core.model.binary_logs import RunningCopy
 from services.recovery.core.model.change import ChangeKind
 from services.recovery.core.model.errors import DeclarationRefused, LeaseLost, RecoveryForbidden, RecoveryOpen
 from services.recovery.core.model.hooks import HookPoint
@@ -239,6 +240,33 @@ class Recoveries:
         except (LeaseLost, JournalUnavailable, JournalRefused, StaleFencingToken) as error:
             hint = f"; see recovery {recovery.recovery_id}: if it was registered, the next leader continues it"
             raise DependencyUnavailable("consensus", f"{error}{hint if until_end else ''}") from None
+
+    def running_copy(self, cluster_id: str) -> RunningCopy | None:
+        """Return the open rebuild of a cluster, or None. Only the leader knows where its copy has begun."""
+        record = self._node.state.open_record(cluster_id)
+        if record is None or record.recovery.kind is not RecoveryKind.REBUILD:
+            return None
+        runner = self._running.get(record.recovery.recovery_id)
+        return RunningCopy(record.recovery.failed, None if runner is None else runner.donor_gtids)
+
+    async def purge_beside(self, purge: Recovery) -> Recovery | None:
+        """Run a requested purge as a step of the open recovery of its cluster; None if there is none that admits it.
+
+        The result describes only the purge, but has the ID of the recovery whose record has the step.
+        """
+        assert purge.change is not None
+        record = self._node.state.open_record(purge.cluster_id)
+        runner = None if record is None else self._running.get(record.recovery.recovery_id)
+        if runner is None or (step := await runner.purge_beside(purge.change)) is None:
+            return None
+        return replace(
+            purge,
+            recovery_id=runner.recovery.recovery_id,
+            steps=(replace(step, planned=purge.change.steps[0].number),),
+            state=RecoveryState.SUCCEEDED if step.state is StepState.DONE else RecoveryState.FAILED,
+            error=step.error and f"{step.instance}: {step.error}",
+            end_time=step.end_time,
+        )
 
     async def wait_for_housekeeping(self, cluster_id: str, within_s: float) -> None:
         """Wait up to `within_s` for short work on a cluster, such as an automatic fence of a server, to end.

@@ -603,7 +603,7 @@ class Requests:
             policy = self._policies.policy(instance.cluster_id, instance.key)
             request = replace(request, min_log_age=policy.purge_logs_older_than)
         details = await self._node.executor.details(request, context.snapshot.instances[instance.key])
-        return plan_change(replace(context, details=details))
+        return plan_change(replace(context, details=details, copy=self._recoveries.running_copy(instance.cluster_id)))
 
     async def change(self, request: ChangeRequest) -> Recovery:
         """Run a topology change, and return its record when it has ended.
@@ -620,8 +620,10 @@ class Requests:
             self._policies.require(plan.cluster_id, key)
         if plan.refusal is not None:
             raise ChangeRefused(plan.refusal.name, str(plan.instance), plan.refusal_reason)
-        self._require_idle_cluster(plan)
         recovery = replace(requested_change(self._node, plan, request), expected_epoch=epoch)
+        if plan.kind is ChangeKind.PURGE_BINARY_LOGS and (purged := await self._recoveries.purge_beside(recovery)):
+            return purged
+        self._require_idle_cluster(plan)
         return await self._recoveries.request(recovery, until_end=request.kind not in _LONG_CHANGES, wait_s=0)
 
     async def ensure(self, request: ChangeRequest) -> str:

@@ -12,11 +12,12 @@ import logging
 import uuid
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, Final, NoReturn, TypeVar
 
 from services.recovery.controller.agent_copy import AgentCopy
+from services.recovery.controller.backlog import measure_backlog
 from services.recovery.controller.current_readings import CurrentReadings
 from services.recovery.controller.node import RecoveryNode, await_valid_lease
 from services.recovery.controller.rebuild_hook import why_hook_would_fail
@@ -24,11 +25,13 @@ from services.recovery.controller.with_agents import WITH_AGENT, complete_fence,
 from services.recovery.core.decision.notes import (
     build_final_notes,
     build_publication_notes,
+    build_purge_notes,
     build_step_notes,
     with_back_off,
 )
 from services.recovery.core.engine.lease import LeaseGuard, add_clock_drift_ns, to_nanoseconds
 from services.recovery.core.engine.machine import Actions, RecoveryMachine
+from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.errors import GivenUp, LeaseLost, TooLateToCancel
 from services.recovery.core.model.hooks import HookCall
 from services.recovery.core.model.operations import WaitForClients, WriteOptionFile
@@ -44,6 +47,7 @@ from services.recovery.core.steps.command import Command, GuardResult, StepResul
 from services.recovery.core.steps.fence import FenceCommand
 from services.recovery.core.steps.freeze import FreezeCommand
 from services.recovery.core.steps.hook import HookCommand
+from services.recovery.core.steps.preflight import BacklogCommand
 from services.recovery.core.steps.publish import PublishResult
 from services.recovery.core.steps.rebuild import CopyByHookCommand, CopyCommand, build_skipped_copy_result
 from services.recovery.ports import CallHook, JournalRefused, JournalUnavailable
@@ -158,8 +162,21 @@ async def fence_by_hooks(
     return replace(failed, error="; ".join(refusals))
 
 
+@dataclass(eq=False)
+class _BesidePurge:
+    """A purge of binary logs that is to run as a step of the recovery; `number` is 0 until that step has begun."""
+
+    plan: ChangePlan
+    ended: asyncio.Future[Step | None]
+    number: int = 0
+
+
 class RecoveryRunner:
-    """Runs the steps of one recovery, such as a failover, for as long as this node keeps its leader lease."""
+    """Runs the steps of one recovery, such as a failover, for as long as this node keeps its leader lease.
+
+    Attributes:
+        donor_gtids: See `RunningCopy`.
+    """
 
     def __init__(self, node: RecoveryNode, machine: RecoveryMachine, guard: LeaseGuard) -> None:
         self._node = node
@@ -168,8 +185,11 @@ class RecoveryRunner:
         self._newest = CurrentReadings(node.policies.topology, node.executor)
         self._pending = PendingCommands()
         self._prepared: set[InstanceKey] = set()
-        self._results: asyncio.Queue[StepResult | Instance | list[Instance]] = asyncio.Queue()
-        """Events for the recovery: a step's result, a former primary seen writable, or server states for resuming."""
+        self._results: asyncio.Queue[StepResult | Instance | list[Instance] | _BesidePurge] = asyncio.Queue()
+        """Events: a step's result, a former primary seen writable, server states for resuming, or a due purge."""
+        self._purges: list[_BesidePurge] | None = []
+        """None once no further step can run."""
+        self.donor_gtids: str | None = None
         self._rollback: asyncio.Future[Recovery] | None = None
         """Gives the callers of `cancel` the recovery once its rollback has begun."""
         self._cancelled = ""
@@ -305,6 +325,9 @@ class RecoveryRunner:
                 self._node.audit(stop)
         finally:
             self._release()
+            for purge in list(self._purges or ()):
+                self._end_purge(purge, None)
+            self._purges = None
             if self._rollback is not None and not self._rollback.done():
                 self._rollback.set_exception(LeaseLost("the recovery ended before it could be cancelled"))
         if stopped is not None:  # Before Python 3.11.4, `except*` wraps what its block raises in another group.
@@ -349,6 +372,28 @@ class RecoveryRunner:
     def note_return(self, former: Instance) -> None:
         """Notify the running recovery that a former primary accepts writes again, so that it can fence that server."""
         self._results.put_nowait(former)
+
+    async def purge_beside(self, plan: ChangePlan) -> Step | None:
+        """Run a purge of binary logs as a step of this recovery, and return the ended step; None if that is refused."""
+        if self._purges is None:
+            return None
+        purge = _BesidePurge(plan, asyncio.get_running_loop().create_future())
+        self._purges.append(purge)
+        self._results.put_nowait(purge)
+        return await asyncio.shield(purge.ended)
+
+    def _begin_purge(self, purge: _BesidePurge) -> Actions | None:
+        actions = self._machine.purge_beside(purge.plan, self._newest.snapshot(), utc_now())
+        if actions is None:
+            self._end_purge(purge, None)
+        else:
+            purge.number = actions.commands[-1].step.number
+        return actions
+
+    def _end_purge(self, purge: _BesidePurge, step: Step | None) -> None:
+        assert self._purges is not None
+        self._purges.remove(purge)
+        purge.ended.set_result(step)
 
     def _cancel(self, by: str) -> None:
         """Request the rollback, and abort waits and hooks. The rollback begins when the running steps have ended."""
@@ -470,6 +515,12 @@ class RecoveryRunner:
         )
         if forbidden:
             return GuardResult.of(step, PlanRefusal.NOT_ENABLED, f"not sent: {forbidden}")
+        if isinstance(command, BacklogCommand):
+            return await self._unless_cancelled(step, measure_backlog(command, self._node))
+        if isinstance(command, CopyCommand) and step.source is not None:
+            # A clone that a former leader has started may still be running, so only the first copy has a known start.
+            is_first = sum(other.kind is StepKind.COPY for other in recovery.steps) == 1
+            self.donor_gtids = self._machine.run.server(step.source).executed_gtid_set if is_first else None
         if step.get_operations(WriteOptionFile):
             return await self._unless_cancelled(step, write_option_file(command, guard, self._node.agents))
         if recovery.kind.reconciles and step.kind is not StepKind.UNDO:
@@ -618,8 +669,12 @@ class RecoveryRunner:
                 actions = self._machine.fence_returned_primary(self._newest.snapshot(), utc_now(), other)
             elif isinstance(result, list):
                 actions = self._machine.resume(self._newest.snapshot(), utc_now(), result)
+            elif isinstance(result, _BesidePurge):
+                actions = self._begin_purge(result)
             else:
                 actions = self._machine.handle_result(result, self._newest.snapshot(), utc_now())
+                for purge in [purge for purge in self._purges or () if purge.number == result.number]:
+                    self._end_purge(purge, next(step for step in self.recovery.steps if step.number == purge.number))
         return actions
 
     async def _record(self, actions: Actions) -> None:
@@ -633,7 +688,8 @@ class RecoveryRunner:
         return self._node.state.primaries.get(self.recovery.cluster_id)
 
     def _notes_of(self, steps: Sequence[Step]) -> list[MemberRecord]:
-        return build_step_notes(self._machine.run, steps)
+        run = self._machine.run
+        return [*build_step_notes(run, steps), *build_purge_notes(self._record_of_cluster, run, steps)]
 
     def _propose(self, actions: Actions) -> None:
         self._pending.propose(actions.record, boottime_ns())

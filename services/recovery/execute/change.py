@@ -10,6 +10,7 @@ from services.recovery.core.model.operations import (
     SetChannelTimers,
     SetSemiSync,
     Wait,
+    WaitForBatch,
     WaitForClients,
     find_channel_by_name,
 )
@@ -52,6 +53,6 @@ def change(work: AnyWork) -> StepResult:
         if step.repeatable or lost.endpoint != str(work.session.key):
             raise
         return replace(work.failed(f"no answer: {describe(lost)}", step.operations), state=StepState.UNKNOWN)
-    if waits := step.get_operations(Wait):
+    if (waits := step.get_operations(Wait)) and not isinstance(waits[-1], WaitForBatch):
         return work.done(waits[-1].goal)
     return work.done("nothing was changed" if step.kind is StepKind.UNDO else step.purpose)

@@ -30,6 +30,7 @@ from services.recovery.core.model.operations import (
     Threads,
     Wait,
     WaitForAnonymous,
+    WaitForBatch,
     WaitForLogin,
     WaitForPosition,
     WaitForReplication,
@@ -212,6 +213,9 @@ def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
     if isinstance(wait, ObserveWorkload):
         _observe_workload(work, wait)
         return
+    if isinstance(wait, WaitForBatch):
+        _await_batch(work, wait)
+        return
     is_reached = _condition(work, wait, channel)
     for _ in polls(wait.timeout):
         work.guard.check_wait()
@@ -227,6 +231,19 @@ def _wait(work: AnyWork, wait: Wait, before: Instance) -> None:
     elif channel is not None and channel.replicating:
         cause = f"{late}; it lags, or a lock blocks its applier"
     raise StepFailed(f"the wait until it {wait.goal} failed: {cause}")
+
+
+def _await_batch(work: AnyWork, wait: WaitForBatch) -> None:
+    for _ in polls(wait.timeout):
+        work.guard.check_wait()
+        state = work.read()
+        channel = find_channel_by_name(state, wait.channel)
+        is_stopped = channel is None or channel.sql_state is ThreadState.OFF
+        # The threads and the GTID set are not read at the same instant.
+        if has_executed(work.read() if is_stopped else state, wait.gtid_set):
+            return
+        if is_stopped:
+            raise StepFailed(f"its applier has stopped before the end of the batch: {thread_errors(channel)}")
 
 
 def _await_login(work: AnyWork, wait: WaitForLogin, before: ReplicationChannel | None) -> None:

@@ -30,6 +30,7 @@ from lab.supervised import supervised
 from services.recovery.health.verdict import list_causes
 from services.shared.runtime.config.nodes import Service
 from tests.integration.suite.test_suite_log_readers import reading_log
+from tests.integration.suite.test_suite_rebuild import start
 
 pytestmark = [
     pytest.mark.timeout(600),
@@ -57,6 +58,7 @@ class Shop:
     fleet: Fleet
     suite: Suite
     operator: Operator
+    restarts_copies: bool = True
 
     async def until(self, condition: Callable[[], Awaitable[object] | object], within: float = 60) -> None:
         recovery, errors = self.suite.node(1).processes[Service.RECOVERY], (pymysql.MySQLError, grpc.aio.AioRpcError)
@@ -66,12 +68,6 @@ class Shop:
         """Run a batch job; each of its commits must succeed."""
         for _ in range(2 * size_mb):
             await asyncio.gather(self.fleet[primary].execute(_UPDATE, timeout_s=30), asyncio.sleep(pause_s))
-
-    async def write_slowly(self, size_mb: int) -> None:
-        """Run a job that replicas apply no faster than the primary: 3 MiB/s, which fills a small disk in seconds."""
-        for _ in range(2 * size_mb):
-            statement = f"{_UPDATE} WHERE SLEEP(0.15) = 0"
-            await self.fleet["p"].execute("SET binlog_format = STATEMENT", statement, timeout_s=30)
 
     async def causes(self) -> list[Condition]:
         return list_causes((await self.suite.node(1).health()).clusters[0].conditions)
@@ -93,10 +89,16 @@ class Shop:
         purges = (change for change in changes if change.kind == change_pb2.CHANGE_KIND_PURGE_BINARY_LOGS)
         return [purge for purge in purges if purge.instance == server.endpoint]
 
+    async def succeeded(self, kind: int) -> list[pb.Recovery]:
+        recoveries = await self.suite.node(1).recoveries()
+        return [
+            recovery for recovery in recoveries if (recovery.kind, recovery.state) == (kind, recovery.STATE_SUCCEEDED)
+        ]
+
     async def history(self) -> str:
         return "\n".join(
             f"{one.start_time.ToDatetime():%T} {one.instance} {one.change.reason or one.description}"
-            f" {[step.outcome for step in one.steps][-1:]} {one.error}"
+            f" {[step.outcome or step.error for step in one.steps]} {one.error}"
             for one in await self.suite.node(1).recoveries()
         )
 
@@ -150,7 +152,8 @@ async def shop_of(lab: Lab, directory: Path, flavor: Flavor, policy: str, *, age
         if agents and flavor is Flavor.MYSQL:
             await stack.enter_async_context(agent_of(suite, directory / "agent", *fleet))
         for server in fleet if agents and flavor is Flavor.MARIADB else ():
-            await stack.enter_async_context(copying_agent(suite, directory / f"agent-{server.name}", server))
+            agent = copying_agent(suite, directory / f"agent-{server.name}", server, lambda: shop.restarts_copies)
+            await stack.enter_async_context(agent)
         await shop.operator.run(f"policy set shop --durability strict {policy} --reason test", within_s=90)
         try:
             yield shop
@@ -173,18 +176,10 @@ async def test_policy_keeps_disks_from_filling_and_gives_up_a_replica_last(
             done = [purge for purge in await shop.purges(server) if purge.state == purge.STATE_SUCCEEDED]
             assert any("binlog.000001" in purge.steps[0].purpose and "% free" in purge.reason for purge in done), done
 
-        # A replica returns with a backlog that is larger than its free space.
-        await shop.catches_up(r2, p)
-        await r2.shutdown()
-        await shop.write_slowly(45)
-        purge_count = len(await shop.purges(r2))
-        with other_data(r2.data, 42):
-            await r2.start("--binlog-format=STATEMENT")  # Otherwise MariaDB logs only the changed row.
-            await shop.catches_up(r2, p)
-        assert len(await shop.purges(r2)) > purge_count
         assert not [purge for server in shop.fleet for purge in await shop.purges(server) if purge.given_up]
 
-        # It stays away until the disks are nearly full.
+        # A replica stays away until the disks are nearly full.
+        await shop.catches_up(r2, p)
         await r2.shutdown()
         with other_data(p.data, 30), other_data(r1.data, 30):
             await shop.write(free_mb(p) + sum((await logs_of(p)).values()) // _MIB + 5)
@@ -194,14 +189,69 @@ async def test_policy_keeps_disks_from_filling_and_gives_up_a_replica_last(
         async with supervised(r2):
             await shop.write(3)
             await shop.catches_up(r2, p, within=180)
+            await shop.until(partial(shop.succeeded, pb.RECOVERY_KIND_REBUILD))
 
-            async def is_rebuilt() -> bool:
-                recoveries = await shop.suite.node(1).recoveries()
-                return any(
-                    one.kind == pb.RECOVERY_KIND_REBUILD and one.state == one.STATE_SUCCEEDED for one in recoveries
-                )
 
-            await shop.until(is_rebuilt)
+async def test_replica_catches_up_at_full_speed_on_a_nearly_full_disk(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    async with shop_of(lab, tmp_path, flavor, "--purge-logs-older-than 1s", agents=True) as shop:
+        p, _, r2 = shop.fleet
+        await shop.catches_up(r2, p)
+        await r2.shutdown()
+        await shop.write(30, pause_s=0)
+        lowest_mb = free_mb(r2)
+
+        async def watch_disk() -> None:
+            nonlocal lowest_mb
+            while True:
+                lowest_mb = min(lowest_mb, free_mb(r2))
+                await asyncio.sleep(0.01)
+
+        with other_data(r2.data, 16 + _TEMPORARY_MB):
+            async with asyncio.TaskGroup() as tasks:
+                watch = tasks.create_task(watch_disk())
+                await r2.start("--skip-slave-start")
+                await shop.write(3, pause_s=2)
+                await shop.until(partial(shop.succeeded, pb.RECOVERY_KIND_STOPPED_REPLICA), within=240)
+                await shop.catches_up(r2, p)
+                watch.cancel()
+        assert 0 < lowest_mb < 16
+        side = "slave" if flavor is Flavor.MARIADB else "replica"
+        assert await r2.status(f"Rpl_semi_sync_{side}_status") == "ON"
+        assert "binlog.000010" not in await logs_of(r2)
+        assert "is given up" not in await shop.history()
+
+
+async def test_running_copy_keeps_only_the_logs_since_its_start(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
+    async with shop_of(lab, tmp_path, flavor, "", agents=True) as shop:
+        (p, r1, r2), operator = shop.fleet, shop.operator
+        await shop.write(5, pause_s=0)
+        for replica in (r1, r2):
+            await shop.catches_up(replica, p)
+
+        # The rebuild waits for the restart of the copy, which needs all that is written meanwhile.
+        shop.restarts_copies = False
+        await start(shop.suite, f"server rebuild {r2.endpoint}")
+        await shop.until(lambda: not r2.running)
+        await shop.write(7, pause_s=0)
+        assert "are purged" in await operator.run("server purge-logs {r1}")
+        await operator.run("policy set shop --max-log-size 4MiB --reason test")
+
+        async def has_purged() -> bool:
+            return "binlog.000001" not in await logs_of(p)
+
+        await shop.until(has_purged)
+        for server in (p, r1):
+            await shop.warns("binary-logs-too-large", server, f"{r2.endpoint}, which is being rebuilt")
+            assert 7 * _MIB <= sum((await logs_of(server)).values()) < 10 * _MIB
+
+        shop.restarts_copies = True
+        async with supervised(r2) if flavor is Flavor.MYSQL else contextlib.nullcontext():
+            await shop.until(partial(shop.succeeded, pb.RECOVERY_KIND_REBUILD), within=120)
+            await shop.catches_up(r2, p)
+        (rebuild,) = await shop.succeeded(pb.RECOVERY_KIND_REBUILD)
+        shown = " ".join((await operator.run(f"history {rebuild.recovery_id} --full")).split())
+        assert "purge binlog.000001" in shown
+        assert "more than 4" in shown
 
 
 async def test_without_policy_the_warning_names_a_purge_that_costs_no_replica(
@@ -284,8 +334,18 @@ async def test_size_limit_needs_no_agent_and_keeps_what_others_need(lab: Lab, tm
             pinned = max(await logs_of(p))
             await shop.write(15, pause_s=0)  # More than the buffers of its connection take.
             await r2.execute("STOP REPLICA", f"{change} {word}_DELAY = 0", "START REPLICA")
-            await shop.warns("binary-logs-too-large", p, "the last purge has failed", "a client of its binary log")
+            await shop.warns("binary-logs-too-large", p, "a client of its binary log", "root@127.0.0.1")
             assert pinned <= min(await logs_of(p)) < max(await logs_of(p))
+        await shop.until(partial(is_within_limit, p))
+
+        # A standby that lags holds back the logs of its source, and of the replica that would replace that source.
+        await operator.run("cluster standby set {r2} --of shop --name dr")
+        with r2.connect() as session, session.cursor() as cursor:
+            cursor.execute("LOCK TABLES shop.batch READ")
+            await shop.write(7, pause_s=0)
+            for server in (p, r1):
+                await shop.warns("binary-logs-too-large", server, f"{r2.endpoint}, which lags in the standby dr")
+        await shop.catches_up(r2, p)
         await shop.until(partial(is_within_limit, p))
 
         # Errant transactions stay until they are exported.

@@ -315,6 +315,7 @@ class Checker:
         cluster = self.cluster_of(server)
         cluster.strays = [stray for stray in cluster.strays if stray is not server]
         replicas.judge_copy(self.truth, cluster, server, copy)
+        self.purges.before_copy(server, copy)
 
     def before_cut(self, server: Server, tail: Sequence[Transaction]) -> None:
         replicas.judge_cut(self.truth, self.cluster_of(server), server, tail)

@@ -151,14 +151,11 @@ def build_step_notes(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
     record, notes = run.cluster.record, list[MemberRecord]()
     for step in steps if record is not None else ():
         key = run.recovery.failed if step.get_operations(InjectEmpty) else step.instance
-        if key is None:
+        if key is None or step.get_operations(PurgeBinaryLogs):
             continue
         member = _get_member_record(record, run.server(key))
         changes_flushing = any(isinstance(operation, RelaxFlushing | RestoreFlushing) for operation in step.operations)
-        if run.recovery.change is not None and step.get_operations(PurgeBinaryLogs):
-            given_up = filter(None, map(run.cluster.record_at, run.recovery.change.given_up))
-            notes += (replace(other, is_given_up=True) for other in given_up if not other.is_given_up)
-        elif step.kind is StepKind.CONFIGURE and changes_flushing:
+        if step.kind is StepKind.CONFIGURE and changes_flushing:
             notes.append(member)
         elif member.server_uuid and member.role is not Role.PRIMARY:
             changed = _with_changed_data(member, run.recovery) if key == run.recovery.failed else member
@@ -167,6 +164,17 @@ def build_step_notes(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
             elif step.kind in _CAUSING_DRIFT and (changed != member or member.drift):
                 notes.append(changed)
     return notes
+
+
+def build_purge_notes(record: ClusterRecord | None, run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
+    """Return the records of the members that a purge among these steps gives up; `record` is the current one.
+
+    A server that is being rebuilt is left out. The steps of its rebuild store its record, with its role.
+    """
+    if record is None or not any(step.is_first_entry and step.get_operations(PurgeBinaryLogs) for step in steps):
+        return []
+    members = (record.member_at(run.snapshot, key) for key in run.given_up if key != run.recovery.failed)
+    return [replace(member, is_given_up=True) for member in members if member and not member.is_given_up]
 
 
 def build_publication_notes(

@@ -12,6 +12,7 @@ The runner and the dry run use the same machine. The classes in `core/steps/` ha
 - A new leader marks the running steps as unknown and appends new steps, so the history shows what each leader did.
 - The open recovery fences former primaries that return (see `procedures/late_fences.py`). A new leader fences a
   replaced primary at once, even before it has read the servers.
+- A long recovery, such as a rebuild, runs the purges of binary logs that become due meanwhile as further steps.
 """
 
 from __future__ import annotations
@@ -24,9 +25,10 @@ from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import describe_unreachable, instance_of, is_absent
+from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.errors import TooLateToCancel
 from services.recovery.core.model.hooks import HookPoint
-from services.recovery.core.model.operations import StopReplica
+from services.recovery.core.model.operations import PurgeBinaryLogs, StopReplica
 from services.recovery.core.model.plan import PlanRefusal
 from services.recovery.core.model.recovery import DEFAULT_APPLY_TIMEOUT, Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, Step, StepState
@@ -220,7 +222,7 @@ class RecoveryMachine:
         self._results[step.number] = result
         self.run.note_result(step, result)
         self._late_fences.correct_loss(step, self._results)
-        if self.awaits_readings:
+        if self.awaits_readings or (self._foreground_commands and self._is_beside_purge(step)):
             return self._take_actions()
         return None if self._foreground_commands else self._advance_procedure()
 
@@ -237,6 +239,19 @@ class RecoveryMachine:
             return None
         self._start_outside_procedure(command)
         return self._take_actions()
+
+    def purge_beside(self, purge: ChangePlan, snapshot: TopologySnapshot, now: datetime) -> Actions | None:
+        """Return the actions that start a purge of binary logs beside the running steps; None if it cannot run now."""
+        running = [command.step for command in self._running.values()]
+        is_busy = any(step.instance == purge.instance or step.get_operations(PurgeBinaryLogs) for step in running)
+        if is_busy or self.awaits_readings or self._cancelled_by or not self.recovery.admits_purge(purge.instance):
+            return None
+        self.observe((), snapshot, now)
+        self._start_outside_procedure(as_command(self.run.include_purge(purge)))
+        return self._take_actions()
+
+    def _is_beside_purge(self, step: Step) -> bool:
+        return self.recovery.change is None and bool(step.get_operations(PurgeBinaryLogs))
 
     def find_needless_waits(self, snapshot: TopologySnapshot, now: datetime) -> list[Step]:
         """Return the running steps if the procedure can stop waiting for all of them, and otherwise an empty list.

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from services.shared.topology.key import InstanceKey
+
 
 @dataclass(frozen=True, slots=True)
 class LogFile:
@@ -43,6 +45,19 @@ class LogDisk:
     def share(self, percent: int) -> int:
         """Return a percentage of the file system in bytes."""
         return self.size_bytes * percent // 100
+
+
+@dataclass(frozen=True, slots=True)
+class RunningCopy:
+    """A rebuild in progress. The copy will request all transactions that its data lacks.
+
+    Attributes:
+        donor_gtids: The donor's GTID set before the copy began, so the copy has at least these. None = unknown: the
+            copy has not begun, or a hook makes it, which may restore a backup of any age.
+    """
+
+    server: InstanceKey
+    donor_gtids: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -546,6 +546,16 @@ class StartReplicaUntil(StartReplica, frozen=True, kw_only=True, tag="StartRepli
         return altered(self, position=position)
 
 
+class StartReplicaUntilGtids(StartReplica, frozen=True, kw_only=True, tag="StartReplicaUntilGtids"):
+    """Starts the only channel; its applier stops when it has executed a GTID set. MariaDB also stops its IO thread."""
+
+    gtid_set: str
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        option = "master_gtid_pos" if dialect.mariadb else "SQL_AFTER_GTIDS"
+        return (str(dialect.start_replica_until(f"{option} = {literal(self.gtid_set)}")),)
+
+
 class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
     """Sets the source of a stopped channel, or creates the channel.
 
@@ -1079,6 +1089,16 @@ class WaitForTransactions(Wait, frozen=True, tag="WaitForTransactions"):
     @property
     def goal(self) -> str:
         return f"has caught up with {self.of}"
+
+
+class WaitForBatch(Wait, frozen=True, tag="WaitForBatch"):
+    """Waits for the end of `StartReplicaUntilGtids`. An applier that stops early fails it; the timeout does not."""
+
+    gtid_set: str
+
+    @property
+    def goal(self) -> str:
+        return "has applied a batch of its backlog"
 
 
 class WaitForPosition(Wait, frozen=True, tag="WaitForPosition"):

@@ -18,6 +18,7 @@ from typing import Any, TypeVar
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.drift import detect_restart_drift
 from services.recovery.core.cluster.situation import Situation, as_absent_primary, as_unreachable, instance_of
+from services.recovery.core.model.change import ChangePlan
 from services.recovery.core.model.operations import RelaxFlushing, RestoreFlushing
 from services.recovery.core.model.plan import Plan, PlanRefusal
 from services.recovery.core.model.recovery import AUTOMATIC, PhaseTiming, Recovery, RecoveryOptions
@@ -99,6 +100,7 @@ class Run:
         plan: The newest decision of the procedure, or why it was refused.
         abort: Why the procedure gave up.
         announced: The intents of the announced steps.
+        given_up: The members that the current purge of binary logs gives up.
     """
 
     def __init__(self, recovery: Recovery, cluster: Cluster, apply_timeout: timedelta) -> None:
@@ -125,6 +127,7 @@ class Run:
         self.plan: Plan | None = None
         self.abort: Abort | None = None
         self.announced: Sequence[Step] = ()
+        self.given_up = recovery.change.given_up if recovery.change else ()
         self._made_writable: set[InstanceKey] = set()
         self._ended: set[InstanceKey] = set()
         self._merged: tuple[TopologySnapshot, Cluster] | None = None
@@ -219,6 +222,18 @@ class Run:
         )
         members = [changed_member if other is member else other for other in self.cluster.record.members]
         self.cluster, self._merged = self.cluster.with_members(members), None
+
+    def include_purge(self, purge: ChangePlan) -> Step:
+        """Return the step of a purge for this recovery, with the reason, and note the members that it gives up."""
+        self.given_up = purge.given_up
+        if self.cluster.record is not None:  # Later steps store the records of their servers again.
+            given_up = [self.cluster.record_at(key) for key in purge.given_up]
+            members = [
+                replace(one, is_given_up=True) if one in given_up else one for one in self.cluster.record.members
+            ]
+            self.cluster, self._merged = self.cluster.with_members(members), None
+        (step,) = purge.steps
+        return replace(step, number=0, purpose=f"{step.purpose}: {purge.reason or f'requested by {purge.owner}'}")
 
     def observe(self, server: Instance) -> None:
         """Store a new reading of a server."""

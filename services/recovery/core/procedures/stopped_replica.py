@@ -8,6 +8,7 @@ from services.recovery.core.model.operations import StartReplica
 from services.recovery.core.model.plan import NO_PROMOTION, Plan, PlanRefusal
 from services.recovery.core.model.sequences import get_channel_name
 from services.recovery.core.model.step import RecoveryState, Step, StepKind, StepState
+from services.recovery.core.procedures.batches import count_batches, start_in_batches
 from services.recovery.core.procedures.fence import execute_or_abort
 from services.recovery.core.procedures.refusals import refuse_plan
 from services.recovery.core.procedures.run import Procedure, Run
@@ -22,11 +23,18 @@ def start_stopped_replica(run: Run) -> Procedure[None]:
     """Read the replica again, because an operator may have stopped it since its last probe, and start its threads."""
     run.update(loss=NO_PROMOTION)
     yield from execute_or_abort(Step(0, StepKind.PREFLIGHT, run.recovery.failed))
-    plan = plan_stopped_replica(run.situation())
-    if plan.refusal is not PlanRefusal.NOTHING_TO_DO:
+    if count_batches(run.recovery):  # A former leader has begun, so the stop is not an operator's.
+        yield from start_in_batches(run)
+    elif (plan := plan_stopped_replica(run.situation())).refusal is not PlanRefusal.NOTHING_TO_DO:
         for step in run.accept(plan).steps:
-            yield from execute_or_abort(step)
+            yield from start_in_batches(run) if _may_need_batches(run) else execute_or_abort(step)
     run.end(RecoveryState.SUCCEEDED)
+
+
+def _may_need_batches(run: Run) -> bool:
+    """Return whether the replica has restarted, and the policy purges logs. `UNTIL` needs the default channel."""
+    channels = [(channel.name, channel.never_started) for channel in run.subject.channels]
+    return run.policy.purges_logs and channels == [("", True)] and not run.subject.upstreams
 
 
 def plan_stopped_replica(situation: Situation) -> Plan:

@@ -20,7 +20,7 @@ from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.member import Member
-from services.recovery.core.model.binary_logs import LogDisk, LogFile
+from services.recovery.core.model.binary_logs import LogDisk, LogFile, RunningCopy
 from services.recovery.core.servers.positions import (
     get_executed,
     intersect,
@@ -79,19 +79,22 @@ def count_old_logs(logs: Sequence[LogFile]) -> int:
     return len(list(takewhile(lambda log: not log.is_recent, logs[:-1])))
 
 
-def find_needs(cluster: Cluster, server: Instance, logs: Sequence[LogFile]) -> list[Need]:
+def find_needs(
+    cluster: Cluster, server: Instance, logs: Sequence[LogFile], copy: RunningCopy | None = None
+) -> list[Need]:
     """Return the servers that need a closed binary log of `server`, ordered by the oldest file that each needs.
 
     These are the other members of its cluster, and any server that replicates from it. If the position of such a server
     is unknown, it needs all files.
     """
-    gtids_before_files = list(
-        takewhile(lambda gtids: gtids is not None, (_parse_earlier_gtids(server, log) for log in logs))
-    )
-    needs = (
+    gtids_before_files = _parse_earlier_gtids(server, logs)
+    needs = [
         *_find_needs_of_discovered(cluster, server, logs, gtids_before_files),
         *_find_needs_of_undiscovered(cluster, server),
-    )
+    ]
+    if copy is not None and copy.server != server.key:  # Its last reading describes data that the copy replaces.
+        needs = [need for need in needs if need.server != copy.server]
+        needs.append(_find_need_of_copy(copy, server, gtids_before_files))
     needs_of_closed_files = (need for need in needs if need.count < len(logs) - 1)
     # All members lack an errant transaction, and the primary's need explains that.
     return sorted(
@@ -100,8 +103,30 @@ def find_needs(cluster: Cluster, server: Instance, logs: Sequence[LogFile]) -> l
     )
 
 
-def _parse_earlier_gtids(server: Instance, log: LogFile) -> GtidSet | None:
-    return None if log.earlier_gtids is None else try_parse_gtids(server.flavor, log.earlier_gtids)
+def find_backlog(replica: Instance, source_logs: Sequence[LogFile]) -> Sequence[LogFile]:
+    """Return the binary logs of its source that a replica has yet to apply; none if it cannot catch up from them."""
+    heads, applied = _parse_earlier_gtids(replica, source_logs), _get_applied_gtids(replica, None)
+    if not heads or heads[0] is None or applied is None or subtract(heads[0], applied):
+        return ()
+    return source_logs[_count_by_gtid(applied, heads) :]
+
+
+def _parse_earlier_gtids(server: Instance, logs: Sequence[LogFile]) -> list[GtidSet | None]:
+    """Return the GTID set before each file, up to the first file for which it is unknown."""
+    heads = (None if log.earlier_gtids is None else try_parse_gtids(server.flavor, log.earlier_gtids) for log in logs)
+    return list(takewhile(lambda head: head is not None, heads))
+
+
+def _find_need_of_copy(copy: RunningCopy, server: Instance, heads: Sequence[GtidSet | None]) -> Need:
+    """Return the need of a running copy.
+
+    A copy by agents reads its position from a file of the donor. So the file that ends at `donor_gtids` is kept, too.
+
+    Giving up a copy often costs nothing, because it takes its snapshot at the end of the transfer.
+    """
+    copied = None if copy.donor_gtids is None else try_parse_gtids(server.flavor, copy.donor_gtids)
+    earlier = [head for head in heads if head is not None and copied is not None and subtract(copied, head)]
+    return Need(copy.server, _count_by_gtid(copied, earlier), "is being rebuilt", may_give_up=True)
 
 
 def _find_needs_of_discovered(

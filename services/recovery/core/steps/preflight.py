@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from services.recovery.core.model.binary_logs import LogDisk, LogFile
 from services.recovery.core.model.step import Step, StepKind, StepState
 from services.recovery.core.steps.command import Command, DryRun, StepResult
+from services.shared.registry.policy import Policy
 from services.shared.topology.instance import Instance
 
 
@@ -32,6 +34,26 @@ class PreflightResult(StepResult):
 
     has_account: bool = False
     refused_logins: str = ""
+
+
+class BacklogCommand(PreflightCommand):
+    """Compare a replica's free space with the binary logs of the step's source that it has yet to apply."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DiskResult(StepResult):
+    """Result of a `BacklogCommand`.
+
+    Attributes:
+        logs: The replica's own binary logs.
+        backlog: The source's binary logs that the replica has yet to apply.
+        policy: The policy of the replica.
+    """
+
+    logs: tuple[LogFile, ...]
+    backlog: Sequence[LogFile]
+    disk: LogDisk
+    policy: Policy
 
 
 def preflight_steps(primary: Instance, replicas: Sequence[Instance]) -> tuple[Step, ...]:

@@ -11,7 +11,7 @@ from typing import Final
 
 from services.recovery.core.cluster.cluster import Cluster
 from services.recovery.core.cluster.situation import describe_unreachable, list_sources_above
-from services.recovery.core.model.binary_logs import LogFile
+from services.recovery.core.model.binary_logs import LogFile, RunningCopy
 from services.recovery.core.model.change import (
     ChangeKind,
     ChangePlan,
@@ -110,12 +110,14 @@ class ChangeContext:
     Attributes:
         cluster: The cluster of the requested instance, with new readings of the relevant servers.
         gtid_readiness: The readiness of each MySQL member, if the change needs it and it could be read.
+        copy: The rebuild that is running in the cluster; None = there is none.
     """
 
     cluster: Cluster
     request: ChangeRequest
     details: ServerDetails = field(default_factory=ServerDetails)
     gtid_readiness: Mapping[InstanceKey, GtidReadiness | None] = field(default_factory=dict)
+    copy: RunningCopy | None = None
 
     @property
     def snapshot(self) -> TopologySnapshot:

@@ -27,7 +27,7 @@ statement runs."""
 def plan_purge(context: ChangeContext) -> ChangePlan:
     """Plan to purge the oldest binary logs of a server."""
     server, logs, request = _require_listed_logs(context), context.details.binary_logs, context.request
-    needs = find_needs(context.cluster, server, logs)
+    needs = find_needs(context.cluster, server, logs, context.copy)
     if request.retention is None:
         purge = Purge(_count_requested_logs(server, logs, needs, request.oldest_log))
     else:

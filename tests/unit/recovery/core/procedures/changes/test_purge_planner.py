@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.model.binary_logs import LogDisk, LogFile
+from services.recovery.core.model.binary_logs import LogDisk, LogFile, RunningCopy
 from services.recovery.core.model.change import ChangeKind, ChangePlan, ChangeRefusal, ChangeRequest
 from services.recovery.core.model.operations import PurgeBinaryLogs
+from services.recovery.core.procedures.batches import count_batch_files
 from services.recovery.core.procedures.changes.context import ChangeContext, ServerDetails
 from services.recovery.core.procedures.changes.procedure import plan_change
 from services.recovery.core.servers.record import ClusterRecord
@@ -53,11 +54,12 @@ def planned(
     of: str = "p",
     logs: tuple[LogFile, ...] = LOGS,
     record: ClusterRecord | None = None,
+    copy: RunningCopy | None = None,
     **request: Any,
 ) -> ChangePlan:
     cluster = cluster_of(*servers, record=record or record_of(*servers))
     purge = ChangeRequest(ChangeKind.PURGE_BINARY_LOGS, key(of), **request)
-    return plan_change(ChangeContext(cluster, purge, ServerDetails(binary_logs=logs)))
+    return plan_change(ChangeContext(cluster, purge, ServerDetails(binary_logs=logs), copy=copy))
 
 
 def kept_from(plan: ChangePlan) -> str | ChangeRefusal:
@@ -92,6 +94,10 @@ REQUESTS = {
     "it was given up": (planned(P, down_at(5), record=GIVEN_UP), "log.10"),
     "it was given up by another server": (planned(P, down_at(45), record=GIVEN_UP), "log.4"),
     "it responds and is stranded": (planned(P, at(5, io_state=ThreadState.OFF)), "log.10"),
+    "a copy needs what its donor lacked": (planned(P, down_at(15), copy=RunningCopy(key("b"), gtids(65))), "log.6"),
+    "and the file that ends there": (planned(P, down_at(15), copy=RunningCopy(key("b"), gtids(60))), "log.5"),
+    "a copy to a new server": (planned(P, A, copy=RunningCopy(key("new"), gtids(65))), "log.6"),
+    "a hook may restore any backup": (planned(P, at(100), copy=RunningCopy(key("b"))), NEEDED),
     "errant transactions": (planned(P, A, of="a", logs=(*LOGS[:3], *ERRANT[3:])), "log.3"),
     "purged errant transactions": (planned(P, A, down_at(45), of="a", logs=ERRANT), "log.4"),
     "a replica by position": (planned(P, by_file("log.2")), "log.2"),
@@ -123,6 +129,8 @@ BY_POLICY = {
     "nearly full": (planned(P, down_at(15), **disk(4)), "log.7", True),
     "about to be nearly full": (planned(P, down_at(15), **disk(9, growth_bytes=GIB)), "log.7", True),
     "a safe purge is enough for now": (planned(P, down_at(25), **disk(4)), "log.2", False),
+    "a copy on a low disk": (planned(P, at(100), copy=RunningCopy(key("b")), **disk(10)), NOTHING, False),
+    "a copy on a nearly full one": (planned(P, at(100), copy=RunningCopy(key("b")), **disk(4)), "log.7", True),
     "a replica that only lags": (planned(P, at(15), **disk(1)), NOTHING, False),
     "the minimum age is never violated": (planned(P, down_at(15), logs=YOUNG, **disk(1)), "log.3", True),
     "errant transactions are never given up": (
@@ -157,3 +165,11 @@ def test_own_writes_do_not_advance_a_mariadb_member() -> None:
 
 def test_large_purge_is_sent_in_parts() -> None:
     assert planned(P, at(65)).steps[0].statements == tuple(f"PURGE BINARY LOGS TO 'log.{end}'" for end in (3, 5, 6))
+
+
+@pytest.mark.parametrize(
+    ("file_count", "free_mib", "expected"),
+    [(10, 300, 0), (10, 299, 9), (10, 100, 3), (10, 5, 1), (1, 5, 0), (1000, 4096, 0), (0, 0, 0)],
+)
+def test_batch_takes_a_third_of_the_free_space(file_count: int, free_mib: int, expected: int) -> None:
+    assert count_batch_files([LogFile("log", 10 << 20)] * file_count, free_mib << 20) == expected
