@@ -393,7 +393,7 @@ async def _add_member(
         addition = consensus_pb2.AddMemberRequest(member=member, auto_promote=True)
         await suite.leader(GROUP.call(lambda stub: stub.AddMember, addition))
         replace_file(files.joined_file, (await _leader_trust(suite)).SerializeToString())
-    options.progress(f"Added {node.name} as a learner.")
+    options.progress(f"Added {node.name} as a learner, which votes once it has caught up.")
 
 
 async def _is_member(suite: Suite, inviter: NodeAddress, member_id: int) -> bool:

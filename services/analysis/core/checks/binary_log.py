@@ -253,7 +253,7 @@ def _enough_replicas(subject: Subject) -> Verdict:
     if not subject.dialect.mariadb and wanted > enough:
         fix = set_variable(subject.dialect, _name(subject, "source_wait_for_replica_count"), str(enough))
     if len(able) < wanted:
-        problem = f"commits wait for {wanted} replicas, and {len(able)} acknowledge"
+        problem = f"too few semi-sync replicas: each commit needs {wanted}, and it has {len(able)}"
         return Fault(problem, *fix, severity=Impact.BREAKS)
     if len(able) == wanted and not (wanted == 1 and subject.cluster.may_degrade):
         reason = (
