@@ -162,7 +162,7 @@ def test_advice_opens_the_gate_that_holds_a_failover(command: str, advice: str) 
         cluster = fleet.clusters[0]
         assert await fleet.workstation.run(command)
         await fail(fleet, cluster.members[0], 3)
-        assert re.search(r"(PENDING|healthy): \S+: writes stopped \d s ago, which ", status(fleet))
+        assert re.search(r"(PENDING|healthy): \S+: writes stopped \d s ago(, which|\. This) ", status(fleet))
         await asyncio.sleep(7)
         now = r"stopped \d+ s ago, which an operator has accepted" if "downtime" in command else r"FAIL for \d+ s"
         assert re.search(
@@ -283,7 +283,7 @@ def test_frozen_only_replica_of_a_strict_cluster_is_critical(flavor: Flavor) -> 
 def test_outage_stays_open_while_the_new_primary_cannot_commit() -> None:
     async def script(fleet: Fleet) -> None:
         await fail(fleet, fleet.clusters[0].members[0], 30)
-        assert re.match(r"CRITICAL: \S+: writes FAIL for 3\d s\. Commits on r1\.dc2:3306 wait", status(fleet))
+        assert re.match(r"CRITICAL: \S+: writes FAIL for 3\d s\. Commits on r1\.dc2:3306 hang", status(fleet))
         assert status(fleet).endswith("Earlier: failed over just now, p.dc1 -> r1.dc2, nothing lost.")
         assert health_of(fleet).story.action == "start mysqld at p.dc1:3306 (keep its data directory)"
         assert "partly-succeeded (writes not confirmed)" in (await other_screens(fleet))["recoveries"]
