@@ -181,7 +181,7 @@ async def after_patch(cluster: Cluster) -> AsyncIterator[None]:
 
 
 async def after_switchover(cluster: Cluster) -> AsyncIterator[None]:
-    if cluster.setup.variant.topology and cluster.replica.spec.source != cluster.primary.spec.name:
+    if cluster.setup.deployment.topology and cluster.replica.spec.source != cluster.primary.spec.name:
         await cluster.command(f"server relocate {cluster.replica} --up")  # Only a direct replica can be the target.
     await cluster.command(f"switchover {CLUSTER} --to {cluster.replica}")
     cluster.primary, cluster.replica = cluster.replica, cluster.primary
