@@ -8,7 +8,7 @@
   determined first, because replicas are compared by position. An applier that was restarted and finds only the half
   transaction has nothing else to apply. Then the relay log is discarded, and the replica's position is the start of
   that transaction.
-- After a crash, MySQL 8.0 may report a read position that its applier has passed, so the two never meet. The relay log
+- After a crash, MySQL may report a read position that its applier has passed, so the two never meet. The relay log
   is discarded in the same way once all of it is applied.
 """
 
@@ -284,10 +284,7 @@ def _stop_at_end(work: AnyWork, channel: ReplicationChannel) -> bool | None:
 
     None: the applier has not reached the end of its relay log.
     """
-    dialect = work.session.dialect
-    if not (dialect.mariadb or dialect.names_transactions):
-        return None
-    if dialect.mariadb or channel.has_stale_read_position:
+    if not work.session.dialect.names_transactions or channel.has_stale_read_position:
         return work.session.has_read_all(channel.name) or None
     appliers = work.session.waiting_appliers()
     waiting = [applier for applier in appliers if applier.channel == channel.name and not applier.is_busy]

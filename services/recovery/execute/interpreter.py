@@ -22,6 +22,7 @@ from services.recovery.core.model.operations import (
     Operations,
     PositionOf,
     RequestPublicKey,
+    SetGtidMode,
     SetPassword,
     SetReadOnly,
     StartReplica,
@@ -160,11 +161,23 @@ def _send(work: AnyWork, operation: Operation) -> None:
             work.send(operation, password=upstream_password(work, operation.password_name))
         case StartReplica():
             _start(work, operation)
+        case SetGtidMode() if work.session.dialect.may_refuse_gtid_mode and work.read().super_read_only:
+            _send_without_super_read_only(work, operation)
         case SetReadOnly():
             work.limit_lock_waits(_LOCK_TIMEOUT)
             work.send(operation)
         case _:
             work.send(operation)
+
+
+def _send_without_super_read_only(work: AnyWork, operation: Operation) -> None:
+    """Send an operation while only `read_only` is on, and restore `super_read_only` even if it is refused."""
+    work.send(SetReadOnly(True, administrators=False))
+    try:
+        work.send(operation)
+    finally:
+        if work.session.is_open:
+            _send(work, SetReadOnly(True))
 
 
 def _keeps_source(work: AnyWork, change: ChangeSource) -> bool:

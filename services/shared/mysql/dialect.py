@@ -146,6 +146,11 @@ class Dialect:
         return self._since(8, 0)
 
     @property
+    def may_refuse_gtid_mode(self) -> bool:
+        """Whether a change of `gtid_mode` can fail under `super_read_only`, because it writes `mysql.gtid_executed`."""
+        return not self.mariadb and not self._since(8, 0)
+
+    @property
     def logs_commit_times(self) -> bool:
         """Whether each transaction in a binary log has the time of its commit on the server that first wrote it."""
         return self._since(8, 0)

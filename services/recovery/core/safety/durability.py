@@ -104,7 +104,7 @@ def list_failover_warnings(situation: Situation) -> tuple[str, ...]:
     if situation.policy.durability in (None, Durability.ASYNC):
         return ()
     untested = tuple(
-        f"{server.key} runs MySQL {server.version}, with which only asynchronous replication is tested;"
+        f"{server.key} runs MySQL {server.version}, with which semi-sync is tested only for a pair;"
         " before 5.7.23, semi-sync can stall for minutes (MySQL bug 89370)"
         for server in situation.servers
         if () < server.version_numbers < (8, 0)

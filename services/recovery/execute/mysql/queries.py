@@ -556,10 +556,11 @@ _TABLE_LOCKERS: Final = (
     " LEFT JOIN performance_schema.events_statements_current AS statements"
     " ON statements.THREAD_ID = threads.THREAD_ID AND statements.NESTING_EVENT_LEVEL = 0"
     " WHERE handles.EXTERNAL_LOCK IS NOT NULL AND threads.NAME NOT REGEXP '^thread/sql/(replica|slave)_'"
-    " AND (threads.PROCESSLIST_COMMAND = 'Sleep' OR statements.EVENT_ID > handles.OWNER_EVENT_ID)"
+    " AND (threads.PROCESSLIST_COMMAND = 'Sleep' OR statements.EVENT_ID >= handles.OWNER_EVENT_ID)"
 )
 """Sessions with a table that an earlier statement has locked. The metadata lock of mysqldump's `LOCK TABLES … READ
-LOCAL` is that of any query."""
+LOCAL` is that of any query. A handle has the ID of the session's next event, which on MySQL 5.7 is the next statement.
+"""
 _ROW_LOCKERS: Final = "SELECT trx_mysql_thread_id AS id FROM information_schema.innodb_trx WHERE trx_rows_locked > 0"
 _MAY_LOCK: Final = (
     "SELECT DISTINCT GRANTEE AS account FROM information_schema.user_privileges"
@@ -653,6 +654,11 @@ _AWAITS_WORKERS: Final = (
     " w.LAST_APPLIED_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP = c.LAST_PROCESSED_TRANSACTION_IMMEDIATE_COMMIT_TIMESTAMP))"
 )
 """MySQL: no worker has applied the last transaction of the coordinator. Once one has, a stop completes all others."""
+_IS_PARALLEL: Final = (
+    "SELECT 1 FROM DUAL WHERE @@GLOBAL.slave_parallel_workers > 0"
+    " OR EXISTS (SELECT 1 FROM performance_schema.replication_applier_status_by_coordinator)"
+)
+"""MySQL 5.7 does not show whether workers have finished. A change of the variable takes effect at the next start."""
 _SESSION: Final = (
     "SELECT ID, USER, COMMAND, USER = SUBSTRING_INDEX(CURRENT_USER(), '@', 1) AS OURS"
     " FROM information_schema.processlist WHERE ID = "
@@ -784,8 +790,9 @@ def backup_lock_holders(session: SqlSession) -> set[int]:
 
 
 def has_read_all(session: SqlSession, channel: str) -> bool:
-    workers = _HAS_WORKERS if session.dialect.mariadb else _AWAITS_WORKERS.format(channel=literal(channel))
-    return _has_read_all(session, channel, workers)
+    if session.dialect.names_transactions:
+        return _has_read_all(session, channel, _AWAITS_WORKERS.format(channel=literal(channel)))
+    return _has_read_all(session, channel, _HAS_WORKERS if session.dialect.mariadb else _IS_PARALLEL)
 
 
 def _has_read_all(session: SqlSession, channel: str, select_busy_workers: str) -> bool:
