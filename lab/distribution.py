@@ -94,13 +94,6 @@ def default_version(flavor: Flavor) -> str:
     return os.environ.get(_CHOICE[flavor]) or DEFAULT_VERSIONS[flavor]
 
 
-def is_default_mysql_older(version: str) -> bool:
-    """Return whether tests that name no version get a MySQL before this one, such as `8.0` or `5.7.23`."""
-    default = default_version(Flavor.MYSQL)
-    present, wanted = ([int(part) for part in text.split(".")] for text in (_PINNED.get(default, default), version))
-    return present < wanted[: len(present)]
-
-
 def find_distribution(flavor: Flavor, version: str = "", progress: Progress = lambda line: None) -> Distribution:
     """Return a server of `flavor`, installed into the cache if need be.
 

@@ -14,7 +14,6 @@ from hypothesis import HealthCheck, settings
 
 import services
 from lab import Flavor, Lab
-from lab.distribution import is_default_mysql_older
 from services.shared.runtime.config.values import CONFIG_VARIABLE
 
 _UNIT_TESTS = Path(__file__).parent / "unit"
@@ -42,9 +41,6 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if config.option.markexpr in (flavor.value for flavor in Flavor):
         # `make test-versions` would repeat the variants of the other flavour on its default version.
         items[:] = (item for item in items if _flavor_of(item) in (None, Flavor(config.option.markexpr)))
-    if too_new := set(filter(_needs_newer_mysql, items)):
-        config.hook.pytest_deselected(items=list(too_new))
-        items[:] = (item for item in items if item not in too_new)
     unit_tests = {item for item in items if item.nodeid.startswith("tests/unit/")}
     for item in unit_tests:
         if not item.get_closest_marker("slow"):
@@ -56,11 +52,6 @@ def pytest_itemcollected(item: pytest.Item) -> None:
     """Mark the MariaDB variant of a test on real servers, so that `make test-versions` runs it on each version."""
     if _flavor_of(item) is Flavor.MARIADB and item.get_closest_marker("mysql"):
         item.add_marker(pytest.mark.mariadb)
-
-
-def _needs_newer_mysql(item: pytest.Item) -> bool:
-    is_older = any(is_default_mysql_older(mark.args[0]) for mark in item.iter_markers("needs_mysql"))
-    return is_older and item.get_closest_marker("mysql") is not None and _flavor_of(item) is not Flavor.MARIADB
 
 
 def _flavor_of(item: pytest.Item) -> Flavor | None:

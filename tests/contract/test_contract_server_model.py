@@ -54,7 +54,7 @@ WAITING_COMMIT = (Send("a", WAIT_FOR_REPLICAS), Write("a", 1))
         pytest.param(
             Flavor.MYSQL,
             id="mysql",
-            marks=[pytest.mark.mysql, pytest.mark.needs_mysql("8.0", "the releases of the model")],
+            marks=pytest.mark.mysql,
         ),
         pytest.param(Flavor.MARIADB, id="mariadb", marks=pytest.mark.mariadb),
     ],

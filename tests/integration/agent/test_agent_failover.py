@@ -38,7 +38,7 @@ from tests.support.impostor import impostor
 from tests.support.other_user import NOBODY
 from tests.support.recovery.lab_world import insert, rows
 
-pytestmark = [pytest.mark.timeout(240), pytest.mark.needs_mysql("5.7.28", "TLS 1.2, which a rescue uses")]
+pytestmark = [pytest.mark.timeout(240)]
 FLAVORS = [pytest.param(Flavor.MYSQL, marks=pytest.mark.mysql), pytest.param(Flavor.MARIADB, marks=pytest.mark.mariadb)]
 
 
@@ -116,7 +116,6 @@ async def channel_count(server: LabInstance) -> int:
     )
 
 
-@pytest.mark.needs_mysql("8.0.20", "compressed transactions")
 @pytest.mark.parametrize(
     "flavor",
     [
@@ -334,7 +333,6 @@ async def test_an_encrypted_log_is_named_as_the_reason_of_the_loss(lab: Lab, tmp
         assert await rows(world.successor(failover)) == []
 
 
-@pytest.mark.needs_mysql("5.7.28", "TLS 1.2")
 @pytest.mark.parametrize("flavor", FLAVORS)
 @pytest.mark.parametrize("is_certified", [True, False], ids=["certified", "impostor"])
 async def test_a_replica_that_verifies_its_source_verifies_the_agent(

@@ -190,7 +190,6 @@ def step_of(recovery: pb.Recovery, kind: pb.StepKind.ValueType) -> pb.Step:
     return step
 
 
-@pytest.mark.needs_mysql("8.0.20", "compressed transactions")
 @pytest.mark.core
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_a_crashed_primary_rejoins_without_its_waiting_commits(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:

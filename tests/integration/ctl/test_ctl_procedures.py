@@ -214,7 +214,6 @@ async def switch_over(operator: Operator, successor: LabInstance) -> Any:
     return await operator.published(operator.nodes[0])
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 async def test_nodes_are_maintained_and_all_are_lost_after_a_switchover(lab: Lab, hosts: Hosts, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2")
@@ -277,7 +276,6 @@ async def test_remaining_node_continues_with_a_living_and_with_a_dead_primary(la
         )
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 async def test_copy_of_a_removed_node_opens_no_port(lab: Lab, hosts: Hosts, tmp_path: Path) -> None:
     """The first node is stolen: it has the key of the root, and has admitted the other nodes and HAProxy."""

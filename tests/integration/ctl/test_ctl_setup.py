@@ -112,7 +112,6 @@ async def test_nodes_that_cannot_read_the_servers_do_not_lead(hosts: Hosts, lab:
     await eventually(lambda: writable(fleet.replicas), within=120)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 async def test_group_replaces_its_first_node_and_fails_over(hosts: Hosts, lab: Lab) -> None:
     fleet = await lab.deploy("p -> r1 r2")

@@ -13,7 +13,6 @@ import pytest
 
 @pytest.mark.mysql
 @pytest.mark.timeout(300)
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_demo_promotes_a_replica_and_draws_it(tmp_path: Path) -> None:
     picture = tmp_path / "demo.svg"
     process = await asyncio.create_subprocess_exec(
@@ -33,7 +32,6 @@ async def test_demo_promotes_a_replica_and_draws_it(tmp_path: Path) -> None:
 
 @pytest.mark.mysql
 @pytest.mark.timeout(300)
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_playground_reports_a_typed_failover_and_stops_on_ctrl_c() -> None:
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "demo.playground", stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE

@@ -275,7 +275,6 @@ async def test_transaction_that_mariadb_skips_just_before_a_crash_leaves_a_trace
             assert (earlier := await trace()) == (GAP_IN_LOG if skips else ""), (skips, later_count)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize(
     ("flavor", "side"),
     [

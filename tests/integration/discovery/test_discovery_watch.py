@@ -52,7 +52,6 @@ class Probed:
         self._outcomes.put_nowait(False)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_progress_is_no_change_but_a_write_on_a_replica_is(lab: Lab, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> r1", flavor=flavor, semi_sync=True)
@@ -99,7 +98,6 @@ async def test_progress_is_no_change_but_a_write_on_a_replica_is(lab: Lab, flavo
         await prober.close()
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 async def test_failure_of_a_calm_primary_comes_with_its_last_position(
     lab: Lab, start_discovery: StartDiscovery

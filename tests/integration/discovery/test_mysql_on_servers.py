@@ -37,7 +37,7 @@ UUIDS = ("3e11fa47-71ca-11e1-9e33-c80aa9429562", "4350f323-7565-4e59-8763-4b1b83
 
 _WITH_AND_WITHOUT_TLS = [
     pytest.param(False, id="plain"),
-    pytest.param(True, id="tls", marks=pytest.mark.needs_mysql("5.7.28", "TLS 1.2")),
+    pytest.param(True, id="tls"),
 ]
 
 
@@ -213,7 +213,6 @@ async def test_operator_query_that_waits_for_a_lock_is_a_gap_and_leaves_what_was
 PROBED: Final = ("p", "r1")
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize(
     "flavor", [pytest.param("mysql", marks=pytest.mark.mysql), pytest.param("mariadb", marks=pytest.mark.mariadb)]
 )

@@ -130,7 +130,6 @@ def checks(fleet: Fleet, name: str, found: Iterable[pb.PreflightAdvice]) -> set[
     return {each.check for each in found if key_from_proto(each.instance).port == fleet[name].port}
 
 
-@pytest.mark.needs_mysql("8.0", "SET PERSIST")
 @pytest.mark.parametrize(
     "flavor",
     [

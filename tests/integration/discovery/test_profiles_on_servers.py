@@ -31,7 +31,6 @@ CHANGES = (
 )
 
 
-@pytest.mark.needs_mysql("8.0", "roles")
 @pytest.mark.parametrize("flavor", [pytest.param(one, marks=getattr(pytest.mark, one.value)) for one in Flavor])
 async def test_each_difference_is_found_and_ends(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     certificate = Authority(tmp_path).issue("db", valid_for=timedelta(days=20))

@@ -26,7 +26,6 @@ from tests.support.recovery.comparison import instance_of
 pytestmark = [
     pytest.mark.asyncio(loop_scope="module"),
     pytest.mark.timeout(300),
-    pytest.mark.needs_mysql("8.0.16", "expressions as defaults, and CHECK constraints"),
 ]
 
 _SCHEMA: Final = (

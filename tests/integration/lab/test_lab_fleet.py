@@ -113,7 +113,6 @@ async def test_gtid_sets_start_empty_and_grow_by_writes_only(lab: Lab, flavor: F
     assert await fleet["r"].variable(names[flavor]) == expected[flavor]
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_semi_sync_primary_waits_for_its_replica(lab: Lab, flavor: Flavor) -> None:
     fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=True)

@@ -27,7 +27,6 @@ from services.shared.topology.server import Flavor
 TIMEOUT = timedelta(seconds=20)
 
 
-@pytest.mark.needs_mysql("8.0", "roles")
 @pytest.mark.mysql
 @pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
 async def test_changes_of_accounts_show_while_replication_runs(flavor: Flavor) -> None:

@@ -17,7 +17,6 @@ from services.shared.mysql.errors import StatementFailed
 from tests.support.recovery.lab_world import key_of
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])
 async def test_only_a_quiet_session_outside_a_transaction_is_closed(flavor: Flavor) -> None:
     async with Lab() as lab:

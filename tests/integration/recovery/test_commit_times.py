@@ -20,7 +20,6 @@ from tests.support.recovery.lab_world import LabWorld, insert, key_of, new_recov
 
 pytestmark = [
     pytest.mark.mysql,
-    pytest.mark.needs_mysql("8.0.20", "commit times, and compressed transactions"),
     pytest.mark.timeout(200),
 ]
 

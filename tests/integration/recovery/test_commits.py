@@ -74,7 +74,6 @@ async def commits_wait(server: LabInstance) -> bool:
     return bool(await server.query("SELECT 1 FROM information_schema.processlist WHERE STATE LIKE 'Waiting for semi%'"))
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_wait_is_enabled_again_only_after_the_released_commits_have_ended(flavor: Flavor) -> None:
     async with semi_synchronous("p -> r", flavor) as world:
@@ -93,7 +92,6 @@ async def test_wait_is_enabled_again_only_after_the_released_commits_have_ended(
         await commit
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 @pytest.mark.parametrize(
     "kind", [StepKind.FENCE, pytest.param(StepKind.LOCK_OUT, marks=pytest.mark.core(StepKind.LOCK_OUT)), StepKind.BLOCK]
@@ -117,7 +115,6 @@ async def test_no_waiting_commit_is_acknowledged_to_privileged_clients_that_reco
         assert not acknowledged(applications)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_server_that_has_the_alias_of_a_former_primary_is_not_locked_out(flavor: Flavor) -> None:
     async with semi_synchronous("p", flavor) as world:
@@ -152,7 +149,6 @@ async def test_lock_out_before_a_kill_is_sent_only_if_no_commit_waits(commit_cou
         assert all(await commits), "no waiting commit is acknowledged"
 
 
-@pytest.mark.needs_mysql("8.0", "dynamic privileges")
 @pytest.mark.mysql
 async def test_fence_that_cannot_kill_a_writer_leaves_its_commit_waiting() -> None:
     async with semi_synchronous("p", Flavor.MYSQL) as world:
@@ -209,7 +205,6 @@ async def test_applications_can_commit_after_a_lossless_promotion_beside_another
         assert await r1.status("Rpl_semi_sync_master_yes_tx") == "1"
 
 
-@pytest.mark.needs_mysql("8.0", "the backup lock")
 @pytest.mark.mysql
 @pytest.mark.parametrize("kind", [RecoveryKind.DEAD_PRIMARY, RecoveryKind.SWITCHOVER])
 async def test_promotion_during_a_physical_backup_removes_the_channel(lab: Lab, kind: RecoveryKind) -> None:
@@ -234,7 +229,6 @@ async def test_promotion_during_a_physical_backup_removes_the_channel(lab: Lab, 
 
 
 @pytest.mark.parametrize("flavor", FLAVORS)
-@pytest.mark.needs_mysql("8.0", "the sessions that have locked a table")
 async def test_promotion_ends_the_sessions_that_lock_tables_or_rows(lab: Lab, flavor: Flavor) -> None:
     server = (fleet := await lab.deploy("p", flavor=flavor)).primary
     world = await LabWorld.of(fleet)
@@ -267,12 +261,17 @@ async def test_promotion_ends_the_sessions_that_lock_tables_or_rows(lab: Lab, fl
                     assert (await run_on_primary(world, promotion)).done
                     limits = "SET lock_wait_timeout = 2, innodb_lock_wait_timeout = 2"
                     await server.execute(limits, f"INSERT INTO app.writes (id) VALUES ({row})")
-            reader.query("SELECT 'a transaction that locks nothing is kept'")
+
+            await by_hand(world, server, SetReadOnly(True))
+            reader.begin()  # The former snapshot has no row to sleep on.
+            reader._execute_command(COM_QUERY, "SELECT SLEEP(60) FROM app.writes")  # type: ignore[attr-defined]
+            await eventually(partial(server.query, sleeping), within=10)
+            assert (await run_on_primary(world, promotion)).done
+            assert await server.query(sleeping), "a transaction that locks nothing is kept, even during a query"
     finally:
         world.executor.stop()
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_verification_fails_while_commits_would_wait(flavor: Flavor) -> None:
     async with semi_synchronous("p", flavor) as world:
@@ -287,7 +286,6 @@ async def test_verification_fails_while_commits_would_wait(flavor: Flavor) -> No
             assert "global read lock" in (await verify()).error
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_verification_times_the_transfer_that_commits_wait_for(flavor: Flavor) -> None:
     async with semi_synchronous("p -> r1", flavor) as world:
@@ -319,7 +317,6 @@ async def test_verification_times_the_transfer_that_commits_wait_for(flavor: Fla
         assert await transfer_time() == timedelta()
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.core(StepKind.SUSPEND)
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_primary_without_replicas_imports_what_a_member_has_and_admits_no_writes(flavor: Flavor) -> None:

@@ -24,7 +24,6 @@ from tests.support.recovery.topologies import record_of
 POLICY = replace(DEFAULT_POLICY, durability=Durability.STRICT, degrade_after=timedelta(seconds=5))
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])
 async def test_next_leader_finishes_either_transition_from_before_and_after_every_step(flavor: Flavor) -> None:

@@ -100,7 +100,6 @@ def records(export: Export) -> list[dict[str, Any]]:
     return [json.loads(line) for line in (export.path / "changes.jsonl").read_bytes().splitlines()]
 
 
-@pytest.mark.needs_mysql("8.0.20", "compressed transactions")
 @FLAVORS
 async def test_replay_makes_the_tables_equal(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     pair = Pair(await lab.deploy("p -> r", flavor=flavor), tmp_path)
@@ -237,7 +236,6 @@ async def test_conflicts_are_withheld_and_incomplete_exports_fail(lab: Lab, tmp_
         assert export_to_directory(pair.key, export.primary, pair.connection, tmp_path, rewound=cut).path is None
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 async def test_waiting_commits_count_and_maintenance_changes_no_data(lab: Lab, tmp_path: Path) -> None:
     pair = Pair(await lab.deploy("p -> r", semi_sync=True), tmp_path)

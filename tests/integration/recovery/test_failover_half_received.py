@@ -11,7 +11,8 @@ import pytest
 from lab import Fleet, Lab, LabInstance
 from lab.eventually import eventually
 from lab.replication import switch_gtid_off
-from services.recovery.core.model.step import RecoveryState
+from services.recovery.core.model.recovery import RecoveryOptions
+from services.recovery.core.model.step import RecoveryState, StepKind
 from services.shared.topology.instance import PromotionRule
 from services.shared.topology.server import Flavor
 from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_of, rows, told
@@ -33,7 +34,7 @@ MYSQL, MARIADB = (pytest.mark.mysql, pytest.mark.mariadb)
             Flavor.MYSQL,
             False,
             id="mysql-positions",
-            marks=[MYSQL, pytest.mark.needs_mysql("8.0", "the end of a relay log without GTIDs")],
+            marks=MYSQL,
         ),
         pytest.param(Flavor.MARIADB, False, id="mariadb-positions", marks=MARIADB),
     ],
@@ -71,7 +72,26 @@ async def test_half_a_transaction_delays_no_promotion_and_keeps_no_replica_apart
             node_state.executor.stop()
 
 
-@pytest.mark.needs_mysql("8.0", "the backup lock")
+@MYSQL
+@pytest.mark.timeout(120)
+async def test_parallel_applier_without_gtids_is_promoted_after_half_a_transaction(lab: Lab) -> None:
+    p, r = fleet = await lab.deploy("p -> r", options=["--replica-parallel-workers=2"], behind_proxies=True)
+    await p.execute("CREATE TABLE app.large (id INT PRIMARY KEY, data LONGBLOB)")
+    await switch_gtid_off(p, r)
+    world = await LabWorld.of(fleet)
+    try:
+        sending = asyncio.create_task(send_slowly(p, fleet, CHANGES["its last rows"]))
+        await eventually(partial(has_half, r), within=20)
+        await world.look()
+        p.kill()
+        await asyncio.gather(sending, return_exceptions=True)
+        finished = await world.recover()
+    finally:
+        world.executor.stop()
+    assert finished.state is RecoveryState.SUCCEEDED, told(finished)
+    assert not await r.query("SELECT id FROM app.large")
+
+
 @MYSQL
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("backup", ["DO 0", "LOCK INSTANCE FOR BACKUP"])
@@ -97,6 +117,31 @@ async def test_candidate_with_half_a_transaction_catches_up_from_a_donor(lab: La
         finished = await world.recover()
     assert (finished.state, finished.successor) == (RecoveryState.SUCCEEDED, key_of(candidate)), told(finished)
     assert len(await candidate.query("SELECT id FROM app.large")) == 120
+
+
+@MYSQL
+@pytest.mark.timeout(120)
+async def test_switchover_without_gtids_keeps_a_sibling_with_half_a_flush(lab: Lab) -> None:
+    p, target, sibling = fleet = await lab.deploy("p -> target sibling", behind_proxies=True)
+    await insert(p, 1)
+    await switch_gtid_off(*fleet)
+    world = await LabWorld.of(fleet)
+
+    async def send_half() -> None:
+        sending = asyncio.create_task(send_slowly(p, fleet, f"FLUSH /* {'x' * 400_000} */ TABLES"))
+        await eventually(partial(has_half, sibling), within=20)
+        await sibling.execute("STOP REPLICA IO_THREAD")
+        await p.network.heal()
+        await sending
+
+    try:
+        world.after[StepKind.PROMOTE] = send_half
+        finished = await world.switch_over(RecoveryOptions(key_of(target)))
+    finally:
+        world.executor.stop()
+    assert (finished.state, finished.lost_replicas) == (RecoveryState.SUCCEEDED, ()), told(finished)
+    await insert(target, 2)
+    await eventually(partial(has_both, sibling), within=10)
 
 
 async def send_slowly(p: LabInstance, fleet: Fleet, change: str) -> None:

@@ -174,7 +174,6 @@ async def test_mariadb_switchover_moves_scheduled_events(lab: Lab) -> None:
         node_state.executor.stop()
 
 
-@pytest.mark.needs_mysql("8.0.18", "PRIVILEGE_CHECKS_USER")
 @pytest.mark.parametrize(
     ("flavor", "obstacle"),
     [

@@ -35,7 +35,6 @@ async def one_closed(node: SuiteNode) -> pb.Recovery | None:
     return found[0] if found and found[0].state != pb.Recovery.STATE_RUNNING else None
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 async def test_hung_primary_is_replaced_and_fenced_when_it_wakes_up(tmp_path: Path) -> None:
     async with Lab() as lab:

@@ -44,7 +44,6 @@ async def test_replicas_without_gtid_follow_from_where_the_successor_stood() -> 
 
 @pytest.mark.mysql
 @pytest.mark.parametrize("has_backlog", [False, True])
-@pytest.mark.needs_mysql("8.0", "the end of a relay log without GTIDs")
 async def test_replica_that_crashed_with_its_primary_counts_with_what_it_has_applied(*, has_backlog: bool) -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2")

@@ -19,7 +19,6 @@ from tests.support.recovery.lab_world import LabWorld, is_writable, key_of
 from tests.support.recovery.topologies import CLUSTER
 
 
-@pytest.mark.needs_mysql("8.0", "the backup lock")
 @pytest.mark.mysql
 async def test_failover_succeeds_once_the_backup_has_ended_that_kept_the_only_replica_from_applying() -> None:
     async with Lab() as lab:

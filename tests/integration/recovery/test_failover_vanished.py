@@ -32,7 +32,6 @@ def connecting(to: LabInstance) -> int:
     return sum(row[3] == _SYN_SENT and row[2].endswith(f":{to.port:04X}") for row in rows)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize(("flavor", "version", "semi_sync"), CASES)
 async def test_replicas_that_are_connecting_to_a_vanished_primary_are_frozen_and_promoted(
     lab: Lab, flavor: Flavor, version: str, semi_sync: bool

@@ -446,7 +446,6 @@ async def test_backup_that_holds_the_read_lock_gives_way_to_a_promotion(deploy: 
         reader.ping(reconnect=False)  # Who cannot have taken the lock stays connected.
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.core
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_lock_on_the_other_replica_does_not_keep_semi_sync_off(deploy: Deploy, flavor: Flavor) -> None:
@@ -673,7 +672,6 @@ async def test_vanished_primary_is_locked_out_once_it_is_back(deploy: Deploy, fl
         cursor.execute("INSERT INTO app.writes (id) VALUES (1)")
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 async def test_hung_primary_is_not_touched_when_it_wakes_up_after_the_lease_is_gone(deploy: Deploy) -> None:
     node_state = await deploy("p -> r1", semi_sync=True)

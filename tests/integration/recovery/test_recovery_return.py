@@ -59,7 +59,6 @@ async def failover(node_state: LabWorld, fleet: Fleet) -> Recovery:
     return await node_state.recover()
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 async def test_successor_waits_like_the_failed_primary_and_a_lost_replica_is_kept_apart() -> None:
     async with Lab() as lab:
@@ -97,7 +96,6 @@ async def test_successor_waits_like_the_failed_primary_and_a_lost_replica_is_kep
 COPIES = ("--plugin-load-add=mysql_clone.so", "--rpl-semi-sync-source-timeout=600000")
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 @pytest.mark.mysql
 async def test_former_primary_rejoins_only_if_its_data_fits_and_is_rebuilt_otherwise() -> None:
     async with Lab() as lab:

@@ -90,7 +90,6 @@ async def outcome(fleet: Fleet, table: str, database: str = "d") -> list[tuple[s
     return [tuple(text for result in end.results for text in (result.reason, *result.keys)) for end in ends]
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("kind", _KEYS)
 async def test_any_key_reaches_each_row_once(fleet: Fleet, kind: str) -> None:
     (columns, key, values), table = _KEYS[kind], f"key_{kind}"
@@ -109,7 +108,6 @@ async def test_any_key_reaches_each_row_once(fleet: Fleet, kind: str) -> None:
     assert [(result.differs, len(result.keys)) for result in changed.results] == [(True, 2)]
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_smallest_change_of_any_type_is_found(fleet: Fleet) -> None:
     for number, (column, (original, changed)) in enumerate(_VALUES.items()):
         await create(
@@ -121,7 +119,6 @@ async def test_smallest_change_of_any_type_is_found(fleet: Fleet) -> None:
         assert await outcome(fleet, f"v{number}") == [("rows differ", "id=2"), ()], column
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize(
     ("change", "expected"),
     [
@@ -144,7 +141,6 @@ async def test_difference_is_named(fleet: Fleet, change: str, expected: tuple[st
     assert await outcome(fleet, "t") == [expected, ()]
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_what_a_client_reads_alike_is_equal(fleet: Fleet) -> None:
     await create(
         fleet,
@@ -159,7 +155,6 @@ async def test_what_a_client_reads_alike_is_equal(fleet: Fleet) -> None:
         assert await outcome(fleet, table, "dumped") == [(), ()], table
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("column", ["JSON", "LONGTEXT", "LONGBLOB"])
 async def test_different_values_above_the_packet_limit_are_not_equal(fleet: Fleet, column: str) -> None:
     table, value = f"long_{column.lower()}", "JSON_ARRAY(REPEAT('x', 2000000), {})"
@@ -173,7 +168,6 @@ async def test_different_values_above_the_packet_limit_are_not_equal(fleet: Flee
     assert "rows differ" not in same
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_table_that_cannot_be_compared_is_not_equal(fleet: Fleet) -> None:
     await create(
         fleet,
@@ -194,7 +188,6 @@ async def test_table_that_cannot_be_compared_is_not_equal(fleet: Fleet) -> None:
     assert await outcome(fleet, "t", "unlogged") == [("a filter of the primary's binary log excludes it",)] * 2
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_table_that_is_altered_between_chunks_is_not_equal(fleet: Fleet) -> None:
     await create(fleet, "CREATE TABLE altered LIKE numbers", "INSERT INTO altered SELECT n FROM numbers")
     p, r, _ = map(instance_of, fleet)
@@ -227,7 +220,6 @@ async def _writing(primary: LabInstance) -> AsyncIterator[None]:
         await writer
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_writes_neither_hide_a_difference_nor_look_like_one(fleet: Fleet) -> None:
     await create(fleet, "CREATE TABLE hot (id INT PRIMARY KEY, a INT)", "INSERT INTO hot SELECT n, n FROM numbers")
     await change_unlogged(fleet["r"], "UPDATE d.hot SET a = 0 WHERE id = 5")
@@ -238,13 +230,11 @@ async def test_writes_neither_hide_a_difference_nor_look_like_one(fleet: Fleet) 
             assert same in ((), ("rows change too often", "id=1"))
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_account_that_sees_only_some_tables_is_refused(fleet: Fleet) -> None:
     with comparer_of(fleet, fleet.credentials.app) as comparer, pytest.raises(ComparisonFailed, match="lacks SELECT"):
         await comparer.tables(instance_of(fleet.primary), lambda: None)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_busy_primary_is_not_read(fleet: Fleet) -> None:
     p, r, _ = map(instance_of, fleet)
     with fleet.primary.connect() as holder, holder.cursor() as cursor, comparer_of(fleet) as comparer:
@@ -266,7 +256,6 @@ async def test_busy_primary_is_not_read(fleet: Fleet) -> None:
         client.join()
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_commit_that_a_replica_applies_while_it_waits_on_the_primary_is_no_difference(fleet: Fleet) -> None:
     p, r, _ = fleet
     source, replica = ("master", "slave") if p.flavor is Flavor.MARIADB else ("source", "replica")

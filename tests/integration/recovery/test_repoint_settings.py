@@ -97,7 +97,6 @@ FLEETS = [
 ]
 
 
-@pytest.mark.needs_mysql("8.0.20", "newer channel options")
 @pytest.mark.parametrize(("topology", "flavor"), FLEETS)
 async def test_repoint_changes_nothing_but_the_source(lab: Lab, topology: str, flavor: Flavor) -> None:
     fleet = await lab.deploy(topology, flavor=flavor)
@@ -147,7 +146,6 @@ async def test_repoint_reports_a_backlog_that_has_not_arrived(lab: Lab, flavor: 
         executor.stop()
 
 
-@pytest.mark.needs_mysql("8.0.20", "newer channel options")
 @pytest.mark.mysql
 async def test_frozen_replica_keeps_its_applier_and_its_settings(lab: Lab) -> None:
     fleet = await lab.deploy("p -> r1 r2 r3")
@@ -181,7 +179,6 @@ async def test_frozen_replica_keeps_its_applier_and_its_settings(lab: Lab) -> No
     await eventually(has_left_the_former_log, within=30)
 
 
-@pytest.mark.needs_mysql("8.0.20", "newer channel options")
 @pytest.mark.parametrize(
     ("flavor", "version"),
     [

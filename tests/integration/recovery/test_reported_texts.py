@@ -102,7 +102,6 @@ def _recreate(server: LabInstance, text: str) -> bool:
     return True
 
 
-@pytest.mark.needs_mysql("8.0.18", "PRIVILEGE_CHECKS_USER")
 async def test_channel_is_created_again_as_it_was(lab: Lab, flavor: Flavor) -> None:
     server = await _server(lab, flavor)
     left_out = {text for text in FRAGMENTS if not await asyncio.to_thread(_recreate, server, text)}

@@ -21,7 +21,6 @@ async def never_written(server: InstanceKey, fingerprint: str) -> None:
     raise AssertionError
 
 
-@pytest.mark.needs_mysql("8.0", "caching_sha2_password")
 @pytest.mark.mysql
 async def test_server_with_another_key_gets_no_password_until_its_pin_is_deleted() -> None:
     async with Lab() as lab:

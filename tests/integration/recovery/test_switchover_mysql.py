@@ -23,7 +23,6 @@ from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_
 from tests.support.recovery.topologies import RECOVERY
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.quick
 @pytest.mark.parametrize("flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])
 async def test_primary_hands_over_and_back_and_nothing_is_lost(flavor: Flavor) -> None:
@@ -64,7 +63,6 @@ async def has(instance: LabInstance, numbers: list[int]) -> bool:
     return await rows(instance) == numbers
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 @pytest.mark.timeout(300)
 async def test_bad_days_of_a_switchover_end_as_it_was_before() -> None:

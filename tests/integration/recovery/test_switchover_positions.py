@@ -44,7 +44,6 @@ async def test_primary_without_gtid_hands_over_and_back_and_nothing_is_lost(flav
 
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("flavor", [pytest.param(f, marks=getattr(pytest.mark, f.value), id=f.value) for f in Flavor])
-@pytest.mark.needs_mysql("8.0", "on 5.7.20, the sibling is lost; the cause is not known")
 async def test_old_primary_may_write_to_its_log_what_changes_no_data(flavor: Flavor) -> None:
     async with Lab() as lab:
         fleet = await lab.deploy("p -> r1 r2", flavor=flavor)
@@ -71,7 +70,6 @@ async def test_old_primary_may_write_to_its_log_what_changes_no_data(flavor: Fla
             node_state.executor.stop()
 
 
-@pytest.mark.needs_mysql("8.0", "dynamic privileges")
 @pytest.mark.mysql
 async def test_target_whose_applier_was_stopped_to_tell_where_it_is_goes_on_when_it_is_not_promoted() -> None:
     async with Lab() as lab:

@@ -28,7 +28,6 @@ BOUNDARIES: Final = (
 )
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("by_gtid", [True, False], ids=["by GTID", "without GTID"])

@@ -38,7 +38,6 @@ async def assert_only_writable(fleet: Fleet, primary: LabInstance) -> None:
     assert [each.name for each in fleet if await is_writable(each)] == [primary.name]
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 @pytest.mark.timeout(300)
 async def test_switchover_is_carried_out_by_whoever_leads_and_survives_the_death_of_that_node(tmp_path: Path) -> None:

@@ -65,7 +65,6 @@ async def assert_untouched(world: LabWorld, refused: Recovery, number: int) -> N
     assert sources == [(), (key_of(p),), (key_of(p),)]
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.core
 async def test_target_that_refuses_the_replication_account_is_not_promoted(world: LabWorld) -> None:
     p, r1, r2 = world.fleet
@@ -89,7 +88,6 @@ async def test_target_that_refuses_the_replication_account_is_not_promoted(world
     await eventually(partial(has_row, r2, 2), within=10)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_only_acknowledging_replica_tries_its_login_and_returns(world: LabWorld) -> None:
     p, r1, r2 = world.fleet
     side, replica = ("slave", "SLAVE") if p.flavor is Flavor.MARIADB else ("replica", "REPLICA")
@@ -120,7 +118,6 @@ async def test_only_acknowledging_replica_tries_its_login_and_returns(world: Lab
     await eventually(partial(has_row, r2, 3), within=10)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 async def test_login_is_tried_without_gtids(lab: Lab) -> None:
     fleet = await lab.deploy("p -> r1 r2")
@@ -166,7 +163,6 @@ async def create_jobs(world: LabWorld) -> None:
     await world.fleet.caught_up()
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_long_write_is_left_alone_or_waited_for(world: LabWorld) -> None:
     p, r1, _ = world.fleet
     await create_jobs(world)
@@ -192,7 +188,6 @@ async def test_long_write_is_left_alone_or_waited_for(world: LabWorld) -> None:
     assert await r1.query("SELECT MIN(done) AS done FROM app.jobs") == [{"done": 1}]
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_statement_that_cannot_be_rolled_back_is_left_alone(world: LabWorld) -> None:
     p = world.fleet.primary
     await p.execute("CREATE TABLE app.old (id INT) ENGINE = MyISAM", "INSERT INTO app.old VALUES (1), (2)")
@@ -205,7 +200,6 @@ async def test_statement_that_cannot_be_rolled_back_is_left_alone(world: LabWorl
     assert await p.query("SELECT id FROM app.old") == [{"id": 11}, {"id": 12}]
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_transaction_that_outlasts_the_drain_never_sees_a_read_only_server(world: LabWorld) -> None:
     p, r1, _ = world.fleet
     errors = []
@@ -225,7 +219,6 @@ async def test_transaction_that_outlasts_the_drain_never_sees_a_read_only_server
     assert (await is_writable(r1), await rows(r1)) == (True, [])
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_prepared_xa_transaction_is_warned_of_and_moves(world: LabWorld) -> None:
     write = "INSERT INTO app.writes (id) VALUES (1)"
     await world.fleet["p"].execute("XA START 'x'", write, "XA END 'x'", "XA PREPARE 'x'")
@@ -258,7 +251,6 @@ async def test_target_that_lacks_the_plugin_of_an_application_is_not_promoted(la
         world.executor.stop()
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("begins_before", [StepKind.AWAIT_WRITES, StepKind.BLOCK])
 async def test_shutdown_kills_a_long_write_and_moves_the_role(world: LabWorld, begins_before: StepKind) -> None:
     p, r1, _ = world.fleet
@@ -272,7 +264,6 @@ async def test_shutdown_kills_a_long_write_and_moves_the_role(world: LabWorld, b
     assert await r1.query("SELECT MAX(done) AS done FROM app.jobs") == [{"done": 0}]
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_strict_switchover_has_not_succeeded_until_a_commit_has_completed(world: LabWorld) -> None:
     p, _, r2 = world.fleet
 

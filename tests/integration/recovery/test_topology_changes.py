@@ -350,7 +350,6 @@ async def _writers(node_state: ChangeWorld, replica: LabInstance) -> None:
         assert await p.variable("tx_read_only") in ("OFF", "0")
 
 
-@pytest.mark.needs_mysql("8.0", "dynamic privileges")
 @pytest.mark.mysql
 @pytest.mark.timeout(300)
 async def test_change_that_fails_half_way_is_undone_and_acknowledgements_are_kept(lab: Lab) -> None:
@@ -401,7 +400,6 @@ async def _killed(node_state: ChangeWorld, instance: LabInstance) -> None:
     assert refused(gone) is ChangeRefusal.NO_SUCH_SESSION
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.core
 @pytest.mark.mysql
 @pytest.mark.parametrize("flavor", Flavor)

@@ -25,7 +25,6 @@ from tests.support.recovery.lab_world import LabWorld, insert, is_writable, key_
 CLONES = ("--plugin-load-add=mysql_clone.so",)
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 @pytest.mark.mysql
 @pytest.mark.timeout(240)
 async def test_applier_and_copy_that_are_waited_for_are_given_up_at_once() -> None:

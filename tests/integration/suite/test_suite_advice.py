@@ -38,7 +38,6 @@ def commands(status: str) -> list[str]:
     return re.findall(r"^ +\d\. primacy (.*)$", status, re.MULTILINE)
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 async def test_errant_transactions_are_injected_only_if_they_change_no_data(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b", semi_sync=True)
     p, a, b = fleet
@@ -101,7 +100,6 @@ async def test_row_inserted_on_a_replica_has_one_advice_under_load(lab: Lab, fla
         assert ("server rebuild" if flavor is Flavor.MYSQL else "restore a backup") in to_do.pop()
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_status_names_no_refused_command_after_the_last_writes_are_gone(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b", semi_sync=True)
     p, a, b = fleet
@@ -124,7 +122,6 @@ async def test_status_names_no_refused_command_after_the_last_writes_are_gone(la
         assert "--durability strict" in commands(status)[1]
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 async def test_dump_that_reached_no_replica_is_reported_with_a_rebuild_from_the_primary(
     lab: Lab, tmp_path: Path
 ) -> None:
@@ -152,7 +149,6 @@ async def test_dump_that_reached_no_replica_is_reported_with_a_rebuild_from_the_
         await status_with(operator, "writes FAIL", "server rebuild")
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_status_names_the_replica_that_a_failover_waits_for(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a", semi_sync=True)
     p, a = fleet
@@ -164,7 +160,6 @@ async def test_status_names_the_replica_that_a_failover_waits_for(lab: Lab, tmp_
         await status_with(operator, f"{a.port} to apply its relay log", f"still to apply: {p.server_uuid}")
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", list(Flavor))
 async def test_advised_start_of_a_failed_applier_ends_the_outage(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
@@ -227,7 +222,6 @@ async def test_status_names_the_session_at_the_head_of_the_queue(lab: Lab, flavo
     await asyncio.gather(bystander, return_exceptions=True)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", Flavor)
 async def test_start_of_the_old_primary_precedes_work_on_the_last_replica(
     lab: Lab, flavor: Flavor, tmp_path: Path

@@ -27,7 +27,6 @@ async def flushing(server: LabInstance) -> tuple[int, ...]:
     return tuple(map(int, row.values()))
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 @pytest.mark.parametrize("flavor", Flavor, ids=lambda flavor: flavor.value)
 @pytest.mark.parametrize("victim", ["leader", "candidate"])

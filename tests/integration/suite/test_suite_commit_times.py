@@ -16,7 +16,7 @@ from lab.nodes.suite import Suite
 from lab.replication import fail_receiver, is_replicating, switch_gtid_off
 from lab.writer import Writer
 
-pytestmark = [pytest.mark.mysql, pytest.mark.needs_mysql("8.0", "commit times"), pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.mysql, pytest.mark.timeout(400)]
 
 _OPTIONS = ("--max-binlog-size=65536", "--replica-parallel-workers=4", "--replica-preserve-commit-order=ON")
 _WITHOUT_GTIDS = ("--gtid-mode=OFF", "--read-only=ON")

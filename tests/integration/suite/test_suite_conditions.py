@@ -28,7 +28,6 @@ SETTINGS = {
 DEAD_SEED = "127.0.0.1:1"
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
 async def test_conditions_need_evidence(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     misnamed = {"r2": ["--report-host=nowhere.invalid"]}

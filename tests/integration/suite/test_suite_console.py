@@ -40,7 +40,6 @@ async def _confirm(page: Page, verb: str) -> None:
     await page.get_by_role("button", name="Close").click()
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_console_moves_a_replica_switches_over_and_shows_a_failover(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2 r3", semi_sync=True)
     async with Suite(fleet, tmp_path, nodes=1) as suite, chromium() as browser:
@@ -74,7 +73,6 @@ async def _finish(page: Page, verb: str, note: str = "") -> None:
     await page.get_by_role("button", name="Close").click()
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_console_discovers_checks_verifies_and_drains_a_cluster(lab: Lab, tmp_path: Path) -> None:
     expect.set_options(timeout=4 * _WITHIN_MS)
     fleet = await lab.deploy("p -> r1 r2", semi_sync=True)

@@ -10,7 +10,6 @@ from lab.sites import Layout, SemiSync, deploy, subnet
 from lab.sites.node import NodeUnavailable
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 @pytest.mark.timeout(500)
 async def test_router_of_a_site_that_is_cut_off_is_part_of_that_failure() -> None:

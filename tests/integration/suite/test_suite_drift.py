@@ -57,7 +57,6 @@ async def test_primary_that_reuses_gtids_is_diverged_with_the_replica_that_has_f
         await operator.run("switchover shop --to {b}", code=1)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize(
     ("flavor", "by_sql"),
     [

@@ -94,7 +94,6 @@ async def set_heartbeat(replica: LabInstance, seconds: int) -> None:
     await replica.execute("STOP REPLICA", f"CHANGE {change}_HEARTBEAT_PERIOD = {seconds}", "START REPLICA")
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", Flavor)
 async def test_strict_durability_is_established_kept_and_lowered(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     fleet = await lab.deploy("p@dc1 -> near@dc1 far@dc2", flavor=flavor)
@@ -163,7 +162,6 @@ async def test_strict_durability_is_established_kept_and_lowered(lab: Lab, tmp_p
         await commit
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize(("flavor", "durability"), [(Flavor.MYSQL, ""), (Flavor.MARIADB, "strict")])
 async def test_pair_is_protected_again_after_failover_and_rejoin(
     lab: Lab, tmp_path: Path, flavor: Flavor, durability: str
@@ -189,7 +187,6 @@ async def test_pair_is_protected_again_after_failover_and_rejoin(
         assert (await semi_sync(p))["enabled"] == "OFF"
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", Flavor)
 async def test_backup_on_the_last_replica_does_not_keep_the_new_primary_from_committing(
     lab: Lab, tmp_path: Path, flavor: Flavor
@@ -214,7 +211,6 @@ async def test_backup_on_the_last_replica_does_not_keep_the_new_primary_from_com
         assert free.endpoint in await suite.node(1).primaries()
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_missing_privilege_for_the_plugins_is_named_and_so_is_the_cluster(lab: Lab, tmp_path: Path) -> None:
     p, r = fleet = await lab.deploy("p@dc1 -> r@dc1")
     cluster = Cluster(fleet, tmp_path)
@@ -256,7 +252,6 @@ async def test_missing_privilege_for_the_plugins_is_named_and_so_is_the_cluster(
         await cluster.until(advises_by_name)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_documented_grants_suffice_for_strict_durability_and_purging(lab: Lab, tmp_path: Path) -> None:
     p, r = fleet = await lab.deploy("p@dc1 -> r@dc1")
     page = (Path(__file__).parents[3] / "docs/reference/accounts.md").read_text(encoding="utf-8")
@@ -276,7 +271,6 @@ async def test_documented_grants_suffice_for_strict_durability_and_purging(lab: 
         assert "command-grants" not in (await primacy("preflight", p.endpoint, "--output=json", node)).out
 
 
-@pytest.mark.needs_mysql("8.0.18", "PRIVILEGE_CHECKS_USER")
 async def test_appliers_with_few_privileges_survive_the_release_of_waiting_commits(lab: Lab, tmp_path: Path) -> None:
     options = ("--rpl-semi-sync-source-timeout=86400000",)
     p, r = fleet = await lab.deploy("p -> r", semi_sync=True, options=options)

@@ -29,7 +29,6 @@ from services.shared.runtime.rpc.status import parse_error
 pytestmark = [pytest.mark.timeout(240)]
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.quick
 @pytest.mark.parametrize(
     "flavor",
@@ -59,7 +58,6 @@ async def test_replica_takes_over_from_a_killed_primary(lab: Lab, tmp_path: Path
         assert await source_of(fleet["r3"]) == fleet["r2"].endpoint
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.quick
 @pytest.mark.mysql
 async def test_leader_that_dies_with_the_primary_is_replaced_and_a_replica_promoted(lab: Lab, tmp_path: Path) -> None:
@@ -161,7 +159,6 @@ async def test_primary_that_only_we_cannot_reach_is_left_alone(lab: Lab, tmp_pat
             assert [entry.epoch for entry in (await node.primaries()).values()] == [1]
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 async def test_hung_primary_that_wakes_up_acknowledges_nothing_more(lab: Lab, tmp_path: Path) -> None:
     # It must resume within its semi-sync timeout, also after a slow failover.
@@ -192,7 +189,6 @@ async def test_hung_primary_that_wakes_up_acknowledges_nothing_more(lab: Lab, tm
         await eventually(open_again, within=8, retry_on=pymysql.err.MySQLError, message=suite.logs)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 @pytest.mark.timeout(420)
 async def test_leader_killed_at_any_moment_of_a_failover_leaves_one_primary(lab: Lab, tmp_path: Path) -> None:

@@ -24,7 +24,6 @@ pytestmark = [
 ]
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_primary_survives_a_blip_and_is_replaced_after_the_timeout(
     lab: Lab, tmp_path: Path, flavor: Flavor
 ) -> None:

@@ -30,7 +30,6 @@ async def first_failover(sites: Sites) -> recovery_pb2.Recovery:
     return (await eventually(ended, within=90, retry_on=NodeUnavailable))[-1]
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_claims_hold_through_consecutive_failovers() -> None:
     plans = [Plan(0, Fault(Action.KILL)), Plan(1, Fault(Action.KILL))]
     layout = Layout("strict", semi_sync=SemiSync.NO_TIMEOUT)
@@ -48,7 +47,6 @@ async def test_soak_rejects_an_asynchronous_cluster_that_loses_writes(flavor: Fl
     assert set(outcome.violations) == {Violation.NOT_LINEARIZABLE, Violation.LOSS_BEYOND_POLICY}, outcome.report
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_no_loss_is_not_claimed_while_the_old_primary_can_acknowledge() -> None:
     async with deploy(Layout("semi-sync", semi_sync=SemiSync.DEFAULT_TIMEOUT)) as sites:
         old_primary = await sites.primary()

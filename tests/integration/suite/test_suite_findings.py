@@ -70,7 +70,6 @@ def endpoint(instance: LabInstance) -> str:
     return instance.endpoint
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_what_is_wrong_with_servers_is_found_with_its_cause_and_its_cure(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2")
     async with Suite(fleet, tmp_path, nodes=1, settings=SETTINGS) as suite:

@@ -16,7 +16,7 @@ from services.shared.topology.server import Flavor
 
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 
-_COUNT_ERRORS = "--performance-schema-error-size=6000"
+_COUNT_ERRORS = "--loose-performance-schema-error-size=6000"
 _RESET_COUNTS = "TRUNCATE performance_schema.events_errors_summary_global_by_error"
 
 
@@ -47,7 +47,6 @@ async def _refuses_an_unsafe_workload(operator: Operator, primary: LabInstance) 
     await primary.execute(_RESET_COUNTS)
 
 
-@pytest.mark.needs_mysql("8.0", "SET PERSIST")
 @pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
 async def test_gtids_are_enabled_without_an_application_error_and_a_failover_keeps_every_replica(
     lab: Lab, tmp_path: Path, flavor: Flavor
@@ -55,6 +54,7 @@ async def test_gtids_are_enabled_without_an_application_error_and_a_failover_kee
     is_mysql = flavor is Flavor.MYSQL
     fleet = await lab.deploy("p -> a b", flavor=flavor, options=[_COUNT_ERRORS] if is_mysql else [])
     p, a, b = fleet
+    is_5_7 = p.version.startswith("5.7")  # It neither counts unsafe statements nor persists settings.
     async with suite_of(fleet, tmp_path) as suite:
         operator = await named_shop(suite, fleet)
         await _without_gtids(fleet)
@@ -67,20 +67,25 @@ async def test_gtids_are_enabled_without_an_application_error_and_a_failover_kee
         await eventually(names_the_command, within=20)
         with Writer([p], pause_s=0.01, answer_timeout_s=30) as writer:
             assert "planned" in await operator.run("cluster enable-gtid shop --plan")
-            if is_mysql:
+            if is_5_7:
+                unknown = await operator.run("cluster enable-gtid shop --observe 100ms", code=1)
+                assert "--observe 0s" in " ".join(unknown.split())
+            elif is_mysql:
                 assert await p.variable("enforce_gtid_consistency") == "OFF"
                 await _refuses_an_unsafe_workload(operator, p)
 
             # A replica that cannot catch up interrupts the change, and the same command completes it.
             with b.connect(account=b.credentials.management) as holder, holder.cursor() as cursor:
                 cursor.execute("FLUSH TABLES WITH READ LOCK")
-                stopped = await operator.run("cluster enable-gtid shop --observe 500ms --step-timeout 3s", code=1)
+                period = "0s" if is_5_7 else "500ms"
+                stopped = await operator.run(f"cluster enable-gtid shop --observe {period} --step-timeout 3s", code=1)
                 assert "not within 3 s" in " ".join(stopped.split())
                 assert not is_mysql or await p.variable("gtid_mode") == "ON_PERMISSIVE"
             assert "All members of shop now use GTIDs." in await operator.run("cluster enable-gtid shop")
             count = writer.count
             await eventually(lambda: writer.count > count + 10, within=20)
         assert writer.count == writer.offered
+        assert not is_mysql or [await replica.variable("super_read_only") for replica in (a, b)] == ["ON", "ON"]
         assert "already uses GTIDs" in await operator.run("cluster enable-gtid shop", code=1)
 
         # Without GTIDs, a failover loses a replica that is behind the others.
@@ -92,7 +97,8 @@ async def test_gtids_are_enabled_without_an_application_error_and_a_failover_kee
         await operator.run("server rule set {b} must-not")
         p.kill()
         await operator.await_roles("shop", {"p": "deposed", "a": "primary", "b": "replica"})
-        await p.start(*(["--gtid-mode=OFF", "--enforce-gtid-consistency=OFF"] if is_mysql else []), persisted=is_mysql)
+        persists = is_mysql and not is_5_7
+        await p.start(*(["--gtid-mode=OFF", "--enforce-gtid-consistency=OFF"] if persists else []), persisted=persists)
         await operator.await_roles("shop", {"p": "replica", "a": "primary", "b": "replica"})
         await a.execute("INSERT INTO app.writes (id) VALUES (-2)")
         for replica in (p, b):
@@ -101,7 +107,6 @@ async def test_gtids_are_enabled_without_an_application_error_and_a_failover_kee
         assert not await writer.lost_ids(a)
 
 
-@pytest.mark.needs_mysql("8.0", "a change of gtid_mode under super_read_only")
 async def test_interrupted_change_is_reported_survives_a_failover_and_is_completed(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b")
     p, a, b = fleet

@@ -122,7 +122,6 @@ async def test_reads_outlive_a_primary_that_is_not_replaced(lab: Lab, tmp_path: 
             await eventually(lambda: not proxy.servers_up(readers), within=60, message=lambda: proxy.log)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(
     ("flavor", "durability"),

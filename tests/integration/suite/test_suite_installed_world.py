@@ -110,9 +110,7 @@ async def test_third_node_that_reaches_no_server_is_healthy_and_completes_the_qu
         await await_writes_on(world, second)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @MYSQL
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_strict_primary_that_dies_just_after_its_replica_has_reconnected_is_replaced() -> None:
     """This also follows the first switchover of a cluster, after which primacy shortens `replica_net_timeout`."""
     async with install_world(replace(pair(Flavor.MYSQL), node_sites=("dc1",)), applications=False) as world:

@@ -79,7 +79,6 @@ async def assert_heals_with_primary(pair: Pair, *, is_restored: bool = False) ->
     await pair.fleet.caught_up()
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("is_seen", [True, False], ids=["primacy enables it", "the operator enables it"])
 async def test_commits_that_an_operator_has_released_prevent_a_failover(
     lab: Lab, tmp_path: Path, flavor: Flavor, is_seen: bool
@@ -110,7 +109,6 @@ async def test_commits_that_an_operator_has_released_prevent_a_failover(
         assert not await writer.lost_ids(replica)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_connected_replica_ends_the_degradation(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     async with pair_of(lab, tmp_path, flavor, STRICT) as pair:
         primary, replica = pair.fleet
@@ -131,7 +129,6 @@ async def test_connected_replica_ends_the_degradation(lab: Lab, tmp_path: Path, 
         assert not await writer.lost_ids(replica)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("lags", [True, False], ids=["lagging", "caught up"])
 async def test_restart_of_replication_prevents_a_failover_only_if_it_deletes_transactions(
     lab: Lab, tmp_path: Path, flavor: Flavor, lags: bool
@@ -161,7 +158,6 @@ async def test_restart_of_replication_prevents_a_failover_only_if_it_deletes_tra
         assert not await writer.lost_ids(replica)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_replica_that_has_lost_its_relay_log_is_recorded(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     async with pair_of(lab, tmp_path, flavor, STRICT, behind_proxies=True) as pair:
         primary, replica = pair.fleet

@@ -43,7 +43,6 @@ async def scrape(port: int) -> str:
     return text
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_failover_leaves_a_trace_metrics_and_a_message(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> r1 r2", semi_sync=True)
     spans, figures, messages = Spans(), Figures(), list[dict[str, Any]]()

@@ -49,7 +49,6 @@ async def test_roll_continues_after_a_failed_command_and_a_member_is_retired(lab
         assert fleet["p"].endpoint not in await suite.node(1).instances()
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 async def test_blank_server_is_added_with_the_login_of_its_administrator(lab: Lab, tmp_path: Path) -> None:
     fleet, (blank,) = await lab.deploy("p -> a"), await lab.deploy("blank")
     accounts, password_file = fleet.credentials, tmp_path / "admin"

@@ -26,7 +26,6 @@ async def problems(operator: Operator) -> set[str]:
     return {advice["check"] for advice in report["advice"] if advice["severity"] != "ADVICE_SEVERITY_NOTE"}
 
 
-@pytest.mark.needs_mysql("8.0", "SET PERSIST")
 @pytest.mark.mysql
 async def test_mysql_keeps_the_applied_settings_in_a_restart(lab: Lab, tmp_path: Path) -> None:
     options = (*_UNSAFE, "--relay-log-recovery=OFF")

@@ -144,7 +144,6 @@ async def skip_transaction(node: SuiteNode, primary: LabInstance, replica: LabIn
         await run(node, f"server replication skip {replica.endpoint}")
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("flavor", Flavor, ids=lambda flavor: flavor.value)

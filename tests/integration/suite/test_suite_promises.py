@@ -24,7 +24,6 @@ from tests.support.recovery.lab_world import insert, rows
 pytestmark = [pytest.mark.mysql, pytest.mark.timeout(300)]
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize(
     ("flavor", "older", "newer"), [(Flavor.MYSQL, "8.0", "8.4"), (Flavor.MARIADB, "10.11", "11.8")]
 )
@@ -55,7 +54,6 @@ async def test_strict_failover_halfway_through_an_upgrade(
         assert await rows(old) == [1, 2]
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("topology", ["p -> standby late{delay=3600}", "p -> standby"])
 async def test_strict_cluster_with_one_acknowledging_replica(lab: Lab, tmp_path: Path, topology: str) -> None:
     fleet = await lab.deploy(topology, semi_sync=True)

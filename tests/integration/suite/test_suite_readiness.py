@@ -160,7 +160,6 @@ async def test_certificate_that_expires_tomorrow_is_not_healthy(lab: Lab, tmp_pa
         )
 
 
-@pytest.mark.needs_mysql("5.7.28", "TLS 1.2")
 @pytest.mark.parametrize(
     ("flavor", "statement"),
     [
@@ -183,7 +182,6 @@ async def test_connected_channel_without_tls_is_reported_once_its_source_require
             await expect_readiness(suite, "")
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", list(Flavor))
 async def test_events_move_with_the_primary_or_are_reported_before(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
     p, a = fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)

@@ -121,7 +121,6 @@ async def managed(
         yield suite
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_cluster_heals_itself_after_two_failovers(flavor: Flavor, tmp_path: Path) -> None:
     source = "source" if flavor is Flavor.MYSQL else "master"
@@ -257,7 +256,6 @@ async def is_healthy(suite: Suite) -> bool:
     return True
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 @pytest.mark.mysql
 async def test_blank_server_is_cloned_from_the_primary_unless_its_commits_wait(tmp_path: Path) -> None:
     async with Lab() as lab:
@@ -291,7 +289,6 @@ async def test_blank_server_is_cloned_from_the_primary_unless_its_commits_wait(t
             await eventually(is_member, within=20)
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 @pytest.mark.mysql
 async def test_slow_copy_yields_to_a_failover_and_can_be_repeated(tmp_path: Path) -> None:
     async with Lab() as lab:
@@ -333,7 +330,6 @@ async def unlogged(server: LabInstance, statement: str) -> None:
     )
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 @pytest.mark.mysql
 async def test_withheld_privileges_are_reported_before_anything_is_changed(tmp_path: Path) -> None:
     async with Lab() as lab:
@@ -395,7 +391,6 @@ async def changing_tables(primary: LabInstance) -> AsyncIterator[None]:
         changing.cancel()
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 @pytest.mark.mysql
 async def test_clone_is_refused_for_tables_that_it_would_leave_empty(tmp_path: Path) -> None:
     engines = ("MyISAM", "CSV", "ARCHIVE")
@@ -506,7 +501,6 @@ async def _are_published(suite: Suite, count: int) -> bool:
     return len(await suite.node(1).primaries()) == count
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 @pytest.mark.core
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_standby_that_has_taken_writes_becomes_a_standby_again(flavor: Flavor, tmp_path: Path) -> None:

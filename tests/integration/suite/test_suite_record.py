@@ -121,7 +121,6 @@ async def test_forgotten_former_primary_with_a_replica_is_split_off_as_advised(l
         await eventually(are_healthy, within=60, message=suite.logs)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_forgotten_seed_stays_forgotten_and_a_cluster_can_return(lab: Lab, tmp_path: Path) -> None:
     fleet = await lab.deploy("p -> a b c", semi_sync=True)
     async with suite_of(fleet, tmp_path) as suite:

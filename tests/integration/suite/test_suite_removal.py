@@ -32,7 +32,6 @@ async def write(server: LabInstance, row_id: int) -> None:
     await server.execute(f"INSERT INTO app.writes (id) VALUES ({row_id})", timeout_s=60)
 
 
-@pytest.mark.needs_mysql("8.0", "SET PERSIST")
 @pytest.mark.parametrize("flavor", Flavor)
 async def test_primary_needs_no_manager_after_the_commands_of_the_page(
     lab: Lab, tmp_path: Path, flavor: Flavor
@@ -55,7 +54,6 @@ async def test_primary_needs_no_manager_after_the_commands_of_the_page(
     assert not await is_read_only(p)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", Flavor)
 async def test_undo_completes_the_commits_that_wait_for_a_dead_replica(
     lab: Lab, tmp_path: Path, flavor: Flavor
@@ -72,7 +70,6 @@ async def test_undo_completes_the_commits_that_wait_for_a_dead_replica(
             assert f"undone on {p.endpoint}" in await operator.run("cluster forget shop --undo-settings")
 
 
-@pytest.mark.needs_mysql("8.0", "SET PERSIST")
 async def test_settings_are_kept_unless_asked_and_can_be_undone_by_sql(lab: Lab, tmp_path: Path) -> None:
     p, a = fleet = await lab.deploy("p -> a", semi_sync=True)
     async with suite_of(fleet, tmp_path) as suite:

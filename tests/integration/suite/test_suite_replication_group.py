@@ -56,7 +56,6 @@ async def recoveries(node: SuiteNode) -> list[recovery_pb2.Recovery]:
     return found
 
 
-@pytest.mark.needs_mysql("8.0.13", "the lab's Group Replication")
 async def test_group_elects_by_itself_and_the_replica_of_its_dead_member_follows_another(
     lab: Lab, tmp_path: Path
 ) -> None:
@@ -110,7 +109,6 @@ async def test_group_elects_by_itself_and_the_replica_of_its_dead_member_follows
             assert set((await members_seen_by(member)).values()) == {"ONLINE"}
 
 
-@pytest.mark.needs_mysql("8.0.13", "the lab's Group Replication")
 @pytest.mark.parametrize("version", ["8.0", ""], ids=["8.0", "default"])
 async def test_primary_that_restarts_outside_its_group_is_not_reopened(lab: Lab, tmp_path: Path, version: str) -> None:
     a, b = fleet = await lab.deploy("a; b", version=version)

@@ -47,7 +47,6 @@ async def dumping(replica: LabInstance, primary: LabInstance) -> AsyncIterator[N
         await dump.communicate()
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_pair_fails_over_during_a_dump(lab: Lab, flavor: Flavor, tmp_path: Path) -> None:
     p, r = fleet = await lab.deploy("p -> r", flavor=flavor, semi_sync=True)
@@ -64,7 +63,6 @@ async def test_pair_fails_over_during_a_dump(lab: Lab, flavor: Flavor, tmp_path:
         assert await has_rows(r, 1)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_replica_with_a_dump_hands_over_the_last_write(flavor: Flavor, tmp_path: Path) -> None:
     async with strict("p -> a dumped", flavor, tmp_path) as (suite, (p, a, dumped)), dumping(dumped, p):
@@ -81,7 +79,6 @@ async def test_replica_with_a_dump_hands_over_the_last_write(flavor: Flavor, tmp
         assert await threads_of(dumped) == (a.endpoint, "Yes", "Yes")
 
 
-@pytest.mark.needs_mysql("8.0", "the backup lock")
 @pytest.mark.mysql
 async def test_replica_with_a_physical_backup_stays_stopped_and_acknowledges(tmp_path: Path) -> None:
     async with strict("p -> copied b", Flavor.MYSQL, tmp_path) as (suite, (p, copied, b)):
@@ -137,7 +134,6 @@ def reading_log(source: LabInstance, file: str) -> Iterator[None]:
         yield
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 async def test_reader_of_the_binary_log_is_not_taken_for_a_new_acknowledger(lab: Lab, tmp_path: Path) -> None:
     p, *_ = fleet = await lab.deploy("p -> a b")

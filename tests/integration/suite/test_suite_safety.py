@@ -136,7 +136,6 @@ async def test_replica_with_a_purged_errant_transaction_is_not_preferred(lab: La
         assert (failover.successor, list(failover.lost_replicas)) == (r2.endpoint, [])
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 @pytest.mark.parametrize("falls_back", [True, False], ids=["default timeout", "infinite timeout, then a shutdown"])
 async def test_loss_of_a_primary_that_is_cut_off_is_corrected_when_it_returns(

@@ -58,7 +58,6 @@ async def await_cause(suite: Suite, server: LabInstance, cause: int) -> None:
     await eventually(is_reported, within=20)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize(
     ("flavor", "full"),
     [

@@ -108,7 +108,6 @@ async def test_replica_reconnects_when_its_source_returns_during_a_long_pause(fl
             await eventually(partial(is_replicating, r1), within=30, message=suite.logs)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.core
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_reopening_reconnects_the_replica_that_acknowledges(flavor: Flavor, tmp_path: Path) -> None:
@@ -200,7 +199,6 @@ async def test_starts_continue_for_as_long_as_a_link_is_down(lab: Lab, tmp_path:
         await eventually(has_started_often, within=150, message=suite.logs)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_stopped_replica_with_the_last_write_is_promoted_only_by_name(
     lab: Lab, flavor: Flavor, tmp_path: Path

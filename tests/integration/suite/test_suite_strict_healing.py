@@ -55,7 +55,6 @@ async def status_has(suite: Suite, text: str) -> bool:
     return True
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.mysql
 async def test_primary_that_is_shut_down_is_replaced_only_if_a_replica_has_everything(tmp_path: Path) -> None:
     async with strict("p -> a b", Flavor.MYSQL, tmp_path) as (suite, fleet):
@@ -79,7 +78,6 @@ async def test_primary_that_is_shut_down_is_replaced_only_if_a_replica_has_every
         assert await has_rows(next(server for server in fleet if server.endpoint == failover.successor), 1, 2)
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_pair_is_rebuilt_with_its_durability_while_commits_wait(flavor: Flavor, tmp_path: Path) -> None:
     async with strict("p -> r", flavor, tmp_path) as (suite, fleet):
@@ -102,7 +100,6 @@ async def test_pair_is_rebuilt_with_its_durability_while_commits_wait(flavor: Fl
         await eventually(lambda: is_strict_in_force(suite.node(1)), within=30)
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 @pytest.mark.mysql
 async def test_primary_is_exported_and_rebuilt_after_a_power_loss(tmp_path: Path) -> None:
     async with strict("p -> a b", Flavor.MYSQL, tmp_path) as (suite, fleet):

@@ -48,7 +48,6 @@ def assert_acknowledges_before_promotion(recovery: pb.Recovery, replica: LabInst
     assert (pb.STEP_KIND_CONFIGURE, replica.endpoint) in done[:promotion], recovery
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_replica_of_the_candidate_acknowledges_after_failover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     cluster = await strict_cluster(lab, tmp_path, "p -> m(leaf)", flavor)
     p, m, leaf = cluster.fleet
@@ -68,7 +67,6 @@ async def test_replica_of_the_candidate_acknowledges_after_failover(lab: Lab, tm
         await cluster.protected(m, leaf)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_replica_of_the_target_acknowledges_after_switchover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     """The old primary is not started, so only the target's own replica can acknowledge."""
     cluster = await strict_cluster(lab, tmp_path, "p -> m(leaf)", flavor)
@@ -85,7 +83,6 @@ async def test_replica_of_the_target_acknowledges_after_switchover(lab: Lab, tmp
         assert_acknowledges_before_promotion(await ended_of_kind(suite, pb.RECOVERY_KIND_SWITCHOVER, p), leaf)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_replica_of_the_candidate_stands_in_for_a_sibling_that_cannot_log_in(
     lab: Lab, tmp_path: Path, flavor: Flavor
 ) -> None:

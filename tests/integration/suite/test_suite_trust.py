@@ -20,7 +20,6 @@ from lab.proxy import TcpProxy
 from tests.support.hostile_server import reading_replicas
 
 
-@pytest.mark.needs_mysql("8.0", "caching_sha2_password")
 @pytest.mark.mysql
 async def test_only_accepted_servers_get_logins_and_their_keys_stay_pinned(tmp_path: Path) -> None:
     async with Lab() as lab:

@@ -113,7 +113,6 @@ async def waits_for_replica(primary: LabInstance) -> bool:
     return await primary.status(f"Rpl_semi_sync_{side}_status") == "ON"
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 async def test_commits_pause_without_an_error_if_the_replica_hangs_or_dies(
     lab: Lab, tmp_path: Path, flavor: Flavor
 ) -> None:
@@ -146,7 +145,6 @@ async def test_commits_pause_without_an_error_if_the_replica_hangs_or_dies(
         await pair.until(pair.is_in_sync)
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 async def test_commits_do_not_wait_for_a_replica_that_catches_up(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     async with pair_of(lab, tmp_path, flavor) as pair:
         primary, replica = pair.fleet
@@ -174,7 +172,6 @@ async def test_commits_do_not_wait_for_a_replica_that_catches_up(lab: Lab, tmp_p
             await pair.until(pair.is_in_sync)
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 @pytest.mark.parametrize("vanishes", [False, True], ids=["killed", "vanished"])
 async def test_failover_loses_nothing_and_the_pair_heals(
     lab: Lab, tmp_path: Path, flavor: Flavor, vanishes: bool
@@ -204,7 +201,6 @@ async def test_failover_loses_nothing_and_the_pair_heals(
         assert not await writer.lost_ids(replica)
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 async def test_stale_replica_is_promoted_only_after_a_rescue(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     async with pair_of(lab, tmp_path, flavor) as pair:
         primary, replica = pair.fleet
@@ -231,7 +227,6 @@ async def test_stale_replica_is_promoted_only_after_a_rescue(lab: Lab, tmp_path:
         assert not await writer.lost_ids(replica)
 
 
-@pytest.mark.needs_mysql("8.0.17", "clones")
 @pytest.mark.parametrize(
     "policy", ["--durability strict --degrade-after 1h", "--durability semi-sync"], ids=["strict", "semi-sync"]
 )
@@ -252,7 +247,6 @@ async def test_planned_work_ends_the_wait_beforehand(lab: Lab, tmp_path: Path, f
         assert not await writer.lost_ids(replica)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 async def test_smallest_installation_is_degraded_or_fails_over_but_never_both(flavor: Flavor) -> None:
     layout = Layout("pair", "p@dc1 -> r@dc2", flavor, option_file=OptionFile.ALL_READ_ONLY)
     async with deploy(layout) as sites:

@@ -70,7 +70,6 @@ async def _import_into_shop(suite: Suite, fleet: Fleet) -> None:
     await eventually(is_found, within=20, message=suite.logs)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.core
 @pytest.mark.parametrize("flavor", list(Flavor), ids=lambda flavor: flavor.value)
 async def test_import_moves_through_a_crash_and_a_switchover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:

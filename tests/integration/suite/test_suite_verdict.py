@@ -107,7 +107,6 @@ async def test_replica_with_a_full_disk_gets_no_readers_and_is_not_tried(tmp_pat
                 await eventually(is_promoted, within=60)
 
 
-@pytest.mark.needs_mysql("5.7.28", "TLS 1.2")
 @pytest.mark.mysql
 async def test_expired_certificates_are_named_before_and_after_a_strict_failover(lab: Lab, tmp_path: Path) -> None:
     authority = Authority(tmp_path / "tls")

@@ -174,7 +174,6 @@ async def make_strict(operator: Operator, node: SuiteNode) -> None:
     await eventually(is_lossless, within=60)
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_skip_counts_before_any_comparison(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     p, a, b = fleet = await lab.deploy("p -> a b", flavor=flavor, semi_sync=True)
@@ -203,7 +202,6 @@ async def test_skip_counts_before_any_comparison(lab: Lab, tmp_path: Path, flavo
         assert (await rows(b), await with_drift(node)) == ([1, 2, 3, 4], [a.endpoint])
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_old_skip_that_was_repaired_prevents_no_failover(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     p, a = fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
@@ -237,7 +235,6 @@ async def test_old_skip_that_was_repaired_prevents_no_failover(lab: Lab, tmp_pat
         assert (await rows(a), await with_drift(node)) == ([1, 2, 3], [])
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("dies_first", [False, True], ids=["published", "primary dies first"])
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_drift_outlasts_a_restore_of_the_group(
@@ -270,7 +267,6 @@ async def test_drift_outlasts_a_restore_of_the_group(
         assert (await rows(b), await with_drift(node)) == ([1, 2], [a.endpoint])
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_start_of_a_server_is_advised_before_work_on_the_last_replica(
     lab: Lab, tmp_path: Path, flavor: Flavor
@@ -316,7 +312,6 @@ async def repair_rows(primary: LabInstance, replica: LabInstance, directory: Pat
     await run_program([*environment, script, primary.endpoint, replica.endpoint, *arguments])
 
 
-@pytest.mark.needs_mysql("5.7.23", "semi-sync")
 @pytest.mark.parametrize("flavor", FLAVORS)
 async def test_replica_from_a_default_dump_is_repaired_as_advised(lab: Lab, tmp_path: Path, flavor: Flavor) -> None:
     p, a = fleet = await lab.deploy("p -> a", flavor=flavor, semi_sync=True)
