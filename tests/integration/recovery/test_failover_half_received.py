@@ -78,6 +78,7 @@ async def test_parallel_applier_without_gtids_is_promoted_after_half_a_transacti
     p, r = fleet = await lab.deploy("p -> r", options=["--replica-parallel-workers=2"], behind_proxies=True)
     await p.execute("CREATE TABLE app.large (id INT PRIMARY KEY, data LONGBLOB)")
     await switch_gtid_off(p, r)
+    await insert(p, 1)
     world = await LabWorld.of(fleet)
     try:
         sending = asyncio.create_task(send_slowly(p, fleet, CHANGES["its last rows"]))
