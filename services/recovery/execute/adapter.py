@@ -55,7 +55,7 @@ class Adapter(Protocol):
         """
 
     def lookup_hangs(self, key: InstanceKey) -> bool:
-        """Return whether this node's name server does not respond to a lookup of a server; blocks for a second."""
+        """Return whether this node's name server does not respond to a lookup of a server; blocks up to a second."""
 
     def end_statement(self, key: InstanceKey, connection_id: int) -> None:
         """Kill the statement of a session if it still holds the lock of executors, or raise `MysqlError`."""

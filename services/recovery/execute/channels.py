@@ -13,12 +13,15 @@ from services.recovery.core.servers.replicate_from import UNKNOWN_HOST_ERROR, ch
 from services.recovery.execute.waiting import polls
 from services.recovery.execute.work import AnyWork
 from services.shared.advice.login import refused_login_remedy
+from services.shared.mysql.errors import MysqlError
 from services.shared.topology.channel import ACCOUNT_ERRORS, ReplicationChannel, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
 
 _FATAL: Final = 13117
 """The IO thread stops permanently: it has no account, or the GTID modes do not match."""
+_NO_RESPONSE: Final = 2013
+_LOGGING_IN: Final = "unauthenticated user"
 
 
 def receives(replica: Instance, source: InstanceKey) -> bool:
@@ -75,6 +78,25 @@ def when_applied(
         if has_applied_relay_log(state, source) or not applies or is_enough(state):
             break
     return state
+
+
+def do_commits_wait_for_login(work: AnyWork, source: InstanceKey, channel: ReplicationChannel) -> bool:
+    """Return whether a channel is still connecting to a source that has an unfinished login and waiting commits.
+
+    A channel whose applier is stopped does not count, because a restart of its IO thread could delete its relay log.
+    """
+    is_connecting = channel.io_state is ThreadState.CONNECTING and channel.io_errno in (0, _NO_RESPONSE)
+    if not is_connecting or channel.sql_state is not ThreadState.ON:
+        return False
+    try:
+        with work.reader(source) as session:
+            semi_sync = session.read_semi_sync(Instance(source)).semi_sync
+            if not (semi_sync.lacks_replicas and semi_sync.source_status):
+                return False
+            # `stalled` selects SHOW PROCESSLIST: the Performance Schema omits a session until it has sent a user name.
+            return any(client.user == _LOGGING_IN for client in session.clients(stalled=True))
+    except MysqlError:
+        return False
 
 
 def change_to_address(work: AnyWork, state: Instance, source: InstanceKey) -> StartReplica | None:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from datetime import timedelta
+from functools import partial
 from typing import Final
 
 from services.recovery.core.model.operations import (
@@ -23,6 +24,7 @@ from services.recovery.core.model.operations import (
     PositionOf,
     RequestPublicKey,
     SetGtidMode,
+    SetNetTimeout,
     SetPassword,
     SetReadOnly,
     StartReplica,
@@ -44,7 +46,13 @@ from services.recovery.core.servers.positions import find_channel, has_applied_r
 from services.recovery.core.servers.replicate_from import UNKNOWN_HOST_ERROR, describe_changed_settings
 from services.recovery.execute.accounts import ReplicationAccount
 from services.recovery.execute.applier import has_reached
-from services.recovery.execute.channels import change_to_address, has_executed, thread_errors, why_not_applying
+from services.recovery.execute.channels import (
+    change_to_address,
+    do_commits_wait_for_login,
+    has_executed,
+    thread_errors,
+    why_not_applying,
+)
 from services.recovery.execute.commit_times import matched
 from services.recovery.execute.relay_log import is_damaged, renew_relay_log
 from services.recovery.execute.upstream import expect_password, upstream_password
@@ -63,6 +71,8 @@ from services.shared.topology.key import InstanceKey
 
 _LOCK_TIMEOUT: Final = timedelta(seconds=3)
 """Shorter than the client's timeout, so that the server gives up first."""
+_MAX_SLOW_LOGIN: Final = timedelta(seconds=35)
+"""With its default timeouts, glibc waits 10 s for each of at most three name servers."""
 
 
 _POSITION_REFUSED: Final = (1236, 13114)
@@ -346,10 +356,58 @@ def await_replicating(
     start: Starter = Work.send_all,
     is_reached: Callable[[ReplicationChannel], bool] = lambda channel: channel.replicating,
 ) -> ReplicationChannel | None:
-    """Return the channel from a source with its settings once it has connected, or as it is when the wait ends."""
+    """Return the channel from a source with its settings once it has connected, or as it is when the wait ends.
+
+    The wait lasts longer than `timeout` if commits on the source depend on a slow login.
+    """
+    poll = partial(_poll_channel, work, source, timeout, start, is_reached)
+    channel = poll()
+    if channel is None or not do_commits_wait_for_login(work, source, channel):
+        return channel
+    with _longer_net_timeout(work, channel):
+        channel = poll()
+    for _ in polls(_MAX_SLOW_LOGIN):
+        if channel is None or work.guard.why_lost() or not do_commits_wait_for_login(work, source, channel):
+            break
+        channel = poll()
+    return channel if channel is None or is_reached(channel) else poll()
+
+
+@contextmanager
+def _longer_net_timeout(work: AnyWork, channel: ReplicationChannel) -> Iterator[None]:
+    """Restart an IO thread with a net timeout that outlasts a slow login, and restore the variable after the block.
+
+    Without `skip_name_resolve`, a source looks up the address of a new client before it responds. While DNS hangs, that
+    takes 10 s or more. A replica under a durability gives up each attempt after 9 s, so it would never connect.
+    """
+    settings = work.session.read_configuration(work.read()).settings
+    usual = settings and settings.replica_net_timeout
+    if not usual or usual >= _MAX_SLOW_LOGIN:
+        yield
+        return
+    work.send_all((SetNetTimeout(_MAX_SLOW_LOGIN),))
+    try:
+        work.send_all((StopReplica(Threads.IO, channel.name), StartReplica(Threads.IO, channel.name)))
+        yield
+    finally:
+        if work.session.is_open:  # Otherwise the next reconfiguration shortens it.
+            work.send_all((SetNetTimeout(usual),))
+
+
+def _poll_channel(
+    work: AnyWork,
+    source: InstanceKey,
+    timeout: timedelta,
+    start: Starter,
+    is_reached: Callable[[ReplicationChannel], bool],
+) -> ReplicationChannel | None:
+    """Wait for a channel as `await_replicating` does, and correct the errors that have a known remedy."""
     channel, may_request_key = None, work.settings.connection.channels_may_request_keys
     for _ in polls(timeout):
         state = work.read()
+        is_unchanged = channel is not None and any(other.endpoint == channel.endpoint for other in state.channels)
+        if is_unchanged and find_channel(state, source) is None:
+            continue  # If the first probe of an address fails, discovery lists it as another server until the next one.
         channel = find_channel(state, source)
         if channel is not None and is_reached(channel):
             return find_channel(work.session.read_settings(state), source)

@@ -25,9 +25,13 @@ from services.recovery.core.servers.positions import (
     has_applied_relay_log,
     subtract_if_known,
 )
-from services.recovery.core.servers.replicate_from import describe_changed_settings, get_configured_delay
+from services.recovery.core.servers.replicate_from import (
+    describe_changed_settings,
+    get_configured_delay,
+    may_be_in_lookup,
+)
 from services.recovery.core.steps.command import StepResult
-from services.recovery.core.steps.repoint import BacklogResult, ErrantResult, RepointCommand, UnfencedResult
+from services.recovery.core.steps.repoint import IN_LOOKUP, BacklogResult, ErrantResult, RepointCommand, UnfencedResult
 from services.recovery.execute.applier import MIN_LONG_BACKLOG, await_position, has_reached, is_exactly_at
 from services.recovery.execute.channels import receives, thread_errors, when_applied
 from services.recovery.execute.client_drain import close_sessions
@@ -128,10 +132,20 @@ def _repoint_replica(work: Work[RepointCommand]) -> StepResult:
             case _:
                 return work.failed(f"its channel from {successor} no longer exists", planned)
     except StepFailed as failed:
-        if isinstance(failed.refusal, StillStopping) and (_do_commits_wait(work) or _delays_semi_sync(work)):
-            _end_blockers(work)
-        return work.later(failed)
+        if not isinstance(failed.refusal, StillStopping):
+            raise
+        return _postpone(work, failed)
     return await_connected(work, successor, channel or before)
+
+
+def _postpone(work: Work[RepointCommand], failed: StepFailed) -> StepResult:
+    """Return the result for a replica that has not stopped in time, and kill the sessions that may be the cause."""
+    source = work.command.source
+    is_in_lookup = may_be_in_lookup(work.read(), source)
+    is_dns_outage = is_in_lookup and work.adapter.lookup_hangs(source)
+    if not is_dns_outage and (_do_commits_wait(work) or _delays_semi_sync(work)):
+        _end_blockers(work)
+    return StepResult(work.number, StepState.SKIPPED, IN_LOOKUP) if is_in_lookup else work.later(failed)
 
 
 def _repoint_stopped(work: AnyWork, planned: Operations, replica: Instance, source: InstanceKey) -> StepResult:

@@ -38,6 +38,7 @@ from services.recovery.core.model.operations import (
 from services.recovery.core.model.step import StepKind, StepState
 from services.recovery.core.servers.replicate_from import choose_source_endpoint
 from services.recovery.core.steps.command import Command, StepResult
+from services.recovery.core.steps.repoint import list_replicas_with_hung_lookup
 from services.recovery.execute.accounts import Credentials
 from services.recovery.execute.adapter import Adapter
 from services.recovery.execute.session import Ahead, Client, Session
@@ -199,7 +200,12 @@ class Work(Generic[CommandT_co]):
 
     def endpoint_of(self, source: InstanceKey) -> InstanceKey:
         """Return the endpoint at which this server is to connect to another one."""
-        return choose_source_endpoint(self.instance, source, self.session.servers(), self.adapter.lookup_hangs)
+        # This node may have another name server than the replica, or list the servers in its /etc/hosts.
+        has_hung = self.instance.key in list_replicas_with_hung_lookup(self.command.recovery)
+        servers = self.session.servers()
+        return choose_source_endpoint(
+            self.instance, source, servers, lambda key: has_hung or self.adapter.lookup_hangs(key)
+        )
 
     def send_or_leave(
         self, operation: Operation, within: timedelta | None = None, then_read: Sequence[Ahead] = ()

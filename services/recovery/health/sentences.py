@@ -53,6 +53,7 @@ class Sentence(enum.Enum):
     REOPENING = "primacy is making {server} writable again."
     APPLYING = "It waits for {server} to apply its relay log ({progress})."
     FINISHING = "The {procedure} has promoted {server}, and is finishing."
+    IN_LOOKUP = "It waits to re-point {server}, because a DNS lookup seems to hang."
     WAITING = "Recovery is on hold, because {reason}."
     HOLD_UNTIL_HEALTHY = "Failover cooldown: no automatic failover until the cluster has been healthy for a minute."
     HOLD_UNTIL_WHOLE = (

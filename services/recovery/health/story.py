@@ -33,6 +33,7 @@ from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.step import RecoveryKind, RecoveryState, StepKind, StepState
 from services.recovery.core.procedures.rebuild import uses_clone_plugin
 from services.recovery.core.safety.loss import with_actual_loss
+from services.recovery.core.steps.repoint import list_replicas_with_hung_lookup
 from services.recovery.health.apply_time import MIN_NOTABLE_WAIT
 from services.recovery.health.readiness import RECOVERY_BLOCKED
 from services.recovery.health.sentences import LossPhrase, Sentence, format_age, format_names, format_span
@@ -542,6 +543,11 @@ def _describe_running_recovery(facts: ClusterFacts) -> Iterator[_Problem]:
     step = running.last_step(StepKind.APPLY)
     if step is not None and step.instance and step.state is StepState.RUNNING and step.outcome:
         sentences.append(Sentence.APPLYING(server=facts.format_name(step.instance), progress=step.outcome))
+    for replica in list_replicas_with_hung_lookup(running):
+        repoint = running.last_step(StepKind.REPOINT, replica)
+        if repoint is not None and repoint.state in (StepState.RUNNING, StepState.SKIPPED):
+            sentences.append(Sentence.IN_LOOKUP(server=facts.format_name(replica)))
+            break
     yield _Problem(sentences, running)
 
 

@@ -46,6 +46,12 @@ class Connected(NamedTuple):
     expected: Instance | None = None
 
 
+class _Lookup(Future[Addresses]):
+    def __init__(self, start_s: float) -> None:
+        super().__init__()
+        self.start_s = start_s
+
+
 class AddressCache:
     """Looks up a name for each connection, and falls back to its last addresses (RFC 8767). Thread-safe.
 
@@ -61,7 +67,7 @@ class AddressCache:
         self._clock_s = clock_s
         self._look_up = look_up
         self._lock = threading.Lock()
-        self._pending: dict[InstanceKey, Future[Addresses]] = {}
+        self._pending: dict[InstanceKey, _Lookup] = {}
         self._last: dict[InstanceKey, tuple[Addresses, float]] = {}
         self._deleted: dict[InstanceKey, tuple[Addresses, float, int]] = {}
         self._identified: set[InstanceKey] = set()  # The servers that were found at their stored address.
@@ -150,14 +156,19 @@ class AddressCache:
             raise TimeoutError("the lookup of its host name timed out") from None
 
     def lookup_hangs(self, key: InstanceKey, timeout_s: float) -> bool:
-        """Return whether a lookup of a server's name gets no response within a time; an error is a response."""
-        return not wait([self._lookup_of(key)], timeout_s).done
+        """Return whether a lookup of a server's name gets no response within a time; an error is a response.
 
-    def _lookup_of(self, key: InstanceKey) -> Future[Addresses]:
+        The time counts from the start of a running lookup: the resolver may be just about to give it up with an error.
+        """
+        lookup = self._lookup_of(key)
+        left_s = lookup.start_s + timeout_s - self._clock_s()
+        return left_s <= 0 or not wait([lookup], left_s).done
+
+    def _lookup_of(self, key: InstanceKey) -> _Lookup:
         """Return the running lookup of a name, or start one."""
         with self._lock:
             if key not in self._pending:
-                self._pending[key] = Future()
+                self._pending[key] = _Lookup(self._clock_s())
                 # A lookup cannot be aborted, and in a pool the hanging ones would delay all others.
                 threading.Thread(target=self._refresh, args=(key,), name="lookup", daemon=True).start()
             return self._pending[key]

@@ -194,3 +194,42 @@ async def test_strict_cluster_that_follows_the_preflight_needs_no_dns_for_a_fail
         with world.name_server.hanging():
             await primary.kill()
             await await_writes_on(world, preferred)
+
+
+@pytest.mark.parametrize(
+    "flavor", [pytest.param(Flavor.MYSQL, marks=MYSQL), pytest.param(Flavor.MARIADB, marks=MARIADB)]
+)
+async def test_strict_writes_resume_while_dns_hangs_for_stock_servers(flavor: Flavor) -> None:
+    """The replica looks up its dead source, and the new primary then looks up the replica."""
+    layout = Layout("world", flavor=flavor, option_file=OptionFile.ALL_READ_ONLY, node_sites=("dc1",))
+    async with install_world(layout, applications=False) as world:
+        primary, preferred, sibling = world.servers
+        await world.require(f"policy set {CLUSTER} --durability strict --reason test")
+        await world.require(f"server rule set {preferred} prefer")
+        await world.start_applications(["dc1"])
+        await await_health(world)
+        etc, variable = world.nodes[0].host.etc, "slave_net_timeout" if sibling.mariadb else "replica_net_timeout"
+        net_timeout = await sibling.variable(variable)
+        assert etc is not None
+        with (etc / "hosts").open("a") as file:  # The node does not notice the outage in its own lookups.
+            file.writelines(f"{server.host.address} {server.host.name}\n" for server in world.servers)
+
+        async def is_reported() -> bool:
+            status = " ".join((await world.command("status")).out.split())
+            assert "writes FAIL" in status, status
+            assert "re-point db-r2, because a DNS lookup seems to hang" in status, status
+            return True
+
+        async def has_succeeded() -> bool:
+            history = " ".join((await world.command("history")).out.split())
+            assert f"failover {primary} -> {preferred} succeeded" in history, history
+            return True
+
+        with world.name_server.hanging():
+            await primary.kill()
+            await eventually(is_reported, within=60)
+            await await_writes_on(world, preferred)
+            await eventually(has_succeeded, within=60)
+        (channel,) = await sibling.sql("SHOW REPLICA STATUS")
+        assert preferred.host.address in channel.values()
+        assert await sibling.variable(variable) == net_timeout

@@ -148,7 +148,10 @@ def _source_by_name(subject: Subject) -> Verdict:
     """Report the replicas that would look up the name of a dead primary, if commits cannot complete without them.
 
     An IO thread reconnects at once, and no statement interrupts its lookup. With glibc's defaults and one search
-    domain, a stop took 20 s on MySQL 8.4 and 40 s on MariaDB 10.11. MySQL cannot create a second channel meanwhile.
+    domain, a stop took 20 s on MySQL 8.4 and 40 s on MariaDB 10.11. A second channel does not help: when the first
+    IO thread ends, it switches semi-sync off for the whole server, and the second one fails with 13122 or 1595.
+
+    `preflight --apply` must not write addresses into the channels, because it cannot know that they never change.
     """
     if not subject.is_primary or not never_falls_back(subject.instance.semi_sync):
         return None
@@ -163,8 +166,8 @@ def _source_by_name(subject: Subject) -> Verdict:
         return None
     return Fault(
         f"its host name is in the channel of {', '.join(replicas)}",
-        remedy="list all servers in /etc/hosts on the database hosts, which this check cannot see; or use IP addresses"
-        " in the channels, if they never change",
+        remedy="on each database host, which this check cannot see: `echo 'options timeout:1' >> /etc/resolv.conf`"
+        " shortens that to 4 to 8 s; or list all servers in /etc/hosts, if their addresses never change",
     )
 
 

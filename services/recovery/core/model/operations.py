@@ -772,7 +772,7 @@ class SetChannelTimers(Operation, frozen=True, tag="SetChannelTimers"):
             f"{word}_CONNECT_RETRY = {self.connect_retry.total_seconds():.0f}",
             *([] if dialect.mariadb else [f"{word}_RETRY_COUNT = 8640000"]),  # MySQL 8.4 gives up after 10 attempts.
         ]
-        timeout = f"SET GLOBAL {dialect.net_timeout_variable} = {self.net_timeout.total_seconds():.0f}"
+        (timeout,) = SetNetTimeout(self.net_timeout).sql(dialect)
         # A stopping IO thread of MariaDB logs in to its source to end the dump thread, and waits up to 5 s for it.
         kill_timeout = ["SET GLOBAL rpl_semi_sync_slave_kill_conn_timeout = 1"] if dialect.mariadb else []
         return change_channel(dialect, self.channel, *options), timeout, *kill_timeout
@@ -783,6 +783,18 @@ class SetChannelTimers(Operation, frozen=True, tag="SetChannelTimers"):
 
     def discards_relay_log(self, before: Instance) -> bool:
         return not any(_get_running_threads(channel) for channel in before.channels if channel.name == self.channel)
+
+
+class SetNetTimeout(Operation, frozen=True, tag="SetNetTimeout"):
+    """Sets how long IO threads wait for their source; a thread keeps the value with which it began to connect.
+
+    It is never part of a stored step, which 0.2.0 could not read.
+    """
+
+    timeout: timedelta
+
+    def sql(self, dialect: Dialect) -> tuple[str, ...]:
+        return (f"SET GLOBAL {dialect.net_timeout_variable} = {self.timeout.total_seconds():.0f}",)
 
 
 class RequestPublicKey(Operation, frozen=True, tag="RequestPublicKey"):

@@ -13,11 +13,11 @@ from dataclasses import fields
 from datetime import timedelta
 from typing import Final
 
-from services.recovery.core.servers.positions import get_purged, subtract_if_known
+from services.recovery.core.servers.positions import find_channel, get_purged, has_applied_relay_log, subtract_if_known
 from services.shared.mysql.extra_transactions import would_skip, written_past
 from services.shared.mysql.gtid import GtidSet, MysqlGtidSet
 from services.shared.registry.policy import DEFAULT_POLICY, Policy
-from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ReplicationFilters
+from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ReplicationFilters, ThreadState
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey, is_address
 from services.shared.topology.server import Flavor
@@ -167,6 +167,20 @@ def choose_source_endpoint(
     else:  # The only replica was promoted: the endpoints of the former primary show what that replica used.
         uses_names = not any(is_address(endpoint.host) for endpoint in (replica.key, *replica.other_endpoints))
     return source if uses_names and not lookup_hangs(source) else server.address
+
+
+def may_be_in_lookup(replica: Instance, source: InstanceKey) -> bool:
+    """Return whether a DNS lookup is the likely reason that a replica has not stopped for several seconds.
+
+    An IO thread looks up its source when it reconnects. A semi-synchronous one of MariaDB does so again as it stops,
+    to kill its session there. A running applier with work is the likelier reason: a lock may block it.
+    """
+    channel = find_channel(replica, source)
+    if channel is None or is_address(channel.endpoint.host) or channel.endpoint.is_loopback:
+        return False
+    if channel.io_state is ThreadState.OFF:
+        return False
+    return channel.sql_state is ThreadState.OFF or has_applied_relay_log(replica, source) is True
 
 
 def _verifies_host_name(channel: ReplicationChannel) -> bool:

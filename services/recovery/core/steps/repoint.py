@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 from datetime import timedelta
+from typing import Final
 
 from services.recovery.core.model.operations import (
     NO_THREADS,
@@ -17,6 +18,7 @@ from services.recovery.core.model.operations import (
     dialect_of,
     start_without_threads,
 )
+from services.recovery.core.model.recovery import Recovery
 from services.recovery.core.model.sequences import position_by_commit_times, repoint
 from services.recovery.core.model.step import Step, StepKind, make_step
 from services.recovery.core.servers.positions import find_channel
@@ -27,6 +29,9 @@ from services.shared.mysql.gtid import GtidSet
 from services.shared.topology.channel import ReplicationChannel
 from services.shared.topology.instance import Instance
 from services.shared.topology.key import InstanceKey
+
+IN_LOOKUP: Final = "its IO thread has not stopped yet, probably because a DNS lookup hangs"
+"""The outcome of a postponed re-point. No statement interrupts a lookup, and the server does not report one."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -60,6 +65,11 @@ class ErrantResult(StepResult):
 @dataclass(frozen=True, slots=True)
 class UnfencedResult(StepResult):
     """Result of REPOINT if a client writes to an old primary whose fence could not be confirmed."""
+
+
+def list_replicas_with_hung_lookup(recovery: Recovery) -> list[InstanceKey]:
+    """Return the replicas whose re-point a recovery has postponed because of a DNS lookup."""
+    return sorted({step.instance for step in recovery.steps if step.instance and step.outcome == IN_LOOKUP})
 
 
 def repoint_step(

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import queue
 import socket
+import threading
 
 import pytest
 
@@ -31,6 +32,22 @@ def test_last_address_is_used_while_the_resolver_hangs_until_the_name_is_deleted
     for max_age_s in (0, 60):
         with pytest.raises(socket.gaierror):
             cache.resolve(KEY, 30, max_age_s)
+
+
+def test_lookup_that_the_resolver_is_about_to_give_up_counts_as_hanging() -> None:
+    gives_up, now_s = threading.Event(), 0.0
+
+    def look_up(_: InstanceKey) -> Addresses:
+        gives_up.wait()
+        raise socket.gaierror(socket.EAI_AGAIN, "temporary failure")
+
+    cache = AddressCache(look_up, lambda: now_s)
+    assert cache.lookup_hangs(KEY, timeout_s=0.01)
+    now_s = 100
+    (timer := threading.Timer(0.5, gives_up.set)).start()
+    assert cache.lookup_hangs(KEY, timeout_s=30)
+    timer.join()
+    assert not AddressCache(look_up).lookup_hangs(KEY, timeout_s=30)  # An error at once is a response.
 
 
 def test_address_outlasts_an_outage_of_dns_while_it_accepts_connections() -> None:

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from services.recovery.core.servers.replicate_from import choose_source_endpoint, would_be_refused
+from services.recovery.core.servers.replicate_from import choose_source_endpoint, may_be_in_lookup, would_be_refused
 from services.shared.mysql.gtid import MysqlGtidSet
-from services.shared.topology.channel import ChannelSettings, TlsProfile
+from services.shared.topology.channel import ChannelSettings, ThreadState, TlsProfile
 from services.shared.topology.instance import Instance
-from tests.support.recovery.topologies import READ, UNREADABLE, key, primary, replica, snapshot, uuid
+from tests.support.recovery.topologies import READ, UNREADABLE, P, key, primary, replica, snapshot, uuid
 
 NAME, ADDRESS, OLD_ADDRESS = key("new"), key("10.0.0.2"), key("10.0.0.1")
 NEW = primary(key=NAME, reading=READ, addresses=("fd00::2", ADDRESS.host))
@@ -44,6 +44,21 @@ def test_name_needs_evidence_that_servers_use_names(server: Instance, others: li
 )
 def test_name_is_avoided_while_the_name_server_hangs(server: Instance, expected: object) -> None:
     assert choose_source_endpoint(server, NAME, snapshot(NEW, server), lambda _: True) == expected
+
+
+@pytest.mark.parametrize(
+    ("server", "expected"),
+    [
+        pytest.param(BY_NAME, True, id="reconnects"),
+        pytest.param(replica("r", io_state=ThreadState.ON), True, id="MariaDB ends its session at the source"),
+        pytest.param(replica("r", executed=90, sql_state=ThreadState.OFF), True, id="applier has stopped"),
+        pytest.param(replica("r", executed=90), False, id="applier may be blocked"),
+        pytest.param(replica("r", io_state=ThreadState.OFF), False, id="IO thread has stopped"),
+        pytest.param(BY_ADDRESS, False, id="address"),
+    ],
+)
+def test_slow_stop_is_attributed_to_dns_only_without_a_likelier_reason(server: Instance, expected: bool) -> None:
+    assert may_be_in_lookup(server, P) is expected
 
 
 @pytest.mark.parametrize("doubt", [{"addresses": ()}, {"resolves_elsewhere": True}, {"reading": UNREADABLE}])
