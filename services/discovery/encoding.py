@@ -176,7 +176,7 @@ def change_in_parts(
     if not with_readings:
         delta = replace(delta, changed={**delta.renewed, **delta.changed}, renewed={})
     if not with_positions:
-        delta = replace(delta, moved=frozenset())
+        delta = replace(delta, positions_only=frozenset())
     parts = _deltas(delta, encoded), _updates(delta, staleness)
     # Several encoded parts of one field are merged when they are decoded.
     messages = chain(*parts) if with_positions else filter(None, map(b"".join, parts))
@@ -190,7 +190,7 @@ def change_in_parts(
 
 
 def _deltas(delta: Delta, encoded: EncodedInstances) -> Iterator[bytes]:
-    whole = [delta.changed[key] for key in delta.changed if key not in delta.moved]
+    whole = [delta.changed[key] for key in delta.changed if key not in delta.positions_only]
     rest = pb.TopologyDelta(
         removed_instances=endpoints_to_proto(delta.removed),
         changed_clusters=[cluster_to_proto(cluster) for cluster in delta.changed_clusters.values()],
@@ -204,7 +204,11 @@ def _deltas(delta: Delta, encoded: EncodedInstances) -> Iterator[bytes]:
 
 
 def _updates(delta: Delta, staleness: timedelta) -> Iterator[bytes]:
-    moved = (reading_update_of(instance, moved=True) for key, instance in delta.changed.items() if key in delta.moved)
+    moved = (
+        reading_update_of(instance, moved=True)
+        for key, instance in delta.changed.items()
+        if key in delta.positions_only
+    )
     head = pb.Progress(staleness=duration_to_proto(staleness)).SerializeToString()
     newer = map(reading_update_to_proto, chain(moved, map(reading_update_of, delta.renewed.values())))
     for forms, _ in _batches(newer, pb.ReadingUpdate.SerializeToString):

@@ -136,21 +136,23 @@ class Publisher:
         self._pending.add(delta)
         is_news = not (routine or delta.is_quiet)
         if is_news and self.calm is not None:
-            for cluster_id in sorted({delta.changed[key].cluster_id for key in delta.changed.keys() - delta.moved}):
+            for cluster_id in sorted(
+                {delta.changed[key].cluster_id for key in delta.changed.keys() - delta.positions_only}
+            ):
                 self.calm.wake(cluster_id)
         if soon := is_news and bool(urgent or delta.changed_clusters or delta.removed):
             self._urgent.update(delta.changed_clusters, (instance.cluster_id for instance in delta.changed.values()))
         self._flush_after(soon=soon)
 
     def _without_deferred(self, delta: Delta) -> Delta:
-        deferred = {key for key in delta.moved if self._can_wait(delta.changed[key])}
+        deferred = {key for key in delta.positions_only if self._can_wait(delta.changed[key])}
         deferred.update(key for key, instance in delta.renewed.items() if self._can_wait(instance))
         if not deferred:
             return delta
         changed = {key: instance for key, instance in delta.changed.items() if key not in deferred}
         renewed = {key: instance for key, instance in delta.renewed.items() if key not in deferred}
-        moved = delta.moved - deferred
-        return Delta(changed, delta.removed, delta.changed_clusters, delta.removed_clusters, renewed, moved)
+        positions_only = delta.positions_only - deferred
+        return Delta(changed, delta.removed, delta.changed_clusters, delta.removed_clusters, renewed, positions_only)
 
     def _can_wait(self, instance: Instance) -> bool:
         """Return whether a newer reading can wait for its turn. Clients reject an outdated one until it is replaced."""
@@ -162,7 +164,7 @@ class Publisher:
         """Send the times and positions of known instances. One that has failed was sent as a change."""
         instances = (self._topology.instances[key] for key in sorted(keys))
         read = {instance.key: instance for instance in instances if _has_responded(instance)}
-        delta = Delta(read, moved=frozenset(read))
+        delta = Delta(read, positions_only=frozenset(read))
         self._pending.add(delta if self.shown is None else self.shown.filter_delta(delta))
         self._flush_after(soon=False)
 
@@ -203,7 +205,7 @@ class Publisher:
         kept = [
             instance
             for key, instance in chain(delta.changed.items(), delta.renewed.items())
-            if (key in delta.changed and (key not in delta.moved or not instance.channels))
+            if (key in delta.changed and (key not in delta.positions_only or not instance.channels))
             or self._saved_ns.get(key, due_ns) <= due_ns
         ]
         for instance in kept:

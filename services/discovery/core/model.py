@@ -135,6 +135,7 @@ class DirectoryEntry:
 
     Attributes:
         alias: The name of the cluster, or "" if it has none.
+        server_uuid: The UUID of the recorded primary.
         epoch: A counter that grows with each change of the primary.
         members: The recorded members. A member that has lost its source stays in the cluster, on every node.
         endpoint: The endpoint of the primary, or None if no primary is recorded or the whole cluster was forgotten.
@@ -162,10 +163,13 @@ class DirectoryEntry:
 class Delta:
     """The servers and clusters that were added, changed or removed by one update of the topology; false if empty.
 
+    For example, a probe of an idle replica puts it in `renewed`. A replica that has applied a transaction is in
+    `changed` and in `positions_only`. A replica with a new source is only in `changed`.
+
     Attributes:
         renewed: The servers whose new reading differs only in its timestamps. They are not in `changed`.
-        moved: The servers in `changed` that need not be sent in full, because only their replication positions or their
-            `outdated` flag changed.
+        positions_only: The servers in `changed` that need not be sent in full, because only their replication positions
+            or their `outdated` flag changed.
     """
 
     changed: Mapping[InstanceKey, Instance] = field(default_factory=dict)
@@ -173,12 +177,12 @@ class Delta:
     changed_clusters: Mapping[str, Cluster] = field(default_factory=dict)
     removed_clusters: frozenset[str] = frozenset()
     renewed: Mapping[InstanceKey, Instance] = field(default_factory=dict)
-    moved: frozenset[InstanceKey] = field(default=frozenset(), compare=False)
+    positions_only: frozenset[InstanceKey] = field(default=frozenset(), compare=False)
 
     @property
     def is_quiet(self) -> bool:
         """Whether this topology change removes no server, and changes only replication positions and probe times."""
-        return not self.removed and self.changed.keys() == self.moved
+        return not self.removed and self.changed.keys() == self.positions_only
 
     def __bool__(self) -> bool:
         return bool(self.changed or self.renewed or self.removed or self.changed_clusters or self.removed_clusters)

@@ -169,7 +169,7 @@ class NodeState:
         If there is one, this node must not lead: to fail over that server, it would have to write to that same server.
         """
         uuid = self.leadership.store_server_uuid
-        return min(self.snapshot.with_uuid(uuid), default=None) if uuid else None
+        return min(self.snapshot.find_by_uuid(uuid), default=None) if uuid else None
 
     def note_option_file(self, server: InstanceKey, file: OptionFile | None) -> None:
         """Keep what an agent reports about the option file of a server; None: it has none, or has disconnected."""
@@ -186,7 +186,7 @@ class NodeState:
         if not (uuid := self.leadership.backend_server_uuid):
             return False
         snapshot = self.snapshot
-        return any(snapshot.instances[key].cluster_id == cluster_id for key in snapshot.with_uuid(uuid))
+        return any(snapshot.instances[key].cluster_id == cluster_id for key in snapshot.find_by_uuid(uuid))
 
     def version_of(self, cluster_id: str) -> tuple[int, int]:
         """Return a counter pair that changes whenever cached plans for a cluster become invalid.

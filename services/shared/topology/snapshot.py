@@ -97,7 +97,7 @@ class TopologySnapshot:
         known = self.instances.get(key)
         return known.server_uuid if known is not None else ""
 
-    def with_uuid(self, server_uuid: str) -> Collection[InstanceKey]:
+    def find_by_uuid(self, server_uuid: str) -> Collection[InstanceKey]:
         """Return the instances with a server UUID: one, unless a data directory was copied."""
         return self._uuids.get(server_uuid, ())
 

@@ -35,7 +35,7 @@ class Servers(Protocol):
         """Return the server UUID of an instance; empty = never read."""
         ...
 
-    def with_uuid(self, server_uuid: str) -> Collection[InstanceKey]:
+    def find_by_uuid(self, server_uuid: str) -> Collection[InstanceKey]:
         """Return the instances with a server UUID: one, unless a data directory was copied."""
         ...
 
@@ -62,7 +62,7 @@ def source_of(
         return _mariadb_source(replica, channel, servers, listed_by) or there
     if not channel.source_uuid or servers.uuid_of(there) == channel.source_uuid:
         return there
-    known = servers.with_uuid(channel.source_uuid)
+    known = servers.find_by_uuid(channel.source_uuid)
     return next(iter(known)) if len(known) == 1 and replica not in known else there
 
 

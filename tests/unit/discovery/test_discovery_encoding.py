@@ -55,7 +55,7 @@ def test_no_message_grows_with_the_fleet_and_unchanged_instances_are_encoded_onc
 def test_positions_are_sent_in_messages_that_do_not_grow_with_the_gtid_sets() -> None:
     fleet = [instance(f"r{number}", "p", executed="x" * PART_BYTES) for number in range(5)]
     seen = [replace(each, reading=Reading(at(1), at(1), at(1), last_check_valid=True)) for each in fleet]
-    delta = Delta(changed={each.key: each for each in seen}, moved=frozenset(each.key for each in seen))
+    delta = Delta(changed={each.key: each for each in seen}, positions_only=frozenset(each.key for each in seen))
     sizes = [len(message) for message in change_in_parts(NumberedDelta(9, delta), NO_TIME, EncodedInstances())]
     assert len(sizes) > 2
     assert max(sizes) < 5 * PART_BYTES

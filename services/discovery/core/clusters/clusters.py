@@ -144,6 +144,7 @@ def find_primary(members: Sequence[Instance], record: DirectoryEntry | None) -> 
     first_galera_member = (
         sorted(responding_tops, key=lambda member: member.key)[:1] if in_one_galera_cluster(responding_tops) else []
     )
+    # The first of these lists that has exactly one server decides.
     return next(
         (
             candidates[0].key

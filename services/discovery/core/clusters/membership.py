@@ -37,6 +37,8 @@ class Records:
     def __init__(self) -> None:
         self._entries: dict[str, DirectoryEntry] = {}
         self._members: dict[str, tuple[str, RecordedMember]] = {}  # Cluster ID and member, by server UUID.
+        # `_members` finds every recorded member. The next two find only primaries: the last one of each cluster, and
+        # the former ones that an operator has removed.
         self._cluster_id_by_primary: dict[str, str] = {}  # The keys are server UUIDs.
         self._cluster_id_by_forgotten_primary: dict[str, str] = {}  # The keys are server UUIDs.
         self._uuid_by_server_id: dict[tuple[InstanceKey, int], str] = {}  # The keys are (endpoint, `server_id`).
@@ -243,8 +245,11 @@ class Membership:
         """Return the server with its channels from external sources moved to `upstreams`.
 
         A channel counts as external if its source is no member of the cluster, and either the cluster record lists the
-        channel, or the server is the writable primary and the channel is named or connected. Their positions are
-        cleared: no rule compares them, and each advance would count as a change of the server.
+        channel, or the server is the writable primary and the channel is named or connected. The default channel of a
+        replica that never was the primary is never external.
+
+        The positions of these channels are cleared: no rule compares them, and each advance would count as a change of
+        the server.
         """
         entry = self._records.find_entry_for_upstreams(server.server_uuid)
         if entry is None or not (entry.upstreams or server.upstreams or server.server_uuid == entry.server_uuid):
@@ -328,6 +333,7 @@ class Membership:
             key: previous_id for key in tree.depths if (previous_id := self._find_previous_cluster_id(key, top_uuid))
         }
         cluster_id = choose_cluster_id(tree.top, top_uuid, previous_ids, self._records)
+        # A single server that was never read has an ID that is derived from its address, not from its UUID.
         is_unread_seed = not top_uuid and len(tree.depths) == 1 and cluster_id == make_cluster_id(str(tree.top))
         if not is_unread_seed and (self._graph.get(tree.top) is not None or previous_ids):
             self._provisional.difference_update(tree.depths)

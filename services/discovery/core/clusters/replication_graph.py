@@ -59,6 +59,8 @@ class Graph:
 
     def __init__(self) -> None:
         self._instances: dict[InstanceKey, Instance] = {}
+        # Example: db2 replicates from db1, and db1 lists db2. Then db2 is a replica of db1, and each is both a
+        # neighbour and a reporter of the other. `_reporters` is the reverse index of `_neighbours`.
         self._neighbours: dict[InstanceKey, tuple[InstanceKey, ...]] = {}
         self._reporters: dict[InstanceKey, set[InstanceKey]] = {}
         self._replicas: dict[InstanceKey, set[InstanceKey]] = {}
@@ -147,6 +149,10 @@ class Graph:
         return sources[0] if sources else self._find_group_head(instance)
 
     def _find_group_head(self, instance: Instance) -> InstanceKey | None:
+        """Return the head of a server's replication group; None if that is the server itself, or if there is none.
+
+        Every Galera member is a primary, so there the head is the known member with the lowest server UUID.
+        """
         if instance.group is not None and instance.group.is_wsrep:
             first_key = min(self.get_group_peers(instance.key), key=lambda key: (self._instances[key].server_uuid, key))
             return None if first_key == instance.key else first_key
@@ -218,6 +224,7 @@ class Graph:
         return trees
 
     def _find_top(self, key: InstanceKey) -> InstanceKey:
+        """Return the topmost source of a server. In a ring, that is the member with the lowest server UUID."""
         path = [key]
         while (parent := self.find_parent(path[-1])) is not None:
             if parent in path:
@@ -275,10 +282,13 @@ def has_left_over_channels(instance: Instance, graph: Graph, recorded_primary_uu
     is_recorded_primary = instance.server_uuid == recorded_primary_uuid
     if is_recorded_primary and is_stopped:
         return True
+    # Any other server needs a replica of its own. If the cluster has a recorded primary, the IO threads must also be
+    # stopped, and not merely be reconnecting.
     if not is_recorded_primary and (
         not _has_active_replica(instance, graph) or (recorded_primary_uuid and not is_stopped)
     ):
         return False
+    # `sources` omits left-over channels, so the flag is cleared to get the configured sources.
     sources = altered(instance, channels_left_over=False).sources
     if any(graph.get(key) is None for key in sources):
         return is_recorded_primary  # Its source was not probed yet.

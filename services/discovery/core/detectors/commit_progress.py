@@ -56,11 +56,10 @@ class CommitProgress:
         acknowledged_count = (
             parse_variables(status_rows).get("source_yes_tx") if instance.semi_sync.source_status else None
         )
-        may_wait, self._acknowledged_count = (
-            acknowledged_count is not None and acknowledged_count == self._acknowledged_count,
-            acknowledged_count,
-        )
+        may_wait = acknowledged_count is not None and acknowledged_count == self._acknowledged_count
+        self._acknowledged_count = acknowledged_count
         is_blocked = cause is WaitCause.SEMI_SYNC or _get_commit_position(previous) == _get_commit_position(instance)
+        # `may_wait` only makes the next probe read the process list. A wait is reported only if `is_blocked`.
         self.stands_still = instance.read_only is False and (is_blocked or may_wait)
         if cause is None or not (self.stands_still and is_blocked):
             cause = self._last_disk_write = None
@@ -91,6 +90,7 @@ class CommitProgress:
         return None if is_writing or int(disk.get("row_locked") or 0) else WaitCause.UNKNOWN
 
     def _is_disk_idle(self, activity_rows: Rows, now: datetime) -> bool:
+        """Record the disk write counter, and return whether it has stood still for long enough; False if unknown."""
         if not activity_rows or (written := activity_rows[0]["written"]) is None:
             return False
         if self._last_disk_write is None or self._last_disk_write[0] != written:

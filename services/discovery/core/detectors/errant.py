@@ -160,6 +160,7 @@ class ErrantDetector:
             unread_sources = [str(key) for key in source_keys if key not in {source.key for source in read_sources}]
             return ErrantGtids(unknown_reason=f"{_NEVER_READ}{', '.join(unread_sources)}")
         if not self._was_read_before(instance, read_sources):
+            # The previous result stays, except for the reason "never read": all sources have been read by now.
             reason = previous.errant_gtid_unknown_reason
             return ErrantGtids(previous.errant_gtid_set, "" if reason.startswith(_NEVER_READ) else reason)
         return find_errant_gtids(
@@ -183,6 +184,7 @@ class ErrantDetector:
         return replicas & self._possibly_errant  # Only the source's own transactions have changed.
 
     def _was_read_before(self, instance: Instance, sources: Sequence[Instance]) -> bool:
+        """Return whether the last successful probe of a replica ended before that of each source began."""
         replica_times = self._probe_times.get(instance.key)
         source_times = [self._probe_times.get(source.key) for source in sources]
         return replica_times is not None and all(

@@ -78,7 +78,15 @@ def select_around_restart(start: BinlogPosition, new: Instance, logs: Rows) -> d
 
 
 def has_gap(old: Instance, new: Instance, tail: Rows, head: Rows) -> bool:
-    """Return whether a replica has passed a transaction without logging it, between the reading `old` and a restart."""
+    """Return whether a replica has passed a transaction without logging it, between the reading `old` and a restart.
+
+    Both readings must have a MariaDB GTID state. The result is False if the events do not cover the whole period.
+
+    Args:
+        new: The first reading after the restart.
+        tail: The last events of the binary log file from before the restart.
+        head: The first events of the current file.
+    """
     assert old.mariadb_gtid_state is not None
     assert new.mariadb_gtid_state is not None
     listed = [_numbered(gtid.origin, gtid.number) for gtid in listed_gtids(tail)]
@@ -94,6 +102,7 @@ def has_gap(old: Instance, new: Instance, tail: Rows, head: Rows) -> bool:
             listed += [(domain, last + 1) for domain, last in _numbers_in(new.mariadb_gtid_state.replica_position)]
     reached = _highest(logged + _numbers_in(old.mariadb_gtid_state.replica_position))
     for domain, number in listed:
+        # The first transaction of a new domain may have any number.
         if number > reached.setdefault(domain, number) + 1:
             return True
         reached[domain] = max(reached[domain], number)
@@ -101,6 +110,7 @@ def has_gap(old: Instance, new: Instance, tail: Rows, head: Rows) -> bool:
 
 
 def _numbered(origin: str, number: int) -> tuple[str, int]:
+    """Return the domain and the sequence number of a GTID. For example, "0-1-" and 103 give ("0", 103)."""
     return origin.partition("-")[0], number
 
 
@@ -110,4 +120,5 @@ def _numbers_in(gtids: str) -> list[tuple[str, int]]:
 
 
 def _highest(numbers: Iterable[tuple[str, int]]) -> dict[str, int]:
+    """Return the highest sequence number of each domain. After sorting, the last entry of a domain is its highest."""
     return dict(sorted(numbers))

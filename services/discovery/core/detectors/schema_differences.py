@@ -54,7 +54,7 @@ def find_comparison_limits(primary: Instance, replica: Instance, *summaries: Sch
     if "SHOW VIEW" in missing_privileges:
         is_mariadb = primary.flavor is Flavor.MARIADB  # MariaDB hides foreign key actions if only SELECT is granted.
         without_code |= {Kind.VIEW, Kind.FOREIGN_KEY} if is_mariadb else {Kind.VIEW}
-        subject = "the queries of views" + " and the actions of foreign keys" * is_mariadb
+        subject = "the queries of views and the actions of foreign keys" if is_mariadb else "the queries of views"
         gaps.append(f"{subject} (discovery's account lacks SHOW VIEW ON *.*)")
     if replica.version_numbers != primary.version_numbers:
         hidden |= {Kind.CHECK, Kind.LOADABLE_FUNCTION}
@@ -108,6 +108,7 @@ def find_schema_differences(primary_objects: Objects, replica_objects: Objects) 
             continue  # Early releases of MySQL 8.0 hide the query even from an account with SHOW VIEW.
         elif on_primary != on_replica._replace(position=on_primary.position):
             lack, text = Lack.DEFINITION, f"its {name} has another definition"
+        # A missing or additional column shifts the later columns, and is already reported itself.
         elif table not in tables_with_unpaired_columns:
             lack, text = Lack.DEFINITION, f"its {name} has another position"
         else:

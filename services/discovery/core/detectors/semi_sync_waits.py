@@ -61,6 +61,7 @@ class SemiSyncWaits:
     def _advance_wait_start_time(
         self, instance: Instance, counters: dict[str, str], probe_start_time: datetime
     ) -> None:
+        """Remember this probe, and move the start of the wait to the newest probe whose commits are all complete."""
         acknowledged, waiting = (
             parse_number(counters.get("source_yes_tx")),
             parse_number(counters.get("source_wait_sessions")),

@@ -133,7 +133,13 @@ def find_lost_transactions(
 def _update_loss(
     setback: Setback, old: Instance, new: Instance, replicas: Iterable[Instance], *, was_primary: bool
 ) -> Setback | None:
-    """Update a known loss of transactions, such as by marking its GTIDs as reused, or None if it is resolved."""
+    """Return a known loss of transactions, updated from the reading `new`, or None if it is resolved.
+
+    Once the server has reused a lost GTID, equal GTID sets prove nothing, so the loss stays. Otherwise, a replica's
+    loss ends when it has the transactions again, or when it is read-only and has started replication or is being
+    rebuilt. A primary's loss ends only after it has become a replica, or was restored by hand while it was not the
+    primary.
+    """
     if setback.reused:
         return setback
     if _has_reused_gtids(new, setback.gtid_set) and not (setback.of_replica and _only_replicates(old, new)):
@@ -185,6 +191,8 @@ def _merge_losses(
     An earlier loss whose GTIDs were reused is kept separately, because the cluster record may already have resolved it.
     """
     old_loss, is_new_process = old.setback, has_restarted(old, new)
+    # A primary is checked whenever no loss is known yet, and after each restart. Any other server is checked only if it
+    # is a member and has restarted, and only lost GTIDs count.
     if was_primary:
         new_loss = _detect_loss(old, new, replicas, now) if old_loss is None or is_new_process else None
     else:
@@ -193,6 +201,8 @@ def _merge_losses(
     if old_loss is None or new_loss is None:
         return old_loss or new_loss
     if old_loss.reused:
+        # With only one set, `difference` returns that set in its canonical form. Here and below, that merges a list of
+        # sets.
         earlier_gtids = difference(new.flavor, old_loss.whole.gtid_set)
         return replace(new_loss, earlier_gtid_set=earlier_gtids, earlier_process=old_loss.process)
     lost_gtids = difference(new.flavor, ",".join(filter(None, (old_loss.gtid_set, new_loss.gtid_set))))

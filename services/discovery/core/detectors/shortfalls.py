@@ -252,6 +252,7 @@ def _describe_failed_check(server: Instance, error: str) -> Shortfall:
 
 
 def _has_applied(replica: Instance, replica_gtids: str, gtid_set: str) -> bool:
+    """Return whether a replica has executed `gtid_set`. If it allows anonymous transactions, it must have no lag."""
     if replica.allows_anonymous:
         return all(channel.lag == timedelta() for channel in replica.channels)
     try:
@@ -268,6 +269,10 @@ def _check_certificate(profile: Profile, now: datetime) -> Iterator[Shortfall]:
 
 
 def _compare_profiles(profile: Profile, primary_profile: Profile, account_names: Iterable[str]) -> Iterator[Shortfall]:
+    """Yield how a server differs from the primary in the accounts `account_names`, and in its settings.
+
+    An account that cannot log in on the primary either is skipped.
+    """
     for name in account_names:
         if (account := primary_profile.accounts.get(name)) is not None and not (
             account.state or account.missing_plugin
@@ -276,6 +281,7 @@ def _compare_profiles(profile: Profile, primary_profile: Profile, account_names:
                 yield replace(shortfall, lack=Lack.NOTE) if _is_tool_account(name, account) else shortfall
     for name, expected in primary_profile.settings.items():
         value = profile.settings.get(name, expected)
+        # The values are decimal texts, so comparing their lengths first orders them as numbers.
         is_enough = name in LIMIT_SETTINGS and (len(value), value) > (len(expected), expected)
         if (
             value != expected
@@ -294,6 +300,7 @@ def _is_tool_account(name: str, account: Account) -> bool:
 
 
 def _is_system_scope(scope: str) -> bool:
+    # `SYSTEM_DATABASES` is the SQL text of a list, so this searches for the quoted name. A grant may escape `_`.
     return literal(scope.partition(".")[0].replace("\\", "")) in SYSTEM_DATABASES
 
 
@@ -326,6 +333,7 @@ def _can_replicate(user: str, profile: Profile) -> bool:
 
 
 def _compare_account(name: str, profile: Profile, expected: Account) -> Iterator[Shortfall]:
+    """Yield how an account differs from `expected`. If it is missing, the same user with the host `%` is compared."""
     account = profile.accounts.get(name) or profile.accounts.get(f"{name.rpartition('@')[0]}@%")
     if account is None or account.state:
         yield Shortfall(Lack.ACCOUNT, f"the account {name} is {account.state if account else 'missing'}", name)
@@ -344,6 +352,7 @@ def _describe_missing_grants(account: Account, expected: Account) -> str:
         return ""
     missing_grants = []
     for privilege, scope in sorted(expected.grants - account.grants):
+        # For example, the column `shop.orders.id` is covered by `*.*`, `shop.*` and `shop.orders`.
         wider_scopes = (EVERYWHERE, f"{scope.partition('.')[0]}.*", scope.rpartition(".")[0])
         if account.grants.isdisjoint((privilege, wider_scope) for wider_scope in wider_scopes):
             missing_grants.append(f"{privilege} on {scope}")

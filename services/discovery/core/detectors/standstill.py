@@ -30,6 +30,9 @@ class StallDetector:
 
         A stall begins when the replica has been behind for `REASONABLE_LAG`, without progress and without a visible
         cause.
+
+        `source` is None if the server does not have exactly one channel, or if its source is unknown. That ends a
+        stall.
         """
         key, was_stalled = replica.key, replica.key in self._stalled
         has_advanced = _get_applied_position(previous) != _get_applied_position(replica)
@@ -81,6 +84,7 @@ def _is_unexplained(previous: Instance, replica: Instance, source: Instance) -> 
         return False
     if source.commit_wait is not None or not source.reading.last_check_valid:
         return False
+    # A long transaction would show as lag. With lag, only an IO thread that stands still behind the source counts.
     if channel.lag is not None and channel.lag <= _NO_LAG:
         return True
     return channel.read_position == previous.channels[0].read_position and _is_behind(

@@ -1,4 +1,6 @@
-"""Parses the result rows of a MySQL or MariaDB probe into an `Instance`. Pure. The SQL is in `statements.py`.
+"""Parses the result rows of a MySQL or MariaDB probe into an `Instance`. Pure.
+
+`statements.py` chooses the SQL of a probe. Only `SELECT_WSREP` is defined here, beside its parser.
 
 Galera clusters (MariaDB, Percona XtraDB Cluster) are represented as replication groups. All members accept writes, so
 each is a primary of the group. The cluster is identified by its state UUID, because members report the addresses of
@@ -310,7 +312,7 @@ def parse_probe(
 
     Args:
         previous: The previous reading of the server. Values that this probe did not read are copied from it.
-        now: This node's wall time at the end of the probe.
+        now: The end of the probe, on this node's steady clock.
         contact_times: Tracks when the replica last received anything from each source. It is None if the server reports
             these times itself.
     """
@@ -334,6 +336,8 @@ def parse_probe(
         fields["mariadb_gtid_state"] = MariadbGtidState(replica_position, binlog_state)
     if rows.static is not None:
         fields |= _parse_static_fields(previous.key, rows.static)
+    # Only a full probe of MariaDB reads `oldest_events`, so `fields` has the static values and the GTID state. Without
+    # `log_replica_updates`, the binary log omits replicated transactions, and does not show what was purged.
     if rows.oldest_events is not None and fields.get("log_replica_updates"):
         purged = _infer_mariadb_purged(rows.oldest_events, fields["mariadb_gtid_state"])
         has_transaction = any(event["Event_type"] == "Gtid" for event in rows.oldest_events)
@@ -388,7 +392,10 @@ def with_group_membership(previous: Instance, instance: Instance) -> Instance:
 def _parse_server_fields(
     previous: Instance, flavor: Flavor, rows: ProbeRows, now: datetime, server_uuid: str
 ) -> dict[str, Any]:  # fmt: skip
-    """Return the `Instance` fields for semi-sync, uptime, settings and the replication group, by name."""
+    """Return the `Instance` fields for semi-sync, uptime, settings and the replication group, by name.
+
+    `server_uuid` is "" unless this probe has read it. The UUID of `previous` then applies.
+    """
     fields: dict[str, Any] = {}
     semi_sync = previous.semi_sync
     if rows.semi_sync is not None:
@@ -426,6 +433,7 @@ def _with_channel_settings(
 def _parse_channels(
     previous: Instance, rows: ProbeRows, now: datetime, contact_times: ContactTimes | None, flavor: Flavor
 ) -> tuple[ReplicationChannel, ...]:
+    """Return a server's replication channels. If `rows` has no replication status, those of `previous` are updated."""
     channels = previous.channels
     if rows.replication is not None:
         channels = channels_from_rows(rows.replication)
@@ -507,6 +515,7 @@ def _infer_mariadb_purged(events: Rows, state: MariadbGtidState) -> str:
     position = {domain: f"{domain}-{writer}-{number}" for domain, writer, number in header_gtids}
     if (first_gtid := first_listed_gtid(events)) is not None and first_gtid.number > 1:
         position.setdefault(first_gtid.origin.partition("-")[0], str(first_gtid._replace(number=first_gtid.number - 1)))
+    # A server that has logged no transaction at all cannot send anything up to its replica position.
     has_logged_nothing = bool(events) and not (position or state.binlog_state)
     return state.replica_position if has_logged_nothing else ",".join(position.values())
 

@@ -90,6 +90,7 @@ def _build_select(kind: str, name: str, value: str = "''", detail: str = "''", *
 
 
 def _build_selects(dialect: Dialect) -> Iterator[str]:
+    """Yield the parts of `select_profile`. The first column of each row names its kind, for `parse_profile`."""
     account = _ACCOUNT_NAME_SQL.format("User", "Host")
     if dialect.mariadb:
         users = "mysql.user JOIN mysql.global_priv USING (User, Host) WHERE LENGTH(Host) > 0"
@@ -126,6 +127,7 @@ def _build_selects(dialect: Dialect) -> Iterator[str]:
         rows = f"information_schema.{level}_PRIVILEGES GROUP BY {columns}"
         yield _build_select("grant", "REPLACE(GRANTEE, '''', '')", _PRIVILEGES_SQL, scope, rows=rows)
     routine = "CONCAT(CONVERT(Db USING utf8mb4), '.', CONVERT(Routine_name USING utf8mb4))"
+    # `Proc_priv` is a SET, whose first member is `Execute`.
     yield _build_select("grant", account, "'EXECUTE'", routine, rows="mysql.procs_priv WHERE Proc_priv & 1")
     yield _build_select("session", "USER", rows=f"{dialect.processlist} GROUP BY USER")
     yield _build_select("history", "USER", rows="performance_schema.users")
@@ -146,12 +148,12 @@ def parse_profile(rows: Rows, series: tuple[int, ...]) -> Profile:
         grants[name].update((privilege, scope) for privilege in privileges.split(",") if privilege)
     for name, role, _ in rows_by_kind["role"]:
         roles[name].append(role)
-    visible_accounts = {
-        name for name, _, scope in rows_by_kind["grant"] if scope == EVERYWHERE
-    }  # Each account has at least USAGE.
+    # Each account has at least USAGE on *.*, so the grants of an account without such a row are hidden.
+    visible_accounts = {name for name, _, scope in rows_by_kind["grant"] if scope == EVERYWHERE}
     plugins = {name: plugin for name, plugin, _ in rows_by_kind["plugin"]}
 
     def collect_grants(name: str) -> frozenset[Grant] | None:
+        # The loop also visits the roles that it appends, so it finds the roles of roles. Each is visited once.
         holders = [name]
         for holder in holders:
             holders.extend([role for role in roles[holder] if role not in holders])

@@ -108,7 +108,7 @@ def _is_tool(report: ReportedReplica, tool_uuids: set[str]) -> bool:
 
 
 def _parse_uuid(row: Row) -> str:
-    # The column has three names in different versions of MySQL.
+    # The name of the column depends on the MySQL version, and MariaDB has no such column.
     return str(row.get("Replica_UUID") or row.get("Slave_UUID") or "").lower()
 
 
@@ -140,6 +140,7 @@ def is_reported_as(probed: Instance, report: ReportedReplica) -> bool:
 
 def may_count_client_twice(previous: Instance, source: Instance) -> bool:
     """Return whether a reconnect could explain why a MySQL source counts more semi-sync clients than before."""
+    # A replica that is counted twice gives at least 2 clients, so a rise from 0 to 1 needs no check.
     return source.flavor is Flavor.MYSQL and (source.semi_sync.clients or 0) > (previous.semi_sync.clients or 1)
 
 

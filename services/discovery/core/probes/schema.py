@@ -107,6 +107,7 @@ class SchemaSummary:
     missing_privileges: frozenset[str] = frozenset()
 
     def find_differing_buckets(self, other: SchemaSummary) -> set[int]:
+        """Return the buckets whose checksums differ, or that only one of the two servers has."""
         return {bucket for bucket, _ in self.checksums.items() ^ other.checksums.items()}
 
 
@@ -327,6 +328,7 @@ def select_objects(dialect: Dialect, row_counts: Mapping[int, int]) -> list[str]
 
     batches, total = defaultdict[int, list[int]](list), 0
     for bucket, row_count in sorted(row_counts.items()):
+        # The running total starts a new batch after about `_MAX_BATCH_ROWS` rows. A bucket is never split.
         batches[(total := total + row_count) // _MAX_BATCH_ROWS].append(bucket)
     unions = (
         " UNION ALL ".join(select(query, batch) for query in _list_queries(dialect)) for batch in batches.values()
@@ -337,6 +339,7 @@ def select_objects(dialect: Dialect, row_counts: Mapping[int, int]) -> list[str]
 def parse_objects(*results: Rows) -> SchemaObjects:
     """Parse schema objects from query results; malformed rows raise `LookupError`, `TypeError` or `ValueError`."""
     *batches, position_rows = results
+    # An object can have several rows, such as one for each column of an index.
     rows_by_object = defaultdict[tuple[int, ObjectName], list[tuple[str, str, int]]](list)
     for row in (row for batch in batches for row in batch):
         name = ObjectName(Kind(row["kind"]), str(row["db"]), str(row["name"]), str(row["part"]))
@@ -356,6 +359,7 @@ def parse_objects(*results: Rows) -> SchemaObjects:
 
 
 def _normalize_code(kind: Kind, code: str) -> str:
+    """Return SQL text without the details that a dump and restore, or the character set of a session, may change."""
     if kind in (Kind.COLUMN, Kind.CHECK, Kind.INDEX, Kind.UNIQUE_KEY, Kind.VIEW):  # The server has printed this text.
         return _CONVERSION.sub("", re.sub(r"\b_[a-z0-9]+(?=\\*')", "", code))
     return _DUMP_DEPENDENT_TEXT.sub(r"\1", code).rstrip(";")

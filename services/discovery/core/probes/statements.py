@@ -238,6 +238,7 @@ def choose_statements(dialect: Dialect, depth: ProbeDepth, previous: Instance, *
 def _build_statements(
     dialect: Dialect, depth: ProbeDepth, uses_semi_sync: bool, in_group: bool, is_replica: bool, is_source: bool
 ) -> dict[str, str]:  # fmt: skip
+    """Return the statements of a probe by name. The result is cached and shared, so callers must not change it."""
     full = depth is ProbeDepth.FULL
     routine = full or depth is ProbeDepth.ROUTINE
     # With semi-sync, each probe reads the status, because the proof of a lossless failover needs current values. On a

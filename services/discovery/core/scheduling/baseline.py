@@ -101,6 +101,7 @@ class Baseline:
         self._contact_time = server.channels[0].last_heartbeat_time if server.channels else None
         self._earlier_response: Response | None = None
         self._last_response: Response | None = None
+        # The first call only stores the values that later responses are compared with.
         self._has_same_stable_parts(rows)
 
     def keep_if_unchanged(self, response: Response, min_gtid_number: int) -> bool:
@@ -112,11 +113,9 @@ class Baseline:
             min_gtid_number: The transaction number that the server must have reached. The lag alone is not enough,
                 because a stalled replica may report no lag.
         """
-        old_cells, old_counters, min_gtid_number = (
-            dict(self._advancing_cells),
-            self._counters,
-            max(min_gtid_number, self.newest),
-        )
+        # The checks below overwrite `_advancing_cells`, `_counters` and `newest` with the values of this response.
+        old_cells, old_counters = dict(self._advancing_cells), self._counters
+        min_gtid_number = max(min_gtid_number, self.newest)
         try:
             if not (self._has_same_stable_parts(response.rows) and self._has_same_status(response)):
                 return False
@@ -139,12 +138,8 @@ class Baseline:
 
     def take_kept_responses(self) -> list[Response]:
         """Remove and return the probe responses kept unparsed because they showed nothing new, oldest first."""
-        earlier, last, self._earlier_response, self._last_response = (
-            self._earlier_response,
-            self._last_response,
-            None,
-            None,
-        )
+        earlier, last = self._earlier_response, self._last_response
+        self._earlier_response = self._last_response = None
         return list(filter(None, (None if earlier is last else earlier, last)))
 
     def _has_same_stable_parts(self, results: Mapping[str, LazyRows]) -> bool:
@@ -154,6 +149,7 @@ class Baseline:
         """
         old_results, self._rows = self._rows, results
         for name, rows in results.items():
+            # The same object means that the rows have not changed.
             if rows is old_results.get(name) or name in _PARSED_STATEMENTS:
                 continue
             fixed, advancing_cells = rows.split(_ADVANCING_COLUMNS)
@@ -169,6 +165,7 @@ class Baseline:
         return True
 
     def _has_same_status(self, response: Response) -> bool:
+        """Store the status counters; return whether the semi-sync state is unchanged and connections are left."""
         if "status" not in response.rows:
             return True
         semi_sync, self._counters = self._server.semi_sync, parse_variables(response.rows["status"])
@@ -185,6 +182,7 @@ class Baseline:
             map(old_cells.get, _CONTACT_COLUMNS)
         ):
             self._contact_time = now
+        # `age_us` is the time since the last contact, if the server reports it. The slice avoids an overflow.
         age = timedelta(0, 0, int(age_us[:18])) if (age_us := cells.get("age_us")) else now - self._contact_time
         if period and age / period > _OVERDUE_PERIODS:
             return False

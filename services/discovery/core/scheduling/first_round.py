@@ -19,6 +19,7 @@ class FirstRound:
     def __init__(self, topology: Topology, keys: Iterable[InstanceKey]) -> None:
         self._topology = topology
         self.unread = set(keys)
+        # `_reported` has the servers that probes have found since the start, and is served before `_initial`.
         self._reported: deque[InstanceKey] = deque()
         self._initial: deque[InstanceKey] = deque()
 

@@ -71,6 +71,7 @@ def why_not_in_topology(topology: Topology, probed: Instance) -> str:
         if reporter.group is not None
         for member in reporter.group.members
     )
+    # Only a reported replica needs these checks. A source or a group member is named by a configuration.
     if not reports or topology.get_replicas(probed.key) or in_group:
         return ""
     return _why_unexpected(probed, reports) or _why_source_denies_replica(topology, probed)
@@ -214,7 +215,12 @@ OnRefused = Callable[[InstanceKey, str], None]
 
 
 class Frontier:
-    """Tracks the endpoints that were reported or requested, but are not part of the topology yet."""
+    """Tracks the endpoints that were reported or requested, but are not part of the topology yet.
+
+    For example, `request_endpoint(db4)` puts db4 in `_pending`, `_requested` and `_trusted`. Once db4 is part of the
+    topology, it stays only in `_trusted`. An endpoint that a server has reported is in `_pending`, but in neither of
+    the other two.
+    """
 
     def __init__(
         self, topology: Topology, filters: IgnoreFilters, seeds: Iterable[InstanceKey], on_refused: OnRefused
@@ -371,8 +377,9 @@ class Frontier:
     def admit_neighbours(self, instance: Instance, now_ns: int) -> list[InstanceKey]:
         """Return the new sources, replicas and group members of a server that discovery should start to probe now.
 
-        Filtered endpoints are left out, and the rate is limited for each cluster. For example, of 60 new replicas, 50
-        are admitted at once, and the other 10 over five seconds.
+        Filtered endpoints are left out, and the rate is limited for each cluster. The allowance grows from the first
+        call for the cluster. For example, of 60 replicas at that time, 50 are admitted at once, and the other 10 over
+        five seconds. After 75 s, only the limit `MAX_ADDED_PER_CLUSTER` applies.
         """
         start_ns = self._exploration_start_ns.setdefault(instance.cluster_id, now_ns)
         new_keys = [key for key in self._list_unknown_neighbours(instance) if key not in self._pending]
@@ -388,9 +395,8 @@ class Frontier:
                 key, f"servers of this cluster report more than {MAX_ADDED_PER_CLUSTER}: run `primacy discover {key}`"
             )
         allowed_by_now = ADDED_AT_ONCE + (now_ns - start_ns) * ADDED_PER_SECOND // 1_000_000_000
-        free_count = min(
-            free_count, max(allowed_by_now - self._added_counts[instance.cluster_id], 0)
-        )  # The others wait for the next probe.
+        # Endpoints beyond the rate limit are not refused, but wait for the next probe of `instance`.
+        free_count = min(free_count, max(allowed_by_now - self._added_counts[instance.cluster_id], 0))
         self._reporting_cluster |= dict.fromkeys(allowed_keys[:free_count], instance.cluster_id)
         self._added_counts[instance.cluster_id] += len(allowed_keys[:free_count])
         return allowed_keys[:free_count]
@@ -449,7 +455,7 @@ class Frontier:
         return bool(self._topology.get_replicas(instance.key))  # It is in another cluster while its group is not known.
 
     def _record_refusal(self, key: InstanceKey, reason: str) -> bool:
-        """Record an endpoint as ignored unless `reason` is empty; return whether the endpoint is ignored."""
+        """Return whether an endpoint is ignored, which it is unless `reason` is empty. The first reason is recorded."""
         if reason and key not in self._refused and len(self._refused) < MAX_REFUSED:
             self._refused[key] = reason
             self._on_refused(key, reason)

@@ -95,6 +95,7 @@ class Schedule:
         self._due_ns: dict[InstanceKey, int] = {}
         self._pause_ns: dict[InstanceKey, int] = {}
         self._failure_counts: dict[InstanceKey, int] = {}
+        # `_primaries` get the short interval. `_awaited` are the members that do not respond, and get no backoff.
         self._primaries: set[InstanceKey] = set()
         self._awaited: set[InstanceKey] = set()
         self._heaps: tuple[_Heap, _Heap] = ([], [])  # Index 1 has the primaries, index 0 all other servers.
@@ -189,6 +190,7 @@ class Schedule:
     def _compute_wait_ns(self, failure_count: int) -> float:
         if failure_count == 0:
             return self._intervals.poll_ns * self.stretch
+        # The exponent is limited, because the power would overflow for a server that stays down.
         backoff_ns = min(DEAD_POLL_FIRST_NS, self._intervals.poll_ns) * _BACKOFF_FACTOR ** min(failure_count - 1, 40)
         return min(backoff_ns, max(self._intervals.dead_poll_max_ns, self._intervals.poll_ns))
 
@@ -207,6 +209,7 @@ class Schedule:
             room: The maximum number of primaries to return, and likewise of other servers. The rest stays due.
         """
         others, primaries = self._heaps
+        # A dict keeps the order and drops duplicates: a heap may have several entries for one server.
         due_keys = dict.fromkeys(islice(iter(lambda: self._pop_due(primaries, now_ns), None), room))
         while room > 0 and (key := self._pop_due(others, now_ns)) is not None:
             if key not in due_keys:
@@ -286,7 +289,7 @@ class ProbePriority:
     """The pool and the rank of a queued probe. A smaller value is more urgent.
 
     Attributes:
-        read_s: When the server was last read, in seconds of wall time, or 0 if it was never read.
+        read_s: When the server was last read, in seconds on the steady clock, or 0 if it was never read.
     """
 
     pool: Pool
@@ -363,6 +366,10 @@ class ProbePools:
         return self._admit_waiting(pool) if self._waiting else []
 
     def _admit_waiting(self, pool: Pool) -> list[InstanceKey]:
+        """Start queued probes while a pool has room, and return their servers.
+
+        In the routine pool, the server with the oldest reading comes first. In the others, the highest rank does.
+        """
         admitted: list[InstanceKey] = []
         while heads := [(*self._peek_queue(pool, rank), rank) for rank in Rank if self._can_admit(pool, rank)]:
             _, _, key, rank = min(heads) if pool is Pool.ROUTINE else heads[0]
@@ -380,6 +387,8 @@ class ProbePools:
         queue = self._queues[pool][rank]
         if not queue or not self._has_room(pool, rank):
             return False
+        # An entry is (time of the last reading, request number, key). It is obsolete if its probe was cancelled or
+        # queued again. `ProbePriority` ignores `read_s` in comparisons.
         while queue and self._waiting.get(queue[0][2]) != (ProbePriority(pool, rank), queue[0][1]):
             heapq.heappop(queue)
         return bool(queue)

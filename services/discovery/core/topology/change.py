@@ -131,7 +131,7 @@ def is_reading_update(old: Instance, new: Instance) -> bool:
 
 
 def has_only_new_positions(old: Instance, new: Instance) -> bool:
-    """Return whether a newer successful reading shows the same instance, except for positions and a lag below 1 s."""
+    """Return whether a newer successful reading shows the same instance, except for positions and up to 1 s of lag."""
     is_same = _has_same_successful_outcome(old, new) and _are_fields_equal(
         old, new, _instance_without_positions, _semi_sync_without_times, _channel_without_positions
     )
@@ -139,7 +139,7 @@ def has_only_new_positions(old: Instance, new: Instance) -> bool:
 
 
 def has_same_reported_fields(stored: Instance, probed: Instance) -> bool:
-    """Return whether a probe matches the stored state of a server, except for times, positions and a lag below 1 s."""
+    """Return whether a probe matches a server's stored state, except for times, positions and up to 1 s of lag."""
     is_same = _are_fields_equal(
         stored, probed, _instance_reported_fields, _semi_sync_reported_fields, _channel_reported_fields
     )

@@ -35,6 +35,7 @@ def is_same_server(stored: Instance, probed: Instance) -> bool | None:
         probed: The later reading, from another endpoint.
     """
     process_match = match_readings(stored, probed)
+    # Without start times, equal constants suffice only on MySQL, where the server UUIDs are equal too.
     if process_match is ProcessMatch.UNKNOWN:
         return (
             None
@@ -62,8 +63,11 @@ class Endpoints:
         """Create the map. `get_reporters` returns the servers that list an endpoint as a source, replica or peer."""
         self._instances = instances
         self._get_reporters = get_reporters
+        # For example, {10.0.0.9:3306: db1:3306}. A main endpoint is never a key.
         self._main_endpoints: dict[InstanceKey, InstanceKey] = {}
+        # The additional endpoints whose last probe succeeded.
         self._responding: set[InstanceKey] = set()
+        # By main endpoint: since when the server has responded only at an additional endpoint.
         self._failing_since: dict[InstanceKey, datetime] = {}
         self._keys_by_identity: dict[tuple[object, ...], set[InstanceKey]] = {}
         self._identities: dict[InstanceKey, tuple[object, ...]] = {}
@@ -107,6 +111,7 @@ class Endpoints:
         self._identities[instance.key] = identity
         self._keys_by_identity.setdefault(identity, set()).add(instance.key)
         if instance.flavor is Flavor.MARIADB:
+            # A MariaDB channel has no source UUID, so any replica that this server lists may be affected.
             return frozenset(map(self.known_as, instance.reported_replicas))
         return frozenset(self._replicas_by_unknown_source_uuid.pop(instance.server_uuid, ()))
 
@@ -179,6 +184,7 @@ class Endpoints:
         ]
         report_host = instance.settings.report_host if instance.settings is not None else ""
 
+        # The smallest key wins, so False means preferred.
         def sort_key(candidate: InstanceKey) -> tuple[object, ...]:
             preference = candidate != recorded_endpoint, candidate not in seeds, -used_endpoints.count(candidate)
             return candidate.is_loopback, *preference, candidate.host != report_host.lower(), candidate
@@ -225,10 +231,14 @@ class Endpoints:
 
     # Sources of replicas.
 
-    def with_sources(self, replica: Instance) -> Instance:
-        """Return a replica whose channels name each source by its main address, even if configured with an alias."""
+    def resolve_sources(self, replica: Instance) -> Instance:
+        """Return a replica whose channels name each source by its main address, even if configured with an alias.
+
+        If no known server has the source UUID of a channel, the replica is also remembered. `index_identity` returns it
+        once a server with that UUID is probed, so that the caller can resolve its sources again.
+        """
         for channel in replica.channels:
-            if channel.source_uuid and not self.with_uuid(channel.source_uuid):
+            if channel.source_uuid and not self.find_by_uuid(channel.source_uuid):
                 self._replicas_by_unknown_source_uuid.setdefault(channel.source_uuid, set()).add(replica.key)
         return with_sources(
             replica, self, self._find_listing_sources(replica) if replica.flavor is Flavor.MARIADB else ()
@@ -263,8 +273,8 @@ class Endpoints:
         stored = self._instances.get(key)
         return stored.server_uuid if stored is not None else ""
 
-    def with_uuid(self, server_uuid: str) -> Collection[InstanceKey]:
-        """Return the MySQL instances with a server UUID: more than one if a data directory was copied."""
+    def find_by_uuid(self, server_uuid: str) -> Collection[InstanceKey]:
+        """Return the main endpoints of the MySQL servers with a UUID: more than one if a data directory was copied."""
         return self._keys_by_identity.get((server_uuid,), ())
 
 

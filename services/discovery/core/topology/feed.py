@@ -88,7 +88,9 @@ class Feed:
         self._revision += 1
         self._changed.record_changes((*delta.changed, *delta.renewed), self._revision)
         self._changed.drop(delta.removed)
-        self._changed_in_full.record_changes((key for key in delta.changed if key not in delta.moved), self._revision)
+        self._changed_in_full.record_changes(
+            (key for key in delta.changed if key not in delta.positions_only), self._revision
+        )
         self._changed_in_full.drop(delta.removed)
         self._removed.record_changes(sorted(delta.removed), self._revision)
         self._removed.drop((*delta.changed, *delta.renewed))
@@ -116,7 +118,7 @@ class Feed:
         changed = {key: instances[key] for key in self._changed.list_changed_since(revision)}
         delta = Delta(
             changed=changed,
-            moved=frozenset(changed.keys() - set(self._changed_in_full.list_changed_since(revision))),
+            positions_only=frozenset(changed.keys() - set(self._changed_in_full.list_changed_since(revision))),
             removed=frozenset(self._removed.list_changed_since(revision)),
             changed_clusters={
                 cluster_id: clusters[cluster_id] for cluster_id in self._changed_clusters.list_changed_since(revision)
@@ -133,11 +135,12 @@ class DeltaMerger:
         self._changed: dict[InstanceKey, Instance] = {}
         self._renewed: dict[InstanceKey, Instance] = {}
         self._removed: set[InstanceKey] = set()
-        self._moved: set[InstanceKey] = set()
+        self._positions_only: set[InstanceKey] = set()
         self._changed_clusters: dict[str, Cluster] = {}
         self._removed_clusters: set[str] = set()
 
     def __contains__(self, key: InstanceKey) -> bool:
+        """Return whether a server has a pending change. A reading with only new timestamps does not count."""
         return key in self._changed
 
     def add(self, delta: Delta) -> None:
@@ -146,9 +149,10 @@ class DeltaMerger:
             self._changed.pop(key, None)
             self._renewed.pop(key, None)
         self._removed |= delta.removed
-        # `delta.moved - self._changed.keys()` would copy all keys: half of the time while 10,000 servers start.
-        self._moved.update(key for key in delta.moved if key not in self._changed)
-        self._moved -= delta.removed | (delta.changed.keys() - delta.moved)
+        # A server whose earlier change is pending in full must still be sent in full. A set difference with
+        # `self._changed.keys()` would copy all keys, which takes half of the time while 10,000 servers start.
+        self._positions_only.update(key for key in delta.positions_only if key not in self._changed)
+        self._positions_only -= delta.removed | (delta.changed.keys() - delta.positions_only)
         for key, instance in delta.changed.items():
             self._renewed.pop(key, None)
             self._removed.discard(key)
@@ -172,21 +176,28 @@ class DeltaMerger:
             cluster_id: self._changed_clusters.pop(cluster_id)
             for cluster_id in sorted(self._changed_clusters.keys() & cluster_ids)
         }
-        moved = frozenset(self._moved.intersection(changed))
-        taken = Delta(changed, frozenset(self._removed), clusters, frozenset(self._removed_clusters), renewed, moved)
+        positions_only = frozenset(self._positions_only.intersection(changed))
+        taken = Delta(
+            changed, frozenset(self._removed), clusters, frozenset(self._removed_clusters), renewed, positions_only
+        )
+        # Merging a removal drops the taken servers from `_changed`, `_renewed` and `_positions_only`. They are not
+        # really removed, so the next line discards these removals together with the real ones, which are in `taken`.
         self.add(Delta(removed=frozenset((*changed, *renewed))))
         self._removed, self._removed_clusters = set(), set()
         return taken
 
     def build_delta(self) -> Delta:
-        """Return all topology changes added so far as a single change."""
+        """Return all topology changes added so far as a single change.
+
+        The result shares its dicts with this merger, so do not add further changes while the result is in use.
+        """
         return Delta(
             self._changed,
             frozenset(self._removed),
             self._changed_clusters,
             frozenset(self._removed_clusters),
             self._renewed,
-            frozenset(self._moved),
+            frozenset(self._positions_only),
         )
 
 
@@ -227,7 +238,7 @@ class VisibleTopology:
             },
             removed_cluster_ids,
             {key: instance for key, instance in delta.renewed.items() if key in self.keys},
-            delta.moved & self.keys,
+            delta.positions_only & self.keys,
         )
 
 
@@ -255,7 +266,7 @@ class ClusterSubscription:
         watched_ids = {self._cluster_id}
         filtered_delta = Delta(
             changed=changed_members,
-            moved=delta.moved & changed_members.keys(),
+            positions_only=delta.positions_only & changed_members.keys(),
             renewed={key: instance for key, instance in delta.renewed.items() if self._is_member(instance)},
             removed=frozenset(former_members),
             changed_clusters={
@@ -272,7 +283,7 @@ class ClusterSubscription:
 
 
 def merge_changes(changes: Sequence[NumberedDelta]) -> NumberedDelta:
-    """Merge consecutive topology changes into one, which has the revision of the last."""
+    """Merge consecutive topology changes into one, which has the revision of the last. There must be at least one."""
     merger = DeltaMerger()
     for change in changes:
         merger.add(change.delta)

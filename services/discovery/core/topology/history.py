@@ -121,7 +121,7 @@ class HistoryTracker:
         return events
 
     def _admit_events(self, key: InstanceKey, new_count: int, now: datetime) -> bool:
-        """Count the new events of a server, and return whether they are within its rate limit."""
+        """Count the new events of a server, and return whether its rate limit had not been reached before them."""
         period_start, earlier_count = self._event_counts.get(key, (now, 0))
         if now - period_start >= _RATE_LIMIT_PERIOD:
             period_start, earlier_count = now, 0

@@ -31,6 +31,9 @@ _REPLICA_LIST_STATEMENTS: Final = frozenset({"replicas", "dump_threads"})
 def why_foreign(topology: Topology, probed: Instance) -> str:
     """Return a refusal if the identity, the source or the group that a server reports belongs to another cluster.
 
+    A server that was never read is compared with the clusters of the servers that report it, and is accepted if no
+    server that was read reports it. For a known server, only a new identity, a new source or a new group is checked.
+
     Args:
         topology: The known topology, without this reading.
         probed: The reading, with the main endpoints of its sources.
@@ -39,7 +42,8 @@ def why_foreign(topology: Topology, probed: Instance) -> str:
     if old is None or not old.server_uuid:
         reporters = [reporter for reporter in topology.get_reporters(probed.key) if reporter.server_uuid]
         expected_cluster_ids = {reporter.cluster_id for reporter in reporters}
-        # A copied data directory has the UUID of another server: that is a mistake, not a claim.
+        # The UUID is not checked if the server has a source. A replica that was made from a copied data directory has
+        # the UUID of another server by mistake.
         refusals = () if not expected_cluster_ids else (
             _why_foreign_uuid(topology, probed, expected_cluster_ids) if not probed.sources else "",
             _why_foreign_identity(
@@ -55,7 +59,10 @@ def why_foreign(topology: Topology, probed: Instance) -> str:
     if has_new_identity and (reason := _why_foreign_uuid(topology, probed, expected_cluster_ids)):
         return reason
     if has_new_identity:
-        keys = (*sorted(topology.endpoints.with_uuid(probed.server_uuid)), topology.endpoints.find_same_server(probed))
+        keys = (
+            *sorted(topology.endpoints.find_by_uuid(probed.server_uuid)),
+            topology.endpoints.find_same_server(probed),
+        )
         if reason := _why_foreign_identity(topology, probed, expected_cluster_ids, keys, ()):
             return reason
     if old.sources != probed.sources:
@@ -66,7 +73,7 @@ def why_foreign(topology: Topology, probed: Instance) -> str:
         if any(
             topology.find_recorded_cluster_id(uuid) not in ("", *expected_cluster_ids)
             for uuid in new_source_uuids
-            if not topology.endpoints.with_uuid(uuid)
+            if not topology.endpoints.find_by_uuid(uuid)
         ):
             return f"it claims to replicate from an unknown member of another cluster; {_advise_rediscovery(probed)}"
     if probed.group is not None and (old.group is None or old.group.name != probed.group.name):

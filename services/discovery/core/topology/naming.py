@@ -28,7 +28,7 @@ class NameMethod(enum.Enum):
     CNAME = "cname"
     """The canonical name from DNS."""
     IP = "ip"
-    """The lowest IPv4 address of the host, or else its lowest IPv6 address."""
+    """The first IPv4 address of the host in text order, or else its first IPv6 address."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +112,7 @@ class DnsCache:
     def _choose_canonical_name(self, host: str, result: LookupResult) -> str:
         match self._naming.method:
             case NameMethod.CNAME:
+                # `InstanceKey` normalizes the name. The port is not used.
                 return InstanceKey.of(result.canonical or host, 0).host
             case NameMethod.IP:
                 return min(result.addresses, key=lambda address: (":" in address, address))
@@ -135,7 +136,7 @@ class DnsCache:
 
     def clear(self, host: str = "") -> int:
         """Clear the cached DNS result of one host, or of all hosts if `host` is empty; return the number cleared."""
-        cleared_hosts = [host] if host in self._entries else [] if host else list(self._entries)
+        cleared_hosts = [name for name in self._entries if not host or name == host]
         for name in cleared_hosts:
             del self._entries[name]
         return len(cleared_hosts)

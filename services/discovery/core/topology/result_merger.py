@@ -41,13 +41,18 @@ class ResultMerger:
         if outcome.flavor is Flavor.MARIADB:
             outcome = self._with_recorded_identity(outcome)
         if outcome.channels:
-            outcome = self._topology.with_upstreams(self._endpoints.with_sources(outcome))
+            outcome = self._topology.with_upstreams(self._endpoints.resolve_sources(outcome))
         if outcome.mariadb_gtid_state is not None:
             stored = self._topology.instances.get(self._endpoints.known_as(result.key), outcome)
             outcome = with_foreign_writes(outcome, stored.role)
         return result if outcome is result.outcome else replace(result, outcome=outcome)
 
     def _with_recorded_identity(self, probed: Instance) -> Instance:
+        """Return a MariaDB reading with the UUID under which a cluster record lists the server, if any record does.
+
+        The UUID of a MariaDB server is derived from the probed endpoint, so it differs between the endpoints of one
+        server.
+        """
         main_key = self._endpoints.find_same_server(probed) or probed.key
         stored = self._topology.instances.get(main_key)
         endpoints, stored_uuid = {probed.key}, ""
@@ -63,7 +68,16 @@ class ResultMerger:
         return altered(probed, server_uuid=recorded_uuid) if recorded_uuid else probed
 
     def apply(self, result: ProbeResult) -> Delta:
-        """Apply a result from `normalize_result` to the topology. An unknown endpoint is added."""
+        """Apply a result from `normalize_result` to the topology. An unknown endpoint is added.
+
+        There are four cases:
+
+        - The probe has failed. That changes the server's reading only if the probed endpoint is its main endpoint.
+        - Another server responds at a main endpoint, and the listed server has a second endpoint. The listed server
+          moves to that endpoint, and then the result is applied again.
+        - The server is not known under any other endpoint. This is the usual case.
+        - The server is known under another endpoint. The probed endpoint becomes its main or an additional endpoint.
+        """
         key, outcome = result.key, result.outcome
         if isinstance(outcome, ProbeFailure):
             if self._endpoints.known_as(key) == key:
@@ -145,10 +159,8 @@ class ResultMerger:
         upstream_keys = [
             channel.source for channel in probed.upstreams if stored is not None and channel.source in stored.sources
         ]
-        if (
-            old_main_key == key and not waiting_replicas and not has_resolved_alias and not upstream_keys
-        ):  # The usual case.
-            return self._topology.apply(result)
+        if old_main_key == key and not waiting_replicas and not has_resolved_alias and not upstream_keys:
+            return self._topology.apply(result)  # The usual case.
         changes = DeltaMerger()
         if old_main_key != key:  # The endpoint now leads to another server.
             changes.add(self.forget(key, now))
@@ -207,6 +219,7 @@ class ResultMerger:
             *self._seeds.intersection(self._endpoints.list_other_endpoints(key)),
             *self._endpoints.list_responding_endpoints(key),
         )
+        # Seeds come first, and host names come before IP addresses.
         return min(remaining, key=lambda other: (other not in self._seeds, is_address(other.host), other), default=None)
 
     def _switch_to_remaining_endpoint(self, old_key: InstanceKey, new_key: InstanceKey, now: datetime) -> Delta:
@@ -219,6 +232,7 @@ class ResultMerger:
         self._endpoints.index_identity(self._topology.instances[new_key])
         changes.add(self._topology.forget(old_key, now))
         changes.add(self._resolve_sources(replica_keys, now))
+        # `change_main_endpoint` has kept `old_key` as an additional endpoint, but it leads to another server now.
         changes.add(self.forget(old_key, now))
         return changes.build_delta()
 
@@ -232,7 +246,7 @@ class ResultMerger:
             replica = self._topology.instances.get(key)
             if replica is None:
                 continue
-            changes.add(self._topology.update_sources(self._endpoints.with_sources(replica), now))
+            changes.add(self._topology.update_sources(self._endpoints.resolve_sources(replica), now))
             changes.add(self._forget_unread_sources(replica.sources, now))
         return changes.build_delta()
 

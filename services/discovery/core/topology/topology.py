@@ -92,6 +92,7 @@ class Topology:
         self._annotations = Annotations(classifiers or Classifiers())
         stored_topology = stored_topology or StoredTopology()
         self._limits = limits
+        # A new reading is put into the graph first. `instances` gets it once `_publish` has derived its other fields.
         self._graph = Graph()
         self._membership = Membership(self._graph, stored_topology.aliases)
         self.with_upstreams = self._membership.with_upstreams
@@ -100,6 +101,7 @@ class Topology:
         self._suspicions: dict[InstanceKey, Suspicion] = {}
         self._trends: dict[InstanceKey, LatencyTrend] = {}
         self._test_writes: dict[InstanceKey, GreyState] = {}
+        # None means that the loss was cleared. Without an entry, the `setback` of the stored instance applies.
         self._setbacks: dict[InstanceKey, Setback | None] = {}
         self._unread_endpoints: dict[InstanceKey, tuple[UnreadEndpoint, ...]] = {}
         self._stall_detector = StallDetector()
@@ -119,6 +121,7 @@ class Topology:
             self._add_instance(instance)
             self._response_times[instance.key] = instance.reading.last_seen_time or _NEVER
             self._annotations.restore_labels(instance)
+        # The servers whose data center comes from the store. It is discarded when the registry arrives.
         self._with_stored_site = {instance.key for instance in stored_topology.instances if instance.data_center}
         self.endpoints = Endpoints(self.instances, self.get_reporters)
         self._membership.assign_clusters(set(self.instances))
@@ -177,6 +180,12 @@ class Topology:
         return changes.build_delta()
 
     def _apply_result(self, result: ProbeResult) -> Delta:
+        """Update the topology from a probe result, without postponing the expiry of the server's reading.
+
+        A failed probe changes only the probe status, and a result that a newer one has overtaken is ignored. A routine
+        probe of a healthy server that shows only new times and positions takes the fast path, `_store_routine_reading`.
+        Every other result goes through `_store_reading`, which recomputes the derived fields.
+        """
         key, now = result.key, result.finish_time
         old = self.instances.get(key) or Instance(key)
         if isinstance(result.outcome, ProbeFailure):
@@ -212,11 +221,10 @@ class Topology:
         if is_routine and not has_stall_changed and has_same_reported_fields(stored, result.outcome):
             updated = with_reading_of(stored, result.outcome, reading)
             delta = self._store_routine_reading(stored, updated, has_advanced=has_new_positions(stored, updated))
-            return (
-                delta
-                if stored is old or key not in delta.moved | delta.renewed.keys()
-                else self._build_age_delta((key,))
-            )
+            if stored is not old and key in delta.positions_only | delta.renewed.keys():
+                # The reading was marked as outdated until now, and clients must learn that it is current again.
+                return self._build_age_delta((key,))
+            return delta
         return self._store_reading(result.outcome, now, reading)
 
     def clear_setback(self, key: InstanceKey, now: datetime) -> Delta:
@@ -248,7 +256,7 @@ class Topology:
 
     def _build_age_delta(self, keys: Collection[InstanceKey]) -> Delta:
         """Return the topology change that reports these servers' probe results as outdated, or as current again."""
-        return Delta({key: self.instances[key] for key in keys}, moved=frozenset(keys))
+        return Delta({key: self.instances[key] for key in keys}, positions_only=frozenset(keys))
 
     def _is_still_healthy(self, stored: Instance, reading: Reading) -> bool:
         """Return whether an instance showed nothing unusual before, and its new probe was complete and not slow."""
@@ -273,7 +281,11 @@ class Topology:
         ):
             return self._store_reading(updated, now, updated.reading)
         self.instances[key] = updated
-        return Delta(changed={key: updated}, moved=frozenset((key,))) if has_advanced else Delta(renewed={key: updated})
+        return (
+            Delta(changed={key: updated}, positions_only=frozenset((key,)))
+            if has_advanced
+            else Delta(renewed={key: updated})
+        )
 
     def record_hanging_probe(self, key: InstanceKey, now: datetime) -> Delta:
         """Record that a probe has been hanging for a second; ignored for an unknown instance."""
@@ -366,6 +378,7 @@ class Topology:
         """
         grace = self._limits.grace
         cutoff_time = now - self._limits.poll - grace
+        # Only the responses that are older than the usual interval need their own deadline, which may be later.
         for key, time in list(takewhile(lambda item: item[1] < cutoff_time, self._response_times.items())):
             del self._response_times[key]
             if key not in unread:
@@ -378,6 +391,7 @@ class Topology:
         return changes.build_delta()
 
     def _expire_reading(self, instance: Instance, now: datetime) -> Delta:
+        """Mark a reading as outdated, or as failed if a probe hangs. Derived fields are recomputed only if needed."""
         self._expired.add(instance.key)
         reading = freshness.mark_outdated(instance.reading)
         if not instance.steady or not reading.outdated or self._left_over_channels.is_affected_by(instance):
@@ -440,6 +454,7 @@ class Topology:
         """Store the labels of a known instance from the configured queries; `gaps` describes the failed queries."""
         old_classification = self._annotations.get_classification(key)
         self._annotations.set_classification(key, classification, gaps)
+        # The set has two elements if the alias or the domain has changed.
         cluster_names = {
             (labels.cluster_alias, labels.cluster_domain) for labels in (old_classification, classification)
         }
@@ -573,6 +588,7 @@ class Topology:
         if (old is None or get_edges(old) != get_edges(instance)) and self._is_leaf(old) and self._is_leaf(instance):
             return self._store_leaf_reading(old, instance, now, reading)
         if old is None or get_edges(old) != get_edges(instance):
+            # Both the tree that the server leaves and the tree that it joins are affected.
             affected_keys = {*self._graph.build_tree(key).depths, *self._graph.get_group_peers(key)}
             affected_keys |= self._graph.find_by_uuid(old.server_uuid) if old is not None else set()
             self._graph.put_instance(instance)
@@ -659,11 +675,10 @@ class Topology:
         cluster_ids = set(changed_cluster_ids)
         changed: dict[InstanceKey, Instance] = {}
         renewed: dict[InstanceKey, Instance] = {}
-        moved: set[InstanceKey] = set()
+        positions_only: set[InstanceKey] = set()
         ordered_keys = sorted(keys)
-        if (
-            probed is not None and len(ordered_keys) > 1
-        ):  # The state of the others depends on whether this one responds.
+        if probed is not None and len(ordered_keys) > 1:
+            # The probed server comes first, because the state of the others depends on whether it responds.
             ordered_keys.sort(key=lambda key: key != probed.key)
         for key in ordered_keys:
             old = self.instances[key]
@@ -677,7 +692,7 @@ class Topology:
                 else:
                     changed[key] = derived
                     if has_only_new_positions(old, derived):
-                        moved.add(key)
+                        positions_only.add(key)
                     elif is_urgent(old, derived):  # Positions and lag do not affect the cluster.
                         cluster_ids.add(derived.cluster_id)
                 self.instances[key] = derived
@@ -685,9 +700,13 @@ class Topology:
         changed_clusters, removed_clusters = (
             self._clusters.update_summaries(cluster_ids - {""}) if cluster_ids else ({}, frozenset())
         )
-        return Delta(changed, frozenset(), changed_clusters, removed_clusters, renewed, frozenset(moved))
+        return Delta(changed, frozenset(), changed_clusters, removed_clusters, renewed, frozenset(positions_only))
 
     def _with_derived_fields(self, instance: Instance, now: datetime, reading: Reading | None = None) -> Instance:
+        """Return a server with the fields that no probe reads, such as its cluster, role and errant GTIDs.
+
+        `reading` replaces the probe status of `instance`, unless it is None.
+        """
         in_graph = self._graph.get(instance.key)
         left_over = in_graph is not None and in_graph.channels_left_over
         if left_over != instance.channels_left_over:

@@ -185,7 +185,7 @@ class Cluster:
         server_uuid, responds = record.server_uuid, at_address is not None and at_address.reading.last_check_valid
         if at_address is not None and responds and not at_address.shares_uuid:
             return at_address
-        servers = (self.snapshot.instances[key] for key in sorted(self.snapshot.with_uuid(server_uuid)))
+        servers = (self.snapshot.instances[key] for key in sorted(self.snapshot.find_by_uuid(server_uuid)))
         responding = [server for server in servers if server.reading.last_check_valid]
         writers = [server for server in responding if server.takes_writes]
         former = () if self.record is None else self.record.former

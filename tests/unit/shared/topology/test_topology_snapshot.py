@@ -36,7 +36,7 @@ def found_in(snapshot: TopologySnapshot) -> object:
     return (
         [[each.key for each in snapshot.direct_replicas(key)] for key in KEYS],
         [[each.key for each in snapshot.members(cluster)] for cluster in ("c1", "c2")],
-        [sorted(snapshot.with_uuid(uuid)) for uuid in ("u1", "u2")],
+        [sorted(snapshot.find_by_uuid(uuid)) for uuid in ("u1", "u2")],
         [snapshot.known_as(other) for other in OTHERS],
     )
 

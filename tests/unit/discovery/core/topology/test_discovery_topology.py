@@ -405,7 +405,7 @@ def test_reading_that_becomes_outdated_and_recent_again_changes_nothing_else() -
 
     late = topology.expire_readings(at(10), lambda _: timedelta())
     assert late.is_quiet, "so no store and no client is told at once"
-    assert late.moved == {key("p"), key("a")}, "and each instance is sent as a small update"
+    assert late.positions_only == {key("p"), key("a")}, "and each instance is sent as a small update"
     assert list(topology.clusters.values()) == [cluster], "it says nothing about the servers"
     outdated = topology.instances[key("a")]
     assert not outdated.reading.last_check_valid
@@ -413,7 +413,7 @@ def test_reading_that_becomes_outdated_and_recent_again_changes_nothing_else() -
 
     delta = topology.apply(result(instance("a", "p", executed=f"{uuid('p')}:1-5"), at_s=11))
     assert delta.is_quiet
-    assert delta.moved == {key("a")}
+    assert delta.positions_only == {key("a")}
     assert not delta.changed_clusters
     after = topology.instances[key("a")]
     assert renewed(outdated, reading_update_of(after, moved=True)) == after
