@@ -88,7 +88,10 @@ def build_replication_users_query(dialect: Dialect) -> str:
 def find_account_problems(
     servers: Sequence[Instance], users: Mapping[InstanceKey, Sequence[ReplicationUser]]
 ) -> Iterator[Condition]:
-    """Yield why a replica could not log in to its source again, or to a sibling that may replace that source."""
+    """Yield why a replica could not log in to its source again, or to a sibling that may replace that source.
+
+    `users` has the replication accounts of each server. A server that is missing from it is not checked.
+    """
     for source in servers:
         channels = [
             (replica, channel.settings.user if channel.settings else "")
@@ -112,6 +115,7 @@ def find_account_problems(
             clients = {replica.key for replica, user in channels if user == name}
             copy = f"copy it from {source.key} (SHOW CREATE USER, SHOW GRANTS), with sql_log_bin = 0"
             for candidate, _ in channels:
+                # A candidate needs the account only if another replica would log in to it with that account.
                 if candidate.key not in users or clients == {candidate.key} or not _may_become_source(candidate):
                     continue
                 digests = {user.digest for user in users[candidate.key] if user.name == name}
@@ -199,6 +203,7 @@ def _may_become_source(replica: Instance) -> bool:
 
 
 def _has_changed_since_login(user: ReplicationUser) -> bool:
+    """Return whether a password was set after the user's oldest binlog dump connection began; False if unknown."""
     return user.password_age_s is not None and user.password_age_s + _ROUNDING_S < (user.connection_age_s or 0)
 
 

@@ -51,6 +51,7 @@ def find_unwatched_servers(reports: Reports, members: Sequence[Instance]) -> Ite
 
 
 def _find_misplaced_addresses(reports: Reports, primary: InstanceKey) -> Iterator[Condition]:
+    """Yield a problem for each virtual IP that another server has, or else that the primary does not have."""
     for address in _list_addresses(reports):
         holders = [key for key, report in reports.items() if report.virtual_ips.get(address) and not report.silent]
         if stray := [key for key in holders if key != primary]:
@@ -116,6 +117,7 @@ def summarize_agents(reports: Reports, primary: InstanceKey, members: Sequence[I
 
 
 def _why_no_rescue(replica: Instance, primary: InstanceKey, reports: Reports) -> str:
+    """Return why a replica could not fetch the primary's log from its agent, or "". The primary must have a report."""
     primary_report, replica_report = reports[primary], reports.get(replica.key, AgentReport())
     if reason := why_cannot_fetch(replica, primary):
         return reason
@@ -129,7 +131,11 @@ def _why_no_rescue(replica: Instance, primary: InstanceKey, reports: Reports) ->
 def why_no_copy(
     reports: Reports, hosts: CopyHosts, primary: Instance, members: Sequence[Instance], policy: Policy
 ) -> str:
-    """Return why a rebuild would fail without a hook, or "" if it would work or none is expected."""
+    """Return why a rebuild would fail without a hook, or "" if it would work or none is expected.
+
+    If agents are set up for copies, each running member is checked against them. Otherwise there is an obstacle only if
+    the policy rebuilds automatically, and the clone plugin cannot be used.
+    """
     if may_use_agents(primary, policy) and any(report.HasField("copy") for report in reports.values()):
         running = (member for member in members if member.reading.last_check_valid)
         return next(filter(None, (why_agents_cannot_copy(member, primary, hosts) for member in running)), "")

@@ -43,6 +43,7 @@ class ApplierSpeed:
         if not backlog:
             self._earlier = None
             return timedelta()
+        # A new candidate starts a new measurement. After that, the rate is measured over at least `_MIN_WINDOW`.
         if earlier is None or earlier.key != replica.key or earlier.reading.last_seen_time is None:
             self._earlier, self._per_s = replica, 0.0
         elif (window := read_time - earlier.reading.last_seen_time) >= _MIN_WINDOW and (
@@ -52,4 +53,5 @@ class ApplierSpeed:
                 replica,
                 subtract_if_known(applied, get_executed(earlier)).count() / window.total_seconds(),
             )
+        # The limit keeps a very slow applier from overflowing `timedelta`.
         return timedelta(seconds=min(backlog.count() / self._per_s, 1e9)) if self._per_s else None

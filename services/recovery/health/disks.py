@@ -29,6 +29,9 @@ def find_disk_problems(
 ) -> Iterator[Condition]:
     """Yield a warning if a server's disk is nearly full, or if its binary logs are about to fill it.
 
+    At most one warning is yielded, the first of these that applies: the fullest disk is short of space, the logs that
+    no purge is about to remove exceed `max_log_size`, or the policy purges logs but has no size to go by.
+
     Args:
         report: The report of the server's agent; an empty message if it has no agent.
         usage: None if its binary logs have not been listed.
@@ -36,12 +39,14 @@ def find_disk_problems(
     key, free = server.key, {} if report.silent else report.free_percent
     percent, directory = min(((percent, name) for name, percent in free.items()), default=(100, ""))
     free_bytes = report.size_bytes.get(directory, 0) * percent // 100
+    # The logs that stay on the disk unless an operator acts.
     stuck_bytes = 0 if usage is None else usage.kept_bytes + (0 if usage.is_purged else usage.purgeable_bytes)
     if percent < NEARLY_FULL_PERCENT or (percent < LOW_PERCENT and 0 < free_bytes <= stuck_bytes):
         evidence = f"{key} has {percent} % of its disk free in {directory}"
         advice = by_hand(f"free space in {directory} on {key.host}")
         if usage is None:
             advice = advice if percent else by_hand(f"free space in {directory} on {key.host}; {ON_FULL_DISK}")
+        # Deleting all old logs would add at most a quarter to the free space.
         elif 4 * (usage.purgeable_bytes + usage.kept_bytes) <= free_bytes:
             evidence += f", and a purge would not help: its binary logs take only {size_text(usage.total_bytes)}"
         else:
@@ -106,7 +111,10 @@ def add_full_disk_advice(
 
 
 def _find_full_disks(reports: Reports, servers: Sequence[Instance]) -> dict[InstanceKey, str]:
-    """Return the full directory of each server that shows symptoms: on a large disk, under 1 % free may be enough."""
+    """Return a full directory for each running server that shows symptoms, such as waiting commits.
+
+    Agents report whole percents. On a large disk, 0 % may still be enough space, so that figure alone proves nothing.
+    """
     has_waits = any(server.commit_wait for server in servers)
     suspects = (server.key for server in servers if has_waits or server.reading.has_failed or not server.steady)
     return {

@@ -98,6 +98,7 @@ class GroupView:
         return [router for report in self.reports for router in self.routers_of(report)]
 
     def routers_of(self, report: NodeReport) -> list[RouterReport]:
+        """Return a node's reports on routers, without the routers in a site that is cut off."""
         return [router for router in report.routers if router.name not in self.cut_off_routers]
 
     @property
@@ -309,6 +310,7 @@ def _find_automation_problems(
 
 
 def _find_silent_nodes(view: GroupView) -> Iterator[Condition]:
+    """Yield the nodes without a recent report, as one problem for each condition that depends on their reports."""
     if names := ", ".join(sorted(name for name, report in view.peers.items() if report is None)):
         why = (
             NODE_DOWN,

@@ -26,13 +26,17 @@ class MinuteSeries:
         self._newest_minute = 0
 
     def record(self, now: datetime, value: float | None, *, keep_highest: bool = True) -> None:
-        """Record a value for the minute of `now`. None only lets older minutes expire."""
+        """Record a value for the minute of `now`. None only lets older minutes expire.
+
+        A minute keeps its highest value, or its last value if `keep_highest` is False.
+        """
         minute, size = _to_minute(now), len(self._values)
         if minute < self._newest_minute:
             return
         for skipped in range(max(self._newest_minute, minute - size) + 1, minute + 1):
             self._values[skipped % size] = math.nan
         self._newest_minute = minute
+        # An unknown minute is NaN. A comparison with NaN is false, so the first value is always stored.
         if value is not None and not (keep_highest and self._values[minute % size] > value):
             self._values[minute % size] = value
 

@@ -197,9 +197,11 @@ class HealthMonitor:
         self._logins: Mapping[str, Condition] = {}
         self._rebuild_refusals: Mapping[str, str] = {}
         self._blocked: Mapping[str, Sequence[BlockedFinding]] = {}
+        """By cluster ID, the entries of `_waits` that raise an alarm and are not obsolete. For `FailoverReady`."""
         self._held: Mapping[str, Sequence[BlockedFinding]] = {}
         """The entries of `_blocked` that have a recovery or need a decision, and are not about to be handled."""
         self._waits: Mapping[str, Sequence[Wait]] = {}
+        """By cluster ID, all recoveries that cannot start now, including those without an alarm. Advice uses them."""
         self._awaiting_advice: dict[str, None] = {}
         """Clusters whose advice had no dry run, because a failover was running or the budget was spent."""
         self._rejoining: dict[str, tuple[object, Sequence[InstanceKey]]] = {}
@@ -223,7 +225,8 @@ class HealthMonitor:
         while True:
             # A few healthy clusters need only every second turn. A client's request always refreshes the verdict.
             is_calm = self.fleet.verdict == pb.VERDICT_HEALTHY and len(self.clusters) <= _TURNS_PER_TICK
-            if not (has_skipped := is_calm and not has_skipped):
+            has_skipped = is_calm and not has_skipped
+            if not has_skipped:
                 await self.refresh(is_requested=False)
             self._watchers.publish(pb.WatchHealthResponse(fleet=self.fleet))
             await self._pause(until_tick_s(_TICK_S))
@@ -303,6 +306,7 @@ class HealthMonitor:
                 raise
 
     async def _refresh(self, requested: Sequence[str]) -> None:
+        """Assess the clusters that are requested, due or changed, pausing for other tasks, and publish the result."""
         state = self._state
         state.note_time(self._now())
         topology = self._app.node.policies.topology()
@@ -448,6 +452,7 @@ class HealthMonitor:
         for key, report in self._app.node.agents.reports().items():
             agents[topology.instances[key].cluster_id][key] = copy(report)
         undated, earlier = self._group_conditions
+        # A pending condition becomes an alarm with time alone, so it is dated again even if nothing has changed.
         if conditions != undated or any(cause.pending for cause in list_causes(earlier)):
             self._group_conditions = (
                 conditions,
@@ -481,6 +486,10 @@ class HealthMonitor:
     def _assess(
         self, discovered: DiscoveredCluster, topology: TopologySnapshot, advice_budget: Budget
     ) -> pb.ClusterHealth:
+        """Return the health of one cluster: its conditions with advice, its failover dry run, and its summary.
+
+        This also updates the cached dry run, the history, and the queues of clusters that wait for a dry run.
+        """
         self.assessment_count += 1
         state, shared, cluster_id, now = self._state, self._shared, discovered.cluster_id, self._now()
         cluster = self._app.node.policies.cluster(cluster_id, topology)
@@ -642,9 +651,13 @@ class HealthMonitor:
     def _get_dry_run(
         self, cluster_id: str, primary: Instance, policy: Policy, topology: TopologySnapshot
     ) -> _CachedDryRun | None:
-        """Return a valid failover dry run, and renew it if it is due and the budget allows.
+        """Return the failover dry run of a cluster, after renewing it if it is due and the budget allows.
 
-        A refusal stays valid until the next dry run, unless the policy or the servers have changed.
+        A dry run is due after an interval, or as soon as the cluster has changed. If it cannot be renewed:
+
+        - The last result is returned if the cluster is unchanged, for up to three intervals (at least 150 s).
+        - Otherwise the cluster is queued, and the result is None. Only a refusal stays, without its summary, as long as
+          the policy, the primary and its responding replicas are the same.
         """
         version, now_s = self._state.shape_version_of(cluster_id), monotonic_s()
         interval_s = max(_DRY_RUN_INTERVAL_S, len(topology.instances) * _DRY_RUN_INTERVAL_S_PER_SERVER)

@@ -70,6 +70,8 @@ def was_probed_since(
 
     Probes of dead servers back off to 15 s. After a power cut, a node may notice their return that much later than its
     peers, without being cut off.
+
+    A server that has no completed probe at all counts as probed.
     """
     servers: Collection[Instance] = snapshot.instances.values()
     if cut_off.cluster_ids:

@@ -134,6 +134,7 @@ def dry_run_failover(situation: Situation, side_effects: SideEffects, earlier: D
         )
     worst = _examine_worst_cases(situation, side_effects, crash, earlier.worst if earlier else None)
     loss = crash.loss
+    # The plan covers only the present positions. If a worst case loses a write, a loss is not ruled out.
     for weakness in worst.weaknesses if loss.state is LossState.PROVEN_NONE else ():
         if weakness.kind is WeaknessKind.WRITE_LOST:
             loss = Loss(LossState.UNKNOWN, proof=weakness.text)
@@ -234,6 +235,10 @@ def assess_failover_readiness(
 
 
 def _excuse_by_drain(cause: Condition, drained: InstanceKey, owner: str) -> Condition:
+    """Return a problem as accepted if a drain explains it: it comes from the dry run, or concerns the drained server.
+
+    A critical problem and an overdue drain are never accepted.
+    """
     dry_run_reasons = (_NO_DRY_RUN.reason, "no-ready-replica", *(reason for reason, _ in _REASONS.values()))
     if cause.severity == SEVERITY_CRITICAL or (cause.reason not in dry_run_reasons and cause.instance != str(drained)):
         return cause
@@ -293,7 +298,11 @@ def find_fence_problems(policy: Policy, nodes_without_hook: Sequence[str]) -> It
 
 
 def find_login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[str]) -> dict[str, Condition]:
-    """Return a problem for each cluster unless every node has logged in there: any node may lead at the failure."""
+    """Return a problem for each cluster unless every node has logged in there: any node may lead at the failure.
+
+    A failed login takes precedence over a missing check. Among several nodes, the first in `reports` wins, which is why
+    both loops run in reverse.
+    """
     problems: dict[str, Condition] = {}
     for report in reversed(reports):
         if not (unchecked_ids := set(cluster_ids).difference(report.checked_cluster_ids)):

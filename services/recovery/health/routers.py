@@ -74,6 +74,7 @@ def list_routers(reports: Iterable[RouterReport], stored_routers: Mapping[str, K
         yield Router(
             name=report.name,
             kind=_KINDS.get(report.kind, ""),
+            # A node that does not know the site reports "", so `max` picks a known site.
             site=max(other.site for other in router_reports),
             problem=_report_problem(report, "").evidence if has_problem else "",
             cluster_ids=sorted(cluster_ids - {""}),
@@ -125,9 +126,19 @@ def select_doubtful_routes(reports: Sequence[RouterReport]) -> dict[str, list[Ro
 
 
 def find_misrouted(reports: Iterable[RouterReport], primary: InstanceKey) -> Iterator[Condition]:
-    """Yield the problems of a cluster's routers. They are critical if applications do not reach the primary."""
+    """Yield the problems of a cluster's routers. They are critical if applications do not reach the primary.
+
+    Each node reports the last primary that it knows the router to have, with the epoch of that primary. A node that the
+    router no longer follows keeps its old report, so a former primary counts only in a report with the newest epoch.
+    For example:
+
+    1. An HAProxy follows node1, and routes to db1 (epoch 1).
+    2. It reconnects to node2, and learns of the failover to db2 (epoch 2).
+    3. node1 still reports it as silent, with db1. That is no problem, because node2 reports a later epoch.
+    """
     for router_reports in _group_by_name(reports):
         newest = max(report.epoch for report in router_reports)
+        # A failing report names the server to which the router cannot route. Only the current primary matters.
         failures = [report for report in router_reports if report.state == _FAILING and _routes_to(report, primary)]
         not_following = (
             report for report in router_reports if report.state not in (_FAILING, _FOLLOWING) and report.epoch == newest
@@ -139,6 +150,7 @@ def find_misrouted(reports: Iterable[RouterReport], primary: InstanceKey) -> Ite
             yield _report_problem(report, f"; it last had the former primary {report.primary}", critical=True)
         elif (report := _pick_clearest(router_reports)).state == _UNMATCHED:
             yield _report_problem(report, "")
+        # Several nodes may report the same warning.
         yield from {warning.evidence: warning for report in router_reports for warning in report.warnings}.values()
 
 

@@ -114,7 +114,7 @@ def format_age(age: timedelta) -> str:
 
 
 def format_names(names: Sequence[str]) -> str:
-    """Return names as in `a, b and c`. A long list is cut to the first few and a count."""
+    """Return a non-empty list of names as in `a, b and c`. A long list is cut to the first few and a count."""
     if len(names) > _MAX_NAMES:
         return first_few(names, _MAX_NAMES - 1)
     return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))

@@ -105,6 +105,10 @@ _WAIT: Final = by_hand("wait a few seconds, because this has just begun and may 
 class ClusterFacts:
     """The inputs of a summary, besides the conditions.
 
+    Example: during a failover, `running` is that failover, and `promotion` is still the previous one until the record
+    names the new primary. Once the failover has ended, it is `promotion`. It is `current_promotion` from its promotion
+    step until `PENDING_FOR` after its end.
+
     Attributes:
         policy: The policy of the primary, which may differ from the cluster's.
         history: The cluster's recoveries in the journal, oldest first.
@@ -242,14 +246,18 @@ def _add_write_freeze(present: _Present, facts: ClusterFacts) -> _Present:
 
 
 def _describe_working_writes(health: pb.ClusterHealth, causes: Sequence[Condition], facts: ClusterFacts) -> _Present:
+    """Return "now" and "why" for a cluster in which applications can write.
+
+    The headline names the worst consequence of the alarms: data at risk, reduced protection, or missing evidence. If
+    data drift is the most urgent problem and prevents a failover, the headline says that there is no failover.
+    """
     alarms = [cause for cause in causes if not cause.accepted and cause.reason != RECOVERY_BLOCKED]
     certain_causes = sorted(
         (cause for cause in alarms if _is_certain(cause, facts)), key=lambda cause: _rank_urgency(cause, facts)
     )
     problems, waits = _describe_causes(certain_causes, facts), list(_describe_blocked_recoveries(facts))
-    if all(
-        cause.reason == _COOLDOWN for cause in certain_causes
-    ):  # Missing evidence counts only if nothing explains it.
+    # Missing evidence is mentioned only if no known problem could explain it. The cooldown explains nothing.
+    if all(cause.reason == _COOLDOWN for cause in certain_causes):
         problems += [_quote_evidence(cause) for cause in alarms if cause not in certain_causes][:1]
     if find_failover_refusal(health) in certain_causes and certain_causes[0].reason == FindingKind.DATA_DRIFT.code:
         sentence = Sentence.WITHOUT_FAILOVER
@@ -271,7 +279,11 @@ def _describe_working_writes(health: pb.ClusterHealth, causes: Sequence[Conditio
 
 
 def _describe_outage(health: pb.ClusterHealth, causes: Sequence[Condition], facts: ClusterFacts) -> _Present | None:
-    """Return "now" and "why" if applications cannot write or may be unable to, and None if they can write."""
+    """Return "now" and "why" if applications cannot write or may be unable to, and None if they can write.
+
+    There are three cases. Just after a promotion, writes are resuming. While a recovery of the primary runs, the advice
+    is to wait for it. Otherwise "why" also explains why no recovery starts.
+    """
     if (outage := _classify_outage(health, causes, facts)) is None:
         return None
     writes, now, cause = outage
@@ -345,7 +357,7 @@ def _find_probe_failure(health: pb.ClusterHealth, writable: Condition, causes: S
 
 
 def _phrase_write_failure(health: pb.ClusterHealth, cause: Condition, facts: ClusterFacts) -> str:
-    """Return the sentence for failing writes. If the verdict before it is not critical, the sentence says why not."""
+    """Return the sentence for failing writes. If the cluster's verdict is not critical, the sentence says why not."""
     span = format_span(facts.now - _find_outage_start(health, facts))
     if health.verdict == pb.VERDICT_CRITICAL:
         return Sentence.WRITES_FAIL(span=span)
@@ -361,6 +373,7 @@ def _find_outage_start(health: pb.ClusterHealth, facts: ClusterFacts) -> datetim
         times.append(alive_time if primary.reading.has_failed else None)
         times.append(primary.commit_wait.begin_time if primary.commit_wait else None)
     start, promotion = min(filter(None, times)), facts.promotion
+    # Writes have not worked since the last promotion, so this is still the outage that preceded it.
     if promotion and promotion.outage_open and promotion.end_time and start < promotion.end_time + PENDING_FOR:
         return min(start, promotion.failure_time or start)
     return start
@@ -613,6 +626,7 @@ def _add_to_do(
     if health.verdict == pb.VERDICT_CRITICAL:
         required.append(_Problem((), facts.running or find_worst_condition(health.conditions)))
     advised = [(advice, problem.source) for problem in required if (advice := _choose_advice(problem, causes, facts))]
+    # Take the first advice that is more than "wait a few seconds", if there is any.
     advice, subject = min(advised, key=lambda entry: entry[0] == _WAIT, default=(NO_ADVICE, None))
     if advice:
         if story.writes == pb.Story.WRITES_WORK and advice.options[0].cost > Cost.TIME:
@@ -655,6 +669,7 @@ def _choose_advice(problem: _Problem, causes: Sequence[Condition], facts: Cluste
         return cause.advice
     advice = advice_from_proto(cause.advice)
     if _is_about_down_server(cause, facts) and facts.is_replaced(cause.instance):
+        # If no operator has to act, only the alternatives remain, such as forgetting a server that is gone.
         return Advice(tuple(option for option in advice.options if option.condition or not problem.is_optional))
     return _WAIT if _is_transient(cause, causes, facts) else advice
 

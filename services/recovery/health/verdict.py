@@ -65,7 +65,10 @@ def build_problem(
 
 
 def combine_problems(condition_type: Condition.Type.ValueType, problems: Iterable[Condition], proof: str) -> Condition:
-    """Return the worst problem of a type, with the others as its further causes; without any, a true condition."""
+    """Return the worst problem of a type, or a true condition with the evidence `proof` if there is no problem.
+
+    Of the next `_MAX_FURTHER_CAUSES` problems, the false ones become its further causes. Unknown ones are left out.
+    """
     causes = sorted((cause for cause in problems if cause.type == condition_type), key=get_verdict, reverse=True)
     if not causes:
         return Condition(type=condition_type, status=Condition.STATUS_TRUE, evidence=proof)
@@ -114,6 +117,10 @@ def add_transition_time(
     """Return a condition with its transition time. It is pending, and raises no alarm, if it was recently healthy.
 
     A change of the cause neither restarts the pending period nor ends an alarm.
+
+    For example, a condition that becomes false at 12:00:00 is pending until 12:00:05, and then raises an alarm. If it
+    later changes from false to unknown, it gets a new transition time, but is not pending again. Each further cause has
+    its own transition time, and is pending for `_CONSEQUENCE_PENDING_FOR`.
 
     Args:
         earlier: The conditions of the previous assessment.

@@ -1,7 +1,7 @@
 """Chooses the advice for a problem that analysis reports. Pure.
 
 Analysis reports facts, and advises only manual work. `ADVISERS` maps each kind of problem to the function that adds
-primacy's commands. If a recovery of the server is blocked, the advice for that blocker comes first.
+primacy's commands. If a blocked recovery would resolve the problem, the advice for that blocker is used instead.
 
 Every `advise_*` function in this package returns `Advice`: the recommended option, followed by its alternatives. Empty
 advice means that the function knows no remedy, so `a or b` falls back to `b`, and `a | b` offers both.
@@ -89,6 +89,15 @@ def advise_problem(problem: Problem, inputs: DecisionInput, waits: Sequence[Wait
 
 
 def _find_advice(problem: Problem, inputs: DecisionInput, waits: Sequence[Wait]) -> Advice:
+    """Return primacy's own advice for a problem, which may be empty. The first of these cases that applies decides.
+
+    1. The server is a former primary that is down: start it, or forget it.
+    2. The problem concerns monitoring, so recoveries do not matter: use its adviser.
+    3. A running recovery deals with the server: wait for it, or help its commits to complete.
+    4. The server may belong to a new cluster: offer a split.
+    5. Otherwise, use the advice of a blocked recovery, of a write conflict, or of the adviser, in this order. For a
+       MariaDB replica with its own GTIDs, a repair without a rebuild may be added.
+    """
     server, adviser = (
         instance_of(inputs.cluster.snapshot, problem.server),
         ADVISERS.get(problem.kind, outage.advise_default),

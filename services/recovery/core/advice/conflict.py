@@ -37,6 +37,7 @@ _ERRORS: Final = DATA_CONFLICTS | {GTID_OUT_OF_ORDER}
 
 def is_symptom(problem: Problem, replica: Instance, inputs: DecisionInput) -> bool:
     """Return whether a problem is caused by a direct write on a replica, which has stopped its applier."""
+    # A server that takes writes although it is read-only has clients that bypass `read_only`.
     is_bypassed = problem.kind is FindingKind.UNPUBLISHED_WRITER and replica.read_only
     if not (problem.kind in _SYMPTOMS or is_bypassed) or inputs.cluster.role_of(replica.key) is not Role.REPLICA:
         return False

@@ -66,7 +66,11 @@ def advise_lost_transactions(problem: Problem, former_primary: Instance, inputs:
 
 
 def advise_setback(problem: Problem, server: Instance, inputs: DecisionInput) -> Advice:
-    """Advise on a server whose binary log position went backwards, as after a restore from a backup."""
+    """Advise on a server whose binary log position went backwards, as after a restore from a backup.
+
+    A member with GTIDs that is not the primary is rebuilt. For any other server, the loss must be acknowledged, unless
+    a failover can replace the server.
+    """
     acknowledge = advised.acknowledge_setback(server.key)
     if inputs.cluster.role_of(server.key) not in (None, Role.PRIMARY) and not server.allows_anonymous:
         return rejoin.advise_rebuild(inputs, server.key)
@@ -126,7 +130,15 @@ def advise_drift(_: Problem, replica: Instance, inputs: DecisionInput) -> Advice
 
 
 def advise_verification(cluster: Cluster, member: Member) -> Advice:
-    """Advise the row comparison that would clear a replica's drift, after a repair if only a few rows differ."""
+    """Advise the row comparison that would clear a replica's drift, after a repair if only a few rows differ.
+
+    The advice depends on the last comparison:
+
+    - It is still running: wait.
+    - It has found differing rows: repair them, and compare again. There is no advice unless it lists all of them.
+    - There is none, it has failed or has no results, or the drift has changed since: compare.
+    - It has found no difference: check the tables that it could not compare by hand.
+    """
     if cluster.record is None or member.instance is None or verification.why_incomparable(cluster, member):
         return NO_ADVICE
     if why_drift_returns(cluster.record, cluster.servers, member.instance):
@@ -158,6 +170,7 @@ def _advise_uncompared_tables(cluster: Cluster, member: Member) -> Advice:
 
 
 def _build_verify_request(cluster: Cluster, member: Member) -> Request:
+    """Return the request to compare the tables that may have drifted; all tables if unknown, or if that has failed."""
     last = verification.get_recorded_verifications(cluster).get(member.record.endpoint)
     has_failed = last is not None and last.tables and last.problem  # One of them may be dropped or ignored by now.
     request = advised.verify(member.key, () if has_failed else verification.find_drift_tables(cluster, member) or ())

@@ -1,7 +1,7 @@
 """Commands that the advice for several subjects shares. Pure.
 
-A command is advised only if its dry run passes on the latest readings, or if earlier steps are known to remove the
-obstacle. Otherwise the function returns empty advice.
+A topology change or a promotion is advised only if its dry run passes on the latest readings, or if earlier steps are
+known to remove the obstacle. Otherwise the function returns empty advice.
 """
 
 from __future__ import annotations
@@ -116,6 +116,7 @@ def prepend_mode_change(inputs: DecisionInput, server: InstanceKey, advice: Advi
     policy = inputs.policy_of(server)
     if policy.mode is Mode.ACT:
         return advice
+    # The finding is a placeholder, because only the registry of its gate context is needed.
     finding = Finding(inputs.cluster.cluster_id, "", server, FindingKind.UNKNOWN, actionable=False)
     (option,) = advise_allowing_changes(policy, inputs.gate_context(finding).registry).options
     return advice.after(*option.steps)
@@ -170,7 +171,12 @@ def advise_channel_start(channel_name: str, server: Instance, inputs: DecisionIn
 
 
 def advise_restoring_writes(inputs: DecisionInput, primary: InstanceKey) -> Advice:
-    """Advise making a read-only primary writable if that is safe, and otherwise promoting a replica."""
+    """Advise making a read-only primary writable if that is safe, and otherwise promoting a replica.
+
+    If both are refused, and only a replication channel keeps the primary read-only, the advice is to remove that
+    channel, or for a co-primary to use SQL. If primacy is about to make the primary writable by itself, the advice is
+    to wait.
+    """
     opening = ChangeRequest(ChangeKind.SET_READ_ONLY, primary, read_only=False)
     request, server = advised.read_only(primary, on=False), instance_of(inputs.cluster.snapshot, primary)
     if why_change_refused(inputs, opening):

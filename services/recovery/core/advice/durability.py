@@ -38,7 +38,11 @@ def advise_waiting_commits(problem: Problem, primary: Instance, inputs: Decision
 
 
 def _advise_semi_sync_replica(problem: Problem, primary: Instance, inputs: DecisionInput) -> Advice:
-    """Advise starting, attaching or repairing a replica, so that it can acknowledge commits."""
+    """Advise starting, attaching or repairing a replica, so that it can acknowledge commits.
+
+    If the servers that commits wait for all have unusable data, or are all indirect replicas, the first of them is
+    rejoined or rebuilt. Otherwise the advice of analysis applies.
+    """
     awaited = find_awaited_servers(inputs.situation(primary.key)) if inputs.open is None else []
     roles = {inputs.cluster.role_of(server.key) for server in awaited}
     is_unusable = awaited and all(
@@ -53,6 +57,11 @@ def _advise_semi_sync_replica(problem: Problem, primary: Instance, inputs: Decis
 
 
 def advise_reduced_durability(problem: Problem, primary: Instance, inputs: DecisionInput) -> Advice:
+    """Advise on a primary whose semi-sync protects less than it should.
+
+    Without a durability in the policy, an operator may declare the present state as intended. With one, the advice is
+    to restore a replica, or to let primacy restore the settings.
+    """
     semi_sync = primary.semi_sync
     if inputs.cluster.policy.durability is None:
         if semi_sync.source_enabled and not semi_sync.acknowledgement_count:

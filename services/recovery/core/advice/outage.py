@@ -43,6 +43,7 @@ def advise_default(problem: Problem, server: Instance, inputs: DecisionInput) ->
 
 
 def advise_no_writer(problem: Problem, server: Instance, inputs: DecisionInput) -> Advice:
+    """Advise on a cluster without a working writer. The server may be down, have blocked commits, or be read-only."""
     if server.group is not None:
         return advise_group_member(problem, server, inputs)
     if any(finding.instance == server.key and finding.actionable for finding in inputs.findings):
@@ -62,6 +63,11 @@ def advise_dead_source_and_replicas(problem: Problem, server: Instance, inputs: 
 
 
 def advise_missing_evidence(problem: Problem, server: Instance, inputs: DecisionInput) -> Advice:
+    """Advise on a server whose state analysis cannot confirm, if recovery knows a likely cause.
+
+    Such causes are a write freeze that the server ignores, a failed rejoin, a partly fenced primary, and a strict
+    primary without a receiving replica. Otherwise the advice of analysis applies.
+    """
     record = inputs.cluster.record_at(server.key)
     if inputs.cluster.is_closed and server.takes_writes:
         return split_brain.advise_writable_replica(problem, server, inputs)
@@ -84,7 +90,10 @@ def advise_grey_failure(problem: Problem, server: Instance, inputs: DecisionInpu
 
 
 def explain_no_complete_replica(inputs: DecisionInput, candidates: Sequence[Member]) -> tuple[str, Advice]:
-    """Return the reason and the advice if the primary has failed, and only `candidates` could be adopted."""
+    """Return the reason and the advice if the primary has failed, and only `candidates` could be adopted.
+
+    There must be at least one candidate.
+    """
     primary, adoption = (
         inputs.primary.key,
         dry_runs.advise_adoption(inputs, split_brain.sort_by_completeness(candidates)[0]),

@@ -67,6 +67,7 @@ def _list_earlier_writer_gtids(replica: Instance, primary: Instance) -> str | No
     replica_state, primary_state = replica.mariadb_gtid_state, primary.mariadb_gtid_state
     if replica_state is None or primary_state is None:
         return None
+    # The keys of `newest_by_server` are (domain, server ID), so `origin[1]` is the server that wrote a GTID.
     applied = {domain: last for (domain, _), last in newest_by_server(replica_state.replica_position).items()}
     logged, on_primary = newest_by_server(replica_state.binlog_state), newest_by_server(primary_state.binlog_state)
     # The applier may go on with the primary's transactions until the operator stops it.

@@ -41,7 +41,11 @@ from services.shared.topology.key import InstanceKey
 
 
 def explain_refusal(inputs: DecisionInput, action: Action, plan: Plan) -> Closed:
-    """Return the blocker, with its reason and advice, for a procedure whose dry run was refused."""
+    """Return the blocker, with its reason and advice, for a procedure whose dry run was refused.
+
+    The first matching case decides. The specific cases come first, such as a stopped replica that could be promoted by
+    name, or a loss that the policy forbids. The last case is any other lack of a promotion candidate.
+    """
     reason = why_refused(plan)
     if action.row is Row.FAILOVER_BY_SQL and action.target is not None:
         advice = split_brain.advise_refused_adoption(inputs, action.target)
@@ -83,6 +87,7 @@ def advise_failed_attempt(inputs: DecisionInput, action: Action, blocked: Blocke
     attempt = find_last_attempt(action.finding, inputs.gate_context(action.finding))
     if attempt is None or blocked.until_time is None or not attempt.kind.counts_as_promotion:
         return blocked.advice
+    # The first option of `blocked.advice` is replaced in some cases below, and its alternatives are kept.
     fence, alternatives = attempt.last_step(StepKind.FENCE, attempt.failed), Advice(blocked.advice.options[1:])
     if fence is not None and fence.state is not StepState.DONE and inputs.cluster.policy.fence_required:
         unfenced = Advice.of(fence_by_hand(action.server), dry_runs.build_policy_request(inputs, fence_required=False))
@@ -221,7 +226,11 @@ def _build_loss_acceptance_steps(
 
 
 def _advise_promoting_stopped_replica(inputs: DecisionInput, action: Action, plan: Plan) -> Advice:
-    """Advise promoting a stopped replica by name, because a failover never chooses it automatically."""
+    """Advise promoting a stopped replica by name, because a failover never chooses it automatically.
+
+    A replica whose promotion passes its dry run is preferred. A promotion that needs a relaxed loss rule is advised
+    only if the failover itself is not refused for its loss, because that refusal has its own advice.
+    """
     stopped = [candidate.instance for candidate in plan.candidates if candidate.refusal is Refusal.NOT_REPLICATING]
     if not (stopped and plan.kind.counts_as_promotion):
         return NO_ADVICE

@@ -89,7 +89,15 @@ def _can_match_by_commit_times(inputs: DecisionInput, server: Instance) -> bool:
 
 
 def advise_rebuild(inputs: DecisionInput, key: InstanceKey) -> Advice:
-    """Advise a rebuild, preceded by the steps that it needs."""
+    """Advise a rebuild, preceded by the steps that it needs, such as a backup if rows may be lost.
+
+    If its dry run is refused, there are three special cases:
+
+    - The primary's commits wait for a semi-sync replica, or would wait during the copy: start another replica, or else
+      let commits continue without one. `plain_rebuild` is the advice without that change, to follow such a start.
+    - Only the `rebuild` hook can copy between the two versions: allow that in the policy.
+    - No remedy is known: advise manual work, such as restoring a backup.
+    """
     server = instance_of(inputs.cluster.snapshot, key)
     if server.allows_anonymous or inputs.cluster.primary is None:
         return _advise_manual_restore(server)
@@ -248,6 +256,7 @@ def _list_upgrade_steps(inputs: DecisionInput, server: Instance) -> list[Upgrade
     """Return an upgrade step if the server is too old to replicate from the primary."""
     primary = inputs.cluster.primary.instance if inputs.cluster.primary is not None else None
     wanted = primary.version_numbers if primary is not None else ()
+    # An unknown version is the empty tuple, and needs no upgrade step.
     if inputs.cluster.policy.lower_replica_version_allowed or not () < server.version_numbers < wanted:
         return []
     return [Upgrade(server.key, ".".join(map(str, wanted)))]
@@ -315,7 +324,7 @@ def _will_rejoin(inputs: DecisionInput, server: Instance) -> bool:
 
 
 def advise_former_primary_start(inputs: DecisionInput, server: Instance) -> Advice:
-    """Advise starting a former primary, followed by a rejoin unless that is automatic."""
+    """Advise starting a former primary, followed by a rejoin unless that is automatic or the server lacks GTIDs."""
     start, rejoin = Advice.of(StartServer.of(server, with_data=True)), advised.rejoin(server.key)
     if server.allows_anonymous or _will_rejoin(inputs, server):
         return start

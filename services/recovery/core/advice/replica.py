@@ -42,6 +42,12 @@ def advise_group_member(problem: Problem, server: Instance, _: DecisionInput) ->
 
 
 def advise_stopped_channel(problem: Problem, replica: Instance, inputs: DecisionInput) -> Advice:
+    """Advise on a channel that does not replicate properly.
+
+    The first checks find the cases in which a start would be harmful or useless. In the other cases, the advice is to
+    remove the cause of the error, if there is one, and to start the channel. A skip or a rebuild may be the
+    alternative.
+    """
     channel = find_reported_channel(problem, replica)
     if channel is None:  # Analysis has a newer reading.
         return problem.manual or Advice.of(WaitUntil("primacy has probed it again"))

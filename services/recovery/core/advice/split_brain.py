@@ -30,7 +30,14 @@ _SPLIT_BRAIN: Final = "this is a split brain"
 
 
 def explain_rivals(inputs: DecisionInput) -> tuple[str, Advice]:
-    """Return the reason and the advice if other members compete with the primary. The best adoption comes first."""
+    """Return the reason and the advice if other members compete with the primary. There must be at least one.
+
+    - A rival does not respond: start it, or go on without it.
+    - Only the primary takes writes: rebuild the first rival.
+    - Otherwise: adopt one of the servers as the primary. The best choice comes first among adoptions of equal cost.
+
+    In the last two cases, a split is offered too. It comes first if a rival looks like the primary of a new cluster.
+    """
     primary, contenders = inputs.primary, inputs.cluster.contenders
     if silent := [member for member in contenders if member.is_absent]:
         if primary.reading is not None or len(silent) < len(contenders):
@@ -167,6 +174,10 @@ def explain_undeclared_writer(inputs: DecisionInput, member: Member) -> tuple[st
 
 
 def advise_second_writer(problem: Problem, server: Instance, inputs: DecisionInput) -> Advice:
+    """Advise making a second writer read-only, or adopting it if it can replace a primary that does not work.
+
+    The advice of analysis takes precedence.
+    """
     if problem.manual:
         return problem.manual
     primary, member = inputs.cluster.primary, inputs.cluster.member_at(server.key)

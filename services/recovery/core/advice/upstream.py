@@ -27,6 +27,7 @@ _CONTINUES: Final = "moves that channel to the primary"
 
 
 def advise_unaccepted_upstream(problem: Problem, server: Instance, inputs: DecisionInput) -> Advice:
+    """Advise accepting or removing an upstream that is new or has changed, or waiting if its removal is pending."""
     cluster, channel = inputs.cluster, find_reported_channel(problem, server)
     accept = advised.accept_upstream(dry_runs.get_cluster_name(inputs), problem.channel)
     state = next((upstream.state for upstream in cluster.upstreams if upstream.channel.name == problem.channel), None)
@@ -55,6 +56,7 @@ def advise_stopped_upstream(problem: Problem, primary: Instance, inputs: Decisio
     if channel.replicating:
         return problem.manual
     start = dry_runs.advise_channel_start(channel.name, primary, inputs)
+    # `then` leaves empty advice empty. Without manual work, a removal is offered only beside a possible start.
     return problem.manual.then(*start.steps) or (start and start | remove)
 
 
