@@ -70,6 +70,7 @@ def plan(
         )
         reason = str(run.abort or recovery.error)
         return refuse_plan(situation, candidates, (run.abort and run.abort.refusal) or PlanRefusal.VETO, reason)
+    # Present the steps as planned. A skipped step is listed only if it leaves statements for the operator.
     steps = number_steps(
         replace(step, state=StepState.PLANNED, start_time=None, elapsed=None, hold=None, error="")
         for step in recovery.steps
@@ -106,7 +107,12 @@ def _build_recovery(situation: Situation) -> Recovery:
 
 
 class _ServerModel:
-    """The servers of a dry run, as values. Implements `DryRun`."""
+    """The servers of a dry run, as values. Implements `DryRun`.
+
+    Attributes:
+        crashes: True if the dry run is a failover of a primary that still works, so its failure must be assumed.
+        changed: The servers that differ from the snapshot in this model.
+    """
 
     def __init__(self, situation: Situation, *, hangs: bool) -> None:
         self._hangs = hangs
@@ -145,6 +151,7 @@ def _align_readings(situation: Situation, *, crashes: bool) -> Iterator[Instance
     is_replaced = situation.kind.begins_with_freeze or situation.kind is RecoveryKind.SWITCHOVER
     if not is_replaced or not (crashes or primary.takes_writes) or primary_gtids is None:
         return
+    # A live primary gets the transactions that it only seems to lack, as in the example.
     if not crashes:
         yield replace(
             primary,

@@ -133,7 +133,7 @@ class LeaseGuard:
         self._pinned = pinned_lease
         self._boot_id = boot_id
         self._clock_ns = clock_ns
-        self._given_up: list[str] = []
+        self._given_up: list[str] = []  # A list, so that the copies of `for_step` share it.
         self.hold_until_ns: int | None = None
         self.older_until_ns: int | None = None
 
@@ -213,6 +213,7 @@ class LeaseGuard:
         """
         deadline_ns = self._clock_ns() + MAX_EXTENSION_WAIT_NS
         while problem := self._why_refused(timeout_ns):
+            # If the lease is valid and the statement is still refused, the hold is too short.
             if self.hold_until_ns is not None and not self._why_lost_at(self._clock_ns() + MARGIN_NS):
                 raise HoldOver(problem)
             if self._clock_ns() > deadline_ns or not self.may_be_extended or not self._pause():

@@ -222,6 +222,7 @@ class RecoveryMachine:
         self._results[step.number] = result
         self.run.note_result(step, result)
         self._late_fences.correct_loss(step, self._results)
+        # The procedure cannot advance in these cases, but the result is written to the journal at once.
         if self.awaits_readings or (self._foreground_commands and self._is_beside_purge(step)):
             return self._take_actions()
         return None if self._foreground_commands else self._advance_procedure()
@@ -251,6 +252,7 @@ class RecoveryMachine:
         return self._take_actions()
 
     def _is_beside_purge(self, step: Step) -> bool:
+        """Return whether a step is a purge of binary logs in a recovery that is not a topology change."""
         return self.recovery.change is None and bool(step.get_operations(PurgeBinaryLogs))
 
     def find_needless_waits(self, snapshot: TopologySnapshot, now: datetime) -> list[Step]:
@@ -307,12 +309,15 @@ class RecoveryMachine:
     def find_servers_to_read(self, step: Step, *, everything: bool = False) -> list[Instance]:
         """Return the servers that must be read before the guards are applied to a step.
 
+        A step that establishes a primary is checked against all members. Any other step needs only its own server, and
+        only if it may delete a relay log there.
+
         A server that did not respond is read again only after discovery has reached it, because the attempt would cost
         a timeout. A server whose port refused the last probe is read once: it may have started since, and a second
         refusal costs no time.
 
         Args:
-            everything: Also return servers that have a recent reading, to confirm a refusal.
+            everything: Return all members for any step, even those with a recent reading, to confirm a refusal.
         """
         run = self.run
         if step.instance is None:
@@ -336,10 +341,10 @@ class RecoveryMachine:
             )
             if not member.reading.has_failed:
                 is_due = everything or read_time is None or run.now - read_time > _MAX_READING_AGE
-            elif read_time is None:
+            elif read_time is None:  # Only discovery has failed to read it.
                 is_old = run.now - (discovered_reading.last_checked_time or run.now) > _MAX_READING_AGE
                 is_due = is_old and discovered_reading.error_number == errno.ECONNREFUSED
-            else:
+            else:  # This recovery has failed to read it.
                 seen_time = discovered_reading.last_seen_time
                 is_due = discovered_reading.last_check_valid and bool(seen_time and seen_time > read_time)
             if is_due:
@@ -347,7 +352,12 @@ class RecoveryMachine:
         return due_servers
 
     def check_guards(self, step: Step) -> GuardResult | None:
-        """Return a failed result if the step would break an invariant, or None if it may be executed."""
+        """Return a failed result if the step would break an invariant, or None if it may be executed.
+
+        The guards apply to a step that deletes a relay log, or establishes a primary. Pass the readings of
+        `find_servers_to_read` to `observe` first. If a new primary is accepted, the recovery records the possible
+        writers that were waived.
+        """
         if step.instance is None or not (
             self._establishes_primary(step) or step.discards_relay_log(self.run.server(step.instance))
         ):
@@ -390,6 +400,7 @@ class RecoveryMachine:
     # From the procedure to commands.
 
     def _wrap_in_hooks(self, procedure: Callable[[Run], Procedure[None]]) -> Procedure[None]:
+        """Run the procedure between its hooks. If a former leader has ended it, run only the later hooks."""
         run = self.run
         try:
             if self.recovery.state is RecoveryState.RUNNING:
@@ -403,7 +414,7 @@ class RecoveryMachine:
     def _run_one_by_one(self, commands: Iterable[Command]) -> Procedure[None]:
         for command in commands:
             self._start_outside_procedure(command)
-            yield Together([])
+            yield Together([])  # The machine continues here when no foreground command is running.
 
     def _advance_procedure(self) -> Actions:
         """Send the results to the procedure, and start the steps that it yields next."""
@@ -418,12 +429,14 @@ class RecoveryMachine:
                 batch = self._procedure.throw(Abort(f"cancelled by {self._cancelled_by}"))
             else:
                 batch = self._procedure.send([self._results[command.step.number] for command in awaited])
+            # An empty batch has nothing to wait for.
             while not batch.steps and not self._foreground_commands:
                 batch = self._procedure.send([])
         except StopIteration:
             batch = Together([])
 
         commands = list(map(as_command, batch.steps))
+        # Announced steps already have their intents; see `procedures/run.py`.
         announced = run.take_announced([command.step for command in commands])
         intents = announced or [self._record_intent(command.step) for command in commands]
         run.announced, self._can_do_without = [self._record_intent(step) for step in batch.then], batch.can_do_without
@@ -493,6 +506,7 @@ class RecoveryMachine:
 
 def _find_discarded_relay_logs(step: Step, server: Instance) -> list[InstanceKey]:
     """Return the source of each channel whose relay log the step deletes."""
+    # With several channels, only those that the step changes count.
     untouched_channels = step.apply(server).channels if len(server.channels) > 1 else ()
     return [
         channel.source

@@ -54,7 +54,8 @@ def rejoin(server: InstanceKey) -> Request:
 
 
 def rebuild(server: InstanceKey, *, from_primary: bool = False) -> Request:
-    fields, donor = {"instance": server, "primary_donor": from_primary}, ("--from-primary",) * from_primary
+    fields = {"instance": server, "primary_donor": from_primary}
+    donor = ("--from-primary",) if from_primary else ()
     return Request.of(_RECOVERY + "StartRebuild", fields, "server", "rebuild", server, *donor).that(cost=Cost.TIME)
 
 

@@ -129,7 +129,11 @@ class Hook:
 
     @property
     def aborts(self) -> bool:
-        """Whether a failure of the hook aborts the recovery."""
+        """Whether a failure of the hook aborts the recovery.
+
+        By default, and after its last retry, a hook aborts if its point precedes all changes. A background hook never
+        aborts.
+        """
         if self.background:
             return False
         return self.point.before if self.on_failure in (None, OnFailure.RETRY) else self.on_failure is OnFailure.ABORT

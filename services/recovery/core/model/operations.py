@@ -122,6 +122,7 @@ class SetReadOnly(Operation, frozen=True, tag="SetReadOnly"):
         return (str(dialect.set_read_only(self.read_only)),)
 
     def apply(self, instance: Instance) -> Instance:
+        # On MariaDB, the result has None instead of False while administrators can write.
         if instance.flavor is Flavor.MARIADB:
             super_read_only: bool | None = (self.read_only and self.administrators) or None
         else:
@@ -261,6 +262,7 @@ class SetSemiSync(Operation, frozen=True, tag="SetSemiSync"):
         return altered(instance, semi_sync=altered(instance.semi_sync, **changed_values))
 
     def undo(self, before: Instance) -> Operations:
+        """Return the operations that switch both sides back. The count, the timeout and the other settings stay."""
         source = None if self.source in (None, before.semi_sync.source_enabled) else not self.source
         replica = None if self.replica in (None, before.semi_sync.replica_enabled) else not self.replica
         return () if source is None and replica is None else (SetSemiSync(source, replica),)
@@ -490,6 +492,7 @@ def _with_threads(instance: Instance, name: str | None, threads: Threads, state:
 
 
 def _with_channel(instance: Instance, name: str | None, **fields: object) -> Instance:
+    """Return a server with changed fields in one channel, or in all channels if `name` is None."""
     channels = (
         altered(channel, **fields) if name in (None, channel.name) else channel for channel in instance.channels
     )
@@ -501,8 +504,10 @@ def _undo_thread_switch(
 ) -> Operations:
     """Return the opposite operation for exactly those threads that a start or a stop changes.
 
-    An applier that ran with `UNTIL` is not started again, because it would pass that point.
+    For example, a stop of both threads finds only the applier running, so its undo starts only the applier. An applier
+    that ran with `UNTIL` is not started again, because it would pass that point.
     """
+    # `^` leaves the threads whose state differs between the old and the new channel.
     return tuple(
         opposite(changed, old.name if len(before.channels) > 1 else switch.channel)
         for old, new in zip(before.channels, switch.apply(before).channels, strict=True)
@@ -514,6 +519,7 @@ def _undo_thread_switch(
 
 
 def _get_running_threads(channel: ReplicationChannel) -> Threads:
+    """Return the threads that are not off. An IO thread that is still connecting counts as running."""
     states = {Threads.IO: channel.io_state, Threads.SQL: channel.sql_state}
     return Threads(sum(thread.value for thread, state in states.items() if state is not ThreadState.OFF))
 
@@ -606,6 +612,7 @@ class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
 
     def with_current_heartbeat(self, instance: Instance) -> Self:
         """Return this re-point with the channel's current heartbeat period, which the server would otherwise reset."""
+        # An operation with a password defines the whole channel, including its heartbeat period.
         channel = find_channel_by_name(instance, self.config.name)
         if channel is None or channel.heartbeat_period is None or self.config.password is not None:
             return self
@@ -638,6 +645,7 @@ class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
         return (str(change_source(dialect, self.config)),)
 
     def apply(self, instance: Instance) -> Instance:
+        """Return the server with the re-pointed channel, or with a new stopped one. The relay log counts as empty."""
         config, off = self.config, ThreadState.OFF
         old = find_channel_by_name(instance, config.name)
         new = old or ReplicationChannel(config.source, config.name, io_state=off, sql_state=off)
@@ -651,6 +659,7 @@ class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
         return altered(instance, channels=tuple(channels.values()), channels_left_over=False)
 
     def undo(self, before: Instance) -> Operations:
+        """Return the re-point to the old source, or the removal of the channel if this operation creates it."""
         channel = find_channel_by_name(before, self.config.name)
         if channel is None:
             return (ResetReplica(self.config.name),)
@@ -662,6 +671,7 @@ class ChangeSource(Operation, frozen=True, tag="ChangeSource"):
         return (self.of(channel, channel.source, position, delay, keep_position=self.config.keep_position),)
 
     def discards_relay_log(self, before: Instance) -> bool:
+        """Return True, unless the position is kept and the applier is running. See `for_io_thread_only`."""
         channel = find_channel_by_name(before, self.config.name)
         return not (self.config.keep_position and channel is not None and channel.sql_state is ThreadState.ON)
 
@@ -676,6 +686,7 @@ class ConnectUpstream(ChangeSource, frozen=True, kw_only=True, tag="ConnectUpstr
     password_name: str
 
     def apply(self, instance: Instance) -> Instance:
+        # `ChangeSource.apply` changes `channels`, so it gets the upstreams in that field.
         with_upstreams_as_channels = altered(instance, channels=instance.upstreams)
         return altered(instance, upstreams=super().apply(with_upstreams_as_channels).channels)
 
@@ -782,6 +793,7 @@ class SetChannelTimers(Operation, frozen=True, tag="SetChannelTimers"):
         return _with_channel(altered(instance, settings=settings), self.channel, heartbeat_period=self.heartbeat_period)
 
     def discards_relay_log(self, before: Instance) -> bool:
+        """Return whether both threads are stopped, because a change of the channel then deletes its relay log."""
         return not any(_get_running_threads(channel) for channel in before.channels if channel.name == self.channel)
 
 
@@ -859,6 +871,7 @@ class StartRescue(Operation, frozen=True, tag="StartRescue"):
         config = ChannelConfig(
             source, RESCUE_CHANNEL, user=RESCUE_CHANNEL, password="", tls=True, settings=self.settings
         )
+        # A plan is shown before the agent has reported its port.
         change = str(change_source(dialect, config)).replace("_PORT = 0,", "_PORT = <port>,")
         return change, str(dialect.start_replica(RESCUE_CHANNEL))
 

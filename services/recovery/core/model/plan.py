@@ -168,7 +168,7 @@ class ExtraTransactions:
 
     @property
     def harmless(self) -> bool:
-        """Whether all these transactions may be discarded."""
+        """Whether no listed transaction can have been acknowledged. That is also true if none is listed."""
         return not self.possibly_acknowledged and not self.unknown
 
 
@@ -207,6 +207,8 @@ class Plan:
     Attributes:
         followers: The servers that will replicate from the new primary or from their planned `source`, by endpoint.
         interim: The replica from which the successor first catches up, if any.
+        refusal: Why the plan does not do what was requested. Only a plan without a `successor` is refused as a whole.
+            With both, another replica than the requested one is promoted.
     """
 
     cluster_id: str

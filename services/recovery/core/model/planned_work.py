@@ -11,7 +11,15 @@ from services.shared.topology.key import InstanceKey
 
 @dataclass(frozen=True, slots=True)
 class DrainedServer:
-    """A server that is out of service; `end_time` ends only its downtime."""
+    """A server that is out of service; `end_time` ends only its downtime.
+
+    Attributes:
+        process: Identifies the server's mysqld process at `begin_time`, so that a restart can be detected.
+        recovery_id: The switchover, the copy or the closing of sessions that belongs to this drain, or "".
+        replicas: The server's replicas, which have another source until it returns.
+        joining: True for a blank server that is being added.
+        clients_left: True once the sessions of applications were closed. Later sessions are left alone.
+    """
 
     endpoint: InstanceKey
     owner: str
@@ -27,7 +35,16 @@ class DrainedServer:
 
 @dataclass(frozen=True, slots=True)
 class Roll:
-    """The progress of a roll, which services one server at a time. It is complete when no server remains."""
+    """The progress of a roll, which services one server at a time. It is complete when no server remains.
+
+    Attributes:
+        task: Identifies the work that the client does on each server.
+        remaining: The servers that have not returned yet, including `current`.
+        current: The server whose turn it is, or None between two servers.
+        serviced: True if the work on `current` has succeeded.
+        return_time: When the last server of `finished` returned, which begins its soak.
+        process: Identifies that server's mysqld process at `return_time`.
+    """
 
     task: str
     client_id: str

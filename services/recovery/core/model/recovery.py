@@ -135,6 +135,10 @@ class Recovery:
     """A recovery. Fields as in `recovery.proto`.
 
     Attributes:
+        failed: The server that the recovery is about, even if it is healthy: the old primary of a switchover, or the
+            server to rejoin.
+        successor: The replica to promote. If no server is promoted, it is usually the primary or the new source.
+        interim: The replica from which the successor fetches transactions before its promotion, if any.
         expected_version: The version that the cluster record must have when the recovery is registered, or None for any
             version. It is not stored.
         is_routine: Its record must not displace those of failovers from the journal. Used only at registration.
@@ -286,7 +290,11 @@ class Recovery:
         return (freeze_step.source if freeze_step is not None else None) or self.failed
 
     def get_new_source(self, replica: InstanceKey) -> InstanceKey | None:
-        """Return the source that a server should have in the end: its planned source, or else the new primary."""
+        """Return the source that a server should have in the end: its planned source, or else the new primary.
+
+        The source that the choice has planned for the server comes first, then the source of its newest promotion or
+        re-point that names one.
+        """
         planned_sources = (candidate.source for candidate in self.candidates if candidate.instance == replica)
         assigned_sources = (
             step.source
@@ -320,6 +328,6 @@ class JournalRecord:
 def derive_trace_ids(recovery: Recovery) -> tuple[int, int]:
     """Return the trace ID of a recovery, and the ID of its first span."""
     recovery_number = uuid.UUID(recovery.recovery_id).int
-    return int(
-        recovery.trace_id, 16
-    ) if recovery.trace_id else recovery_number, recovery_number & 0xFFFF_FFFF_FFFF_FFFF or 1
+    trace_id = int(recovery.trace_id, 16) if recovery.trace_id else recovery_number
+    span_id = (recovery_number & 0xFFFF_FFFF_FFFF_FFFF) or 1  # A span ID has 64 bits, and 0 is invalid.
+    return trace_id, span_id

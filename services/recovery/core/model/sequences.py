@@ -31,12 +31,18 @@ NOT_YET_KNOWN: Final = BinlogPosition("not-yet-known", 4)
 
 
 def get_channel_name(instance: Instance, channel: ReplicationChannel) -> str | None:
-    """Return the channel name to use in statements, or None if the server has only one channel."""
+    """Return the channel name to use in statements, or None if the server has one channel and no upstream.
+
+    An operation with None applies to all channels.
+    """
     return channel.name if len(instance.channels) > 1 or instance.upstreams else None
 
 
 def find_channel_name(instance: Instance, source: InstanceKey) -> str | None:
-    """Return the name of the channel from a source, or None if the server has no such channel or only one channel."""
+    """Return the name of the channel from a source, or None if the server has no such channel or only one channel.
+
+    Unlike in `get_channel_name`, upstreams do not count as further channels.
+    """
     if len(instance.channels) < 2:
         return None
     return next((channel.name for channel in instance.channels if channel.source == source), None)
@@ -93,7 +99,11 @@ def repoint(
 
     A replica with a channel from neither gets the operations for its default channel. Without GTID the statement has no
     position yet: see `LATER`.
+
+    Args:
+        delay: The new delay if the channel has a delay. None keeps it.
     """
+    # With `reversed`, the first channel from each source wins.
     by_source = {channel.source: channel for channel in reversed(instance.channels)}
     channel = by_source.get(old_source) or by_source.get(new_source)
     if channel is None:

@@ -86,15 +86,19 @@ class StepState(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One step of a plan or a recovery. Fields as in `recovery.proto`.
+    """One step of a plan or a recovery. `recovery.proto` explains the fields that are not listed here.
 
     A step that changes a server is written to the journal twice: as an *intent* before it runs, then with its result.
 
     Attributes:
-        undo: The operations that roll the step back.
-        dialect: The SQL dialect of the step's server, for showing the statements.
+        number: The step's place in its plan or recovery, starting at 1. It is 0 until the step is numbered.
+        operations: The changes and the waits, in order. The proto's `statements` are rendered from them.
         hold: The time limit for the step's statements, counted from the proposal of its intent. It is None if the step
-            changes no server.
+            needs none, as for a read. In a plan, None stands for the default of the step's kind.
+        undo: The operations that roll the step back.
+        planned: The proto's `planned_step`. In a topology change, it is the number of the plan's step that this step
+            runs or undoes. A retry has a new `number`, but the same `planned`.
+        dialect: The SQL dialect of the step's server, for showing the statements.
     """
 
     number: int
@@ -130,6 +134,7 @@ class Step:
         return any(operation.enables_writes for operation in self.operations)
 
     def discards_relay_log(self, before: Instance) -> bool:
+        """Return whether an operation deletes a relay log, if the server has the state `before` at the start."""
         for operation in self.operations:
             if operation.discards_relay_log(before):
                 return True
@@ -146,7 +151,7 @@ class Step:
 
     @property
     def is_first_entry(self) -> bool:
-        """Whether this is the step's first entry in the journal: its intent, or its result if it needs no intent."""
+        """Whether this may be the step's first entry in the journal: its intent, or its success if it has no hold."""
         return self.state is StepState.RUNNING or (self.state is StepState.DONE and self.hold is None)
 
     @property
@@ -218,6 +223,12 @@ class RecoveryKind(enum.Enum):
 
     @property
     def concerns_replicas(self) -> bool:
+        """Whether this kind acts on the replicas of the recovery's server as a whole.
+
+        That is true of failovers, switchovers, the relocation of a dead source's replicas, and reconnections. It is
+        also true of reopening a restarted primary, which reconnects its semi-sync replicas. The runner reads the live
+        members again before it starts or resumes such a recovery.
+        """
         return self not in (
             RecoveryKind.FENCE,
             RecoveryKind.READ_ONLY_PRIMARY,

@@ -23,7 +23,11 @@ class VerificationState(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class TableCursor:
-    """The point at which a comparison continues: after `last_key`, or at the start of the table if that is empty."""
+    """The point at which a comparison continues: after `last_key`, or at the start of the table if that is empty.
+
+    Attributes:
+        definition: A digest of the table's definition when its comparison began.
+    """
 
     database: str
     table: str
@@ -33,7 +37,13 @@ class TableCursor:
 
 @dataclass(frozen=True, slots=True)
 class TableResult:
-    """A table that differs, or that could not be compared."""
+    """A table that differs, or that could not be compared.
+
+    Attributes:
+        differs: True if the table differs, and False if it could not be compared.
+        keys: Up to `MAX_KEYS` affected rows, each as an SQL condition such as `id=7`.
+        transient_rows: True if the table was not compared because a restart empties it (`MEMORY`).
+    """
 
     table: str
     differs: bool
@@ -44,7 +54,24 @@ class TableResult:
 
 @dataclass(frozen=True, slots=True)
 class Verification:
-    """The running or the last comparison of one replica."""
+    """The running or the last comparison of one replica.
+
+    `process`, `drift` and `conflict` describe the replica at the start. If one of them changes, a running comparison
+    starts again.
+
+    Attributes:
+        tables: The requested table patterns. Empty means all tables.
+        process: Identifies the replica's mysqld process.
+        drift: The replica's drift that this comparison accounts for.
+        conflict: The replica's `Instance.skip_trace`, which is not a description of a conflict.
+        problem: Why the comparison ended before its last table, or "" if it did not.
+        results: The first tables that differ or were not compared. The counts include all tables.
+        ignored_table_count: The number of tables that the policy's `verify_ignore_tables` leaves out.
+        row_count: The number of the primary's rows that were compared so far, out of about `estimated_row_count`.
+        cursor: Where the comparison continues. None before the tables are listed, and after the end.
+        drift_located: True if the replica is known to equal the primary outside `drift_tables`.
+        drift_tables: With `drift_located`, the tables in which equal rows end the drift.
+    """
 
     replica: InstanceKey
     primary: InstanceKey

@@ -63,6 +63,7 @@ def count_batch_files(backlog: Sequence[LogFile], free_bytes: int) -> int:
     if free_bytes >= _AMPLE_BYTES or _SPACE_FACTOR * sum_sizes(backlog) <= free_bytes:
         return 0
     fitting = bisect_right(list(accumulate(log.size_bytes for log in backlog)), free_bytes // _SPACE_FACTOR)
+    # The last file is never in a batch, because only the next file tells at which GTID set a file ends.
     return min(max(fitting, 1), len(backlog) - 1)
 
 
@@ -91,6 +92,7 @@ def start_in_batches(run: Run) -> Procedure[None]:
 
 
 def _restore_semi_sync(run: Run) -> Operations:
+    """Return the operation that makes the replica acknowledge again, if a batch has switched that off."""
     is_off = any(_NO_ACKNOWLEDGEMENTS in step.operations for step in run.recovery.steps)
     return (SetSemiSync(replica=True),) if is_off else ()
 

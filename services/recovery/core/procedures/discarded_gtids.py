@@ -32,6 +32,7 @@ def inject_discarded_gtids(run: Run) -> Procedure[None]:
 
     Call this after a server is attached, because commits may wait for that server.
     """
+    # Without `changed_times`, a reading does not count as outdated because primacy has changed its server since.
     cluster, primary = replace(run.situation().cluster, changed_times={}), run.successor
     if not (gtids := _find_reusable_gtids(run.recovery, cluster, primary)):
         return
@@ -59,6 +60,7 @@ def _find_reusable_gtids(recovery: Recovery, cluster: Cluster, primary: Instance
     )
     if isinstance(gtids, MysqlGtidSet):
         return gtids.only_uuids(member.record.server_uuid for member in cluster.others)
+    # On MariaDB, a commit on the primary can use up a sequence number only in the primary's own domain.
     domain = primary.settings.gtid_domain_id if primary.settings is not None else None
     return gtids.without_domains(gtids.domains() - {domain})
 
@@ -90,5 +92,7 @@ def record_log_readers(run: Run) -> None:
     members = run.snapshot.members(run.recovery.cluster_id)
     replication_users = {channel.settings.user for member in members for channel in member.channels if channel.settings}
     other_readers = tuple(reader for reader in readers if reader.rpartition("@")[0] not in replication_users)
+    # A cluster has fewer replicas than members. With more readers on the replication accounts, one of them is not a
+    # replica of the cluster.
     shares_account = len(readers) - len(other_readers) >= len(members)
     run.update(log_readers=readers if shares_account else other_readers)

@@ -130,6 +130,7 @@ def run_failover(run: Run) -> Procedure[None]:
 
 
 def _promote_best_replica(run: Run) -> Procedure[StepResult]:
+    """Run rounds until a replica is promoted, and return that step's result. After `Abort`, the caller rolls back."""
     failures = Failures()
     yield from _end_rescues(run, failures)
     # Keep the choice of a former leader, because it may already have promoted that replica.
@@ -180,6 +181,7 @@ def _fence_and_freeze(run: Run, failures: Failures) -> Procedure[None]:
     has_begun = run.recovery.last_step(StepKind.FENCE, primary.key) is not None
     if situation.is_forced and not has_begun and (refusal := why_forced_failover_refused(situation)):
         raise Abort(refusal[1], refusal[0])
+    # The primary of a forced failover may have been writable all along, unless its fence has succeeded.
     was_stopped = not situation.is_forced or run.is_done(StepKind.FENCE, primary.key)
     if has_begun and was_stopped and primary.takes_writes and not primary.stalled:
         raise Abort(f"{primary.key} takes writes again, and no replica was promoted")
@@ -189,6 +191,7 @@ def _fence_and_freeze(run: Run, failures: Failures) -> Procedure[None]:
     frozen_keys = {step.instance for step in run.recovery.steps if step.kind is StepKind.FREEZE and not is_first_round}
     replicas = [replica for replica in situation.candidates if replica.key not in frozen_keys]
     steps: list[Step | Command] = [*freeze_steps(replicas, primary.key)]
+    # A later round fences only a primary that responds, and that SQL has not fenced yet.
     if is_first_round or (
         primary.reading.last_check_valid and (situation.is_fenced_from_outside or not situation.is_fenced)
     ):
@@ -205,12 +208,16 @@ def _can_promote(run: Run, failures: Failures) -> bool:
 
 
 def _plan_ignoring_loss(run: Run, failures: Failures) -> Plan:
+    """Return the plan that shows which replica would be promoted if the policy accepted any loss."""
     policy = replace(run.policy, loss_rule=LossRule.AVAILABILITY_FIRST)
     return plan_promotion(replace(_build_situation(run, failures).with_policy(policy), automatic=False))
 
 
 def _choose_fetching_replica(run: Run, plan: Plan) -> Instance | None:
-    """Return the replica that fetches the primary's last transactions: the donor, unless it must stay stopped."""
+    """Return the replica that fetches the primary's last transactions: the donor, else the successor.
+
+    A replica whose applier must stay stopped is passed over. Return None if no replica is left.
+    """
     replicas = run.servers(filter(None, (plan.first_to_apply, plan.successor)))
     return next((replica for replica in replicas if _may_start_applier(run, replica)), None)
 
@@ -258,6 +265,8 @@ def _rescue_from_agent(run: Run, failures: Failures) -> Procedure[None]:
 def _end_rescues(run: Run, failures: Failures) -> Procedure[None]:
     """Remove all temporary channels, including a former leader's. Exclude a replica that may still have one."""
     for attempts_left in reversed(range(_END_RESCUE_ATTEMPTS)):
+        # RESCUE also begins with an `EndRescue` operation, so this finds the newest step of either kind on each
+        # replica.
         last_rescue_steps = {step.instance: step for step in run.recovery.steps if step.get_operations(EndRescue)}
         unfinished_keys = (
             key
@@ -275,7 +284,11 @@ def _end_rescues(run: Run, failures: Failures) -> Procedure[None]:
 
 
 def _fetch_from_old_primary(run: Run, failures: Failures) -> Procedure[None]:
-    """Let the most advanced candidate fetch its missing transactions from the fenced primary."""
+    """Let the most advanced candidate fetch its missing transactions from the fenced primary.
+
+    Nothing is fetched if the GTID sets cannot be compared, or if the primary would refuse the replica. A failure does
+    not abort the failover: the next plan states the loss.
+    """
     situation, plan = _build_situation(run, failures), _plan_ignoring_loss(run, failures)
     if (replica := _choose_fetching_replica(run, plan)) is None:
         return
@@ -301,12 +314,13 @@ def _require_no_needless_loss(run: Run, plan: Plan, failures: Failures) -> None:
     A forced failover may lose them, but only while none of its candidates has failed.
     """
     fences = run.situation().steps_on(run.old_primary, StepKind.FENCE)
+    # A fence has an undo only if it found the primary writable, and was sent.
     can_continue = any(fence.undo for fence in fences) and run.old_primary.reading.last_check_valid
     if (
         can_continue
         and not run.old_primary.stalled
         and plan.loss.gtid_set
-        and (str(failures) or not run.situation().is_forced)
+        and (failures.stuck or failures.excluded or not run.situation().is_forced)
     ):
         raise Abort(
             f"{failures}{plan.successor} lacks {plan.loss.gtid_set}, and {plan.failed} can continue as the primary"
@@ -393,6 +407,7 @@ def _must_apply_before_fetch(run: Run, donor: Instance) -> bool:
 
 
 def _note_failed_apply(run: Run, failures: Failures, replica: InstanceKey, apply_result: StepResult) -> None:
+    """Note that a replica did not apply its relay log: it is stuck if it still responds, and excluded otherwise."""
     reasons = failures.stuck if run.server(replica).reading.last_check_valid else failures.excluded
     reasons[replica] = f"it did not apply its relay log: {apply_result.error}"
 
@@ -475,6 +490,8 @@ def plan_adoption(situation: Situation) -> Plan | None:
     primary = situation.primary
     # A source of the primary is its co-primary, unless it is claimed: a switchover configures that channel in advance.
     co_primaries = set(primary.sources) - {situation.claimed}
+    # A server counts as promoted by hand if it is writable, has no source other than the failed primary, and shows a
+    # sign of it: it is claimed, acts as a primary, or has transactions of its own.
     writers = [
         server
         for server in situation.servers
@@ -581,6 +598,7 @@ def _plan_promotion_of(situation: Situation, choice: Choice, chosen: Outcome, wh
     loss = estimate_loss(situation, successor, holdings if replica_set.by_gtid else None)
     candidates = explain_choice(choice, chosen, why_chosen)
     refusal = choice.refusals.get(successor.key)
+    # A limit of the policy on the candidate is reported first, and otherwise a loss that the policy forbids.
     if veto := refusal if refusal and refusal[0].is_by_policy else _why_loss_refused(situation, successor, loss):
         vetoed_candidate = replace(candidates[0], verdict=CandidateVerdict.REFUSED, refusal=veto[0], reason=veto[1])
         reason = f"{successor.key} would be promoted, but {veto[1]}"
@@ -664,6 +682,7 @@ def _hint_at_descendants(situation: Situation) -> str:
 
 
 def find_co_primary(situation: Situation) -> Instance | None:
+    """Return the replica from which the situation's primary also replicates, or None if there is none."""
     partners = [replica for replica in situation.replicas if replica.key in situation.primary.sources]
     return partners[0] if partners else None
 
@@ -714,6 +733,8 @@ def why_forced_failover_refused(situation: Situation) -> RefusedPlan | None:
     if situation.target is None:
         return PlanRefusal.SUCCESSOR_NOT_INDICATED, "name the replica to promote"
     cluster, target = situation.cluster, instance_of(situation.snapshot, situation.target)
+    # A read-only primary is refused, unless the writes are closed, or an operator has stopped the replication of the
+    # target. A request that does not name such a target could not promote it.
     needs_name = any(cluster.get_threads_stopped_by_hand(target, channel) for channel in target.channels)
     if situation.primary.read_only and not (cluster.is_closed or needs_name):
         return PlanRefusal.PRIMARY_READ_ONLY, f"{situation.failed} is already read-only"
@@ -721,7 +742,7 @@ def why_forced_failover_refused(situation: Situation) -> RefusedPlan | None:
 
 
 def why_not_sole_primary(situation: Situation, besides: InstanceKey | None = None) -> RefusedPlan | None:
-    """Return why the situation's server is not its cluster's only primary, or None if it is. `besides` is ignored.
+    """Return why the situation's server is not its cluster's only primary apart from `besides`, or None if it is.
 
     In a published cluster, another server does not count as a primary if it does not respond, or if it is read-only and
     has no channel. That is how a failed primary stays in its cluster until it rejoins or is forgotten.

@@ -73,13 +73,23 @@ class LateFences:
             return fence.state in (StepState.RUNNING, StepState.DONE)
         if server == run.recovery.failed and run.situation().is_fenced_from_outside:
             return seen_time < fence.end_time  # Any answer comes from a new process.
+        # A probe that began before the end of the fence may still show the server as writable.
         return (
             not discovered_server.writable
             or seen_time - (discovered_server.reading.latency or timedelta()) < fence.end_time
         )
 
     def _must_fence(self, server: Instance, fences: Sequence[Step]) -> bool:
-        """Return whether a writable server must be fenced, because no step of this recovery explains its writes."""
+        """Return whether a writable server must be fenced, because no step of this recovery explains its writes.
+
+        - The old primary is fenced after the promotion. In a failover, it is also fenced before the promotion, if the
+          procedure has already tried that and is not rolling back.
+        - The new primary is fenced only if it has restarted, and is already published.
+        - Any other server is fenced unless it has steps in this recovery, or may still be promoted.
+
+        Args:
+            fences: This recovery's fences of the server.
+        """
         recovery, is_promoted = self._run.recovery, self._run.is_done(StepKind.PROMOTE)
         if server.key == recovery.failed and recovery.kind is RecoveryKind.SWITCHOVER and is_promoted:
             # It was rightly writable when the switchover began, and discovery may not have read it since.
@@ -110,6 +120,7 @@ class LateFences:
         """
         run, recovery = self._run, self._run.recovery
         fence, verify = run.fence, recovery.last_step(StepKind.VERIFY)
+        # `_start_times` has the old primary only if it has returned, and has got a late fence.
         if ended_step.kind not in (StepKind.FENCE, StepKind.VERIFY) or recovery.failed not in self._start_times:
             return
         if isinstance(fence, FenceResult) and fence.done and verify is not None and verify.number in results:

@@ -52,6 +52,7 @@ def try_logins(run: Run) -> Procedure[None]:
             )
             raise Abort(f"{effect}: {problem}; correct this{remedy}")
     yield from release_commits_after_visit(run)
+    # A skipped login is no error, unless commits on the target will wait and no acknowledging replica has logged in.
     logins = [
         run.recovery.last_step(StepKind.LOG_IN, key) for key in list_direct_followers(run) if will_acknowledge(run, key)
     ]
@@ -89,6 +90,10 @@ def _get_target_wait_count(run: Run) -> int:
 
 
 def _plan_logins(run: Run) -> Iterator[Step]:
+    """Yield the trial, the moves and the visits; the module's docstring explains them.
+
+    A replica visits only if the trial and the moves test fewer logins than the first commit on the target needs.
+    """
     primary, target = run.old_primary, run.successor
     followers = [run.server(key) for key in list_direct_followers(run)]
     siblings = [replica for replica in followers if replica.key != primary.key and _can_change_source(replica, primary)]
@@ -97,11 +102,13 @@ def _plan_logins(run: Run) -> Iterator[Step]:
         yield trial_login_step(primary, target.key)
 
     spare_count = _count_spare_acknowledgers(run)
+    # Replicas that will acknowledge on the target come first, because only a limited number may leave.
     for replica in sorted(siblings, key=lambda replica: not will_acknowledge(run, replica.key)):
         is_needed = is_acknowledging(replica) and spare_count is not None and spare_count <= 0
         misses_changes = why_not_replicate_from(replica, target, run.policy) or has_filters(target) is not False
         if not (is_needed or misses_changes or replica.downtime):
-            spare_count = spare_count and spare_count - is_acknowledging(replica)
+            if spare_count and is_acknowledging(replica):
+                spare_count -= 1
             tried_servers.append(replica)
             yield move_step(replica, primary.key, target.key, acknowledges=will_acknowledge(run, replica.key))
 

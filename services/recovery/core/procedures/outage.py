@@ -51,7 +51,7 @@ def record_outage(run: Run, commit_delay: timedelta | None) -> None:
     """Record the outage of a completed promotion. It stays open unless commits and routers were seen to work.
 
     Args:
-        held_up: The result of `complete_promotion`.
+        commit_delay: The result of `complete_promotion`.
     """
     if run.cluster.is_closed:  # Applications have no writes to lose.
         return
@@ -87,7 +87,11 @@ def _find_outage_start(run: Run) -> datetime | None:
 
 
 def _find_first_commit_time(run: Run) -> datetime | None:
-    """Return when the new primary was both published and had enough semi-sync replicas, or None if it has not yet."""
+    """Return when the new primary was both published and had enough semi-sync replicas. It must be published.
+
+    If the promotion has enabled no wait, that is the time of the publication. If too few replicas acknowledge, it is
+    the time of the degradation. Without a degradation, it is now, or None while a replica still receives its backlog.
+    """
     recovery = run.recovery
     publish = recovery.last_step(StepKind.PUBLISH)
     assert publish is not None

@@ -48,7 +48,10 @@ _PLANNERS: Final[Mapping[RecoveryKind, Callable[[Situation], Plan]]] = {
 
 
 def plan_recovery(situation: Situation) -> Plan:
-    """Return what a recovery chooses, and why. `dry_run.plan` adds the steps of its procedure."""
+    """Return what a recovery chooses, and why. `dry_run.plan` adds the steps of its procedure.
+
+    The kinds FENCE, REWIND and TOPOLOGY_CHANGE have no planner here, and must not be passed.
+    """
     return _PLANNERS[situation.kind](situation)
 
 
@@ -57,6 +60,7 @@ def choose_kind_if_dead(situation: Situation) -> RecoveryKind:
     if is_group_member(situation.primary):
         return RecoveryKind.DEAD_GROUP_MEMBER
     if (partner := find_co_primary(situation)) is not None:
+        # If the read-only partner of a working primary dies, only its other replicas need a new source.
         is_passive = situation.primary.read_only and partner.leads and len(situation.replicas) > 1
         return RecoveryKind.DEAD_INTERMEDIATE if is_passive else RecoveryKind.DEAD_CO_PRIMARY
     if situation.primary.co_primary:  # The writer of a longer ring.

@@ -158,8 +158,13 @@ def _may_stay_a_pair(run: Run, old_primary: Instance) -> bool:
 
 
 def promotion_step(run: Run, old_primary: Instance) -> Step:
-    """Return the promotion. If policy allows no loss, it enables the wait for acknowledgements before any write."""
+    """Return the promotion.
+
+    Under strict durability, the step enables the wait for acknowledgements before any write. Otherwise, if the policy
+    allows no loss, it gives the successor the wait of the old primary at that point.
+    """
     successor = run.successor
+    # `promote_step` treats the two as co-primaries only if the old primary has a channel from the successor.
     predecessor = old_primary if _may_stay_a_pair(run, old_primary) else replace(old_primary, channels=())
     promote = without_enabling_writes(promote_step(successor, predecessor, run.recovery.interim), run.cluster)
     promote = _add_event_operations(promote, successor, old_primary, run.situation())
@@ -293,7 +298,15 @@ def attempt_or_roll_back(run: Run, attempt: Procedure[StepResult]) -> Procedure[
 
 
 def _roll_back(run: Run) -> Procedure[str]:
-    """Undo the recorded steps, whichever leader ran them. Return the outcome as a suffix for the error message."""
+    """Undo the recorded steps, whichever leader ran them. Return the outcome as a suffix for the error message.
+
+    A server that may have been promoted is left alone, unless it is seen to be read-only. The order is:
+
+    1. Undo failed promotions, so that their servers are read-only.
+    2. Stop other writers, if the old primary is to become writable.
+    3. Undo all other steps.
+    4. Restore the upstreams of the old primary.
+    """
     recovery = run.recovery
     candidates = map(run.server, sorted(recovery.maybe_promoted))
     keys_in_doubt = [server.key for server in candidates if not (server.reading.last_check_valid and server.read_only)]
@@ -436,6 +449,7 @@ def complete_promotion(run: Run, promote_result: StepResult | None) -> Procedure
     if run.has_routers and isinstance(route_result := (yield from execute(Step(0, StepKind.ROUTE))), RouteResult):
         run.route_time = route_result.route_time
     run.end(*_determine_final_state(run, verify_result))
+    # Commits were seen to complete if the verification succeeded, or found only a difference that does not block them.
     if not (verify_result.done or (isinstance(verify_result, DifferenceResult) and verify_result.can_commit)):
         return None
     return verify_result.transfer_time if isinstance(verify_result, VerifyResult) else timedelta()
@@ -507,7 +521,7 @@ def _repoint_followers(
     run: Run,
     replicas: Sequence[InstanceKey],
     parallel_steps: Sequence[Step] = (),
-    promote_result_primary: Instance | None = None,
+    promoted_primary: Instance | None = None,
 ) -> Procedure[None]:
     """Re-point replicas. A replica first applies its relay log if the new source has purged a part of it.
 
@@ -516,7 +530,7 @@ def _repoint_followers(
     """
     waiting_keys = [key for key in replicas if not run.is_done(StepKind.REPOINT, key) and _needs_relay_log(run, key)]
     commands = (
-        _build_repoint_command(run, key, promote_result_primary or run.successor)
+        _build_repoint_command(run, key, promoted_primary or run.successor)
         for key in replicas
         if key not in waiting_keys
     )
@@ -548,6 +562,7 @@ def _needs_relay_log(run: Run, key: InstanceKey) -> bool:
 
 
 def _repoint_follower_step(run: Run, key: InstanceKey) -> Step:
+    """Return the step that gives a follower its new source. The old primary only starts its prepared channel."""
     recovery, successor, server = run.recovery, run.successor, run.server(key)
     if key == recovery.failed:
         return add_replica_settings(
@@ -569,6 +584,7 @@ def _needs_commit_time_match(run: Run, replica: Instance) -> bool:
     position, failed = run.recovery.promotion_position, run.recovery.failed
     if position is None or run.recovery.kind is RecoveryKind.SWITCHOVER or not uses_file_position(replica, failed):
         return False
+    # `LATER` stands for a position that was not read, as in a dry run.
     promotion_position = get_received_position(run.successor, failed) if position.failed == LATER else position.failed
     replica_position = get_received_position(replica, failed)
     is_behind = (
@@ -577,9 +593,9 @@ def _needs_commit_time_match(run: Run, replica: Instance) -> bool:
     return is_behind and not why_cannot_match(replica, run.successor, run.cluster.group_version)
 
 
-def _build_repoint_command(run: Run, key: InstanceKey, promote_result_primary: Instance) -> RepointCommand:
+def _build_repoint_command(run: Run, key: InstanceKey, promoted_primary: Instance) -> RepointCommand:
     """Return the re-point of a replica. If commits wait for that replica, the command also waits for its backlog."""
-    step, inherited_gtids = _repoint_follower_step(run, key), get_executed(promote_result_primary)
+    step, inherited_gtids = _repoint_follower_step(run, key), get_executed(promoted_primary)
     if (
         inherited_gtids is None
         or step.source is not None
@@ -597,9 +613,13 @@ def _build_repoint_command(run: Run, key: InstanceKey, promote_result_primary: I
 
 
 def _complete_steps(run: Run, steps: Sequence[Step | Command]) -> Procedure[None]:
-    """Run the steps that are not done yet, and repeat those that were postponed because replication had not stopped."""
+    """Run the steps that are not done yet, and repeat those that were postponed because replication had not stopped.
+
+    A replica whose re-point fails is recorded as lost. Other failures are only recorded in their steps.
+    """
     commands = [command for command in map(as_command, steps) if not run.is_done(command.kind, command.step.instance)]
     for attempts_left in reversed(range(_MAX_STOP_ATTEMPTS)):
+        # `commands` is emptied, and collects the steps for the next attempt. An empty batch returns at once.
         results, commands = list(zip(commands, (yield Together(commands)), strict=True)), []
         for command, result in results:
             step = command.step

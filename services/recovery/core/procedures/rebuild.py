@@ -139,6 +139,7 @@ def _export_and_copy(run: Run) -> Procedure[Inventory | None]:
     yield from fence_subject(run)
     yield from execute_or_abort(verify_step(run.recovery.successor))
     errant = _find_errant_transactions(run)
+    # If the servers cannot be compared, any new transaction may be errant, and missing from the export.
     has_moved = isinstance(errant, Unknown) and run.subject.executed_gtid_set != exported_gtids
     if has_moved or (isinstance(errant, Has) and errant != exported_errant):
         raise Abort("its errant transactions have changed during the export; a further rebuild repeats it")
@@ -202,6 +203,7 @@ def plan_rebuild(situation: Situation) -> Plan:
     if situation.automatic and must_reconcile_before_copy(replace(situation, failed=primary.key), server.key):
         return refuse_plan(situation, (), PlanRefusal.VETO, f"the durability of {primary.key} is reconciled first")
 
+    # The copy is made by the clone plugin if it applies, else by agents, else by the hook.
     uses_clone = uses_clone_plugin(dialect_of(server), situation.policy)
     agent_donors = _list_agent_donors(server, primary, situation)
     if not (uses_clone or agent_donors or situation.rebuild_hook):
@@ -222,6 +224,7 @@ def plan_rebuild(situation: Situation) -> Plan:
         )
         return refuse_plan(situation, (), PlanRefusal.NO_DONOR, reason)
 
+    # If commits hang or would hang during the copy, degrade or suspend the primary; see the module's docstring.
     unblocking_steps = [suspend_step(primary)] if donor is primary and _are_commits_stuck(primary, situation) else []
     if _may_degrade_for_copy(primary, situation) and (
         unblocking_steps or _is_required_acknowledger(server, primary, situation)
@@ -280,6 +283,7 @@ def _list_agent_donors(server: Instance, primary: Instance, situation: Situation
 def why_no_agent_copy(server: Instance, primary: Instance, situation: Situation) -> str | None:
     """Return why agents cannot copy any donor to a server. Return "" if they can, and None if agents do not apply."""
     donors, hosts = _list_donors(server, primary, situation), situation.copy_hosts
+    # Agents apply if a donor or the server has one. Donors that have one give the more useful reason.
     donors = [donor for donor in donors if hosts(donor.key)] or (donors if hosts(server.key) else [])
     if not donors or not may_use_agents(server, situation.policy):
         return None
@@ -333,6 +337,7 @@ def _may_suspend_writes(server: Instance, primary: Instance, situation: Situatio
 
 
 def _is_required_acknowledger(server: Instance, primary: Instance, situation: Situation) -> bool:
+    """Return whether the primary waits for acknowledgements, and would have too few of them without this server."""
     acknowledgers = _list_acknowledgers(primary, situation)
     is_required = server.key in acknowledgers and len(acknowledgers) <= (primary.semi_sync.wait_for_replica_count or 1)
     return bool(primary.semi_sync.source_enabled) and is_required

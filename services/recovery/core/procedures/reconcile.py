@@ -85,6 +85,7 @@ def reconcile_settings(run: Run) -> Procedure[None]:
 
     tried_steps: set[object] = set()
     errors = []
+    # Each step is tried once. A new plan renumbers the steps, so the server and the purpose identify a step.
     while step := next((step for step in plan.steps if (step.instance, step.purpose) not in tried_steps), None):
         tried_steps.add((step.instance, step.purpose))
         try:
@@ -95,6 +96,7 @@ def reconcile_settings(run: Run) -> Procedure[None]:
             raise
         if not result.done:
             errors.append(f"{step.instance} ({step.purpose}): {result.error}")
+            # The slice has the failed step as it was recorded. Step numbers start at 1.
             yield from _undo_interrupted_steps(run, run.recovery.steps[result.number - 1 : result.number])
         plan = plan_reconcile(run.situation())
 
@@ -171,7 +173,16 @@ def _waits_without_replicas(situation: Situation, replica: Instance) -> bool:
 
 
 def _plan_steps(situation: Situation) -> Iterator[Step]:
-    """Yield the steps in a safe order. A step has no operations if its server needs no change."""
+    """Yield the steps in a safe order. A step has no operations if its server needs no change.
+
+    1. The primary's wait for acknowledgements.
+    2. The semi-sync plugins, then the acknowledgements of each replica, then the replicas' timers.
+    3. The end of a degradation, and the release of the commits that waited while a replica reconnected.
+    4. The settings for the next start: persisted variables, or the agent's option file.
+
+    A surplus replica may acknowledge now, and should not. It keeps acknowledging while too few others do, unless the
+    primary does not wait, or must wait in any case.
+    """
     primary, durability, goals = situation.primary, get_enforced_durability(situation), list(_list_goals(situation))
     primary_goal = next((goal for server, goal in goals if server.key == primary.key), SetSemiSync())
     replicas = [(server, goal) for server, goal in goals if server.key != primary.key]
@@ -222,6 +233,10 @@ def _configure_step(server: Instance, purpose: str, *operations: Operation, undo
 
 
 def _primary_wait_step(primary: Instance, goal: SetSemiSync) -> Step:
+    """Return the step that gives the primary its goal. It has no operations if the primary already has that goal.
+
+    The goal is also sent again if the primary has fallen back to asynchronous replication and must not.
+    """
     semi_sync, operations = primary.semi_sync, []
     if goal.apply(primary) != primary or (goal.waits_without_replicas and semi_sync.source_status is False):
         operations = [goal]
@@ -253,6 +268,7 @@ def _end_degradation_steps(situation: Situation, wait: SetSemiSync) -> Iterator[
 
 def _install_plugins_step(server: Instance) -> Step:
     """Return the step that installs both semi-sync plugins, because any server may become a primary or a replica."""
+    # The key is `InstallSemiSync.source`. A value of None means that the plugin of that side is missing.
     sides = {True: server.semi_sync.source_enabled, False: server.semi_sync.replica_enabled}
     installs = [InstallSemiSync(source) for source, enabled in sides.items() if enabled is None]
     purpose, protect = "install the semi-sync plugins", SetReadOnly(True)
@@ -264,12 +280,18 @@ def _install_plugins_step(server: Instance) -> Step:
 
 
 def _replica_semi_sync_step(replica: Instance, goal: SetSemiSync) -> Step:
+    """Return the step that gives a replica its goal, with a restart of its IO thread if that is safe now.
+
+    The IO thread reads the setting only when it starts. So a replica may still acknowledge although the setting is off,
+    and then needs the restart too.
+    """
     semi_sync, purpose = replica.semi_sync, "acknowledge commits" if goal.replica else "do not acknowledge commits"
     operations = [SetSemiSync(source=False)] if semi_sync.source_enabled and goal.source is False else []
     # On MariaDB, a restart of the IO thread deletes the relay log unless the applier runs.
     can_restart_io = replica.replicating or (
         not dialect_of(replica).mariadb and all(channel.io_state is ThreadState.ON for channel in replica.channels)
     )
+    # `is` excludes None, which means that the plugin is missing or was not read.
     if semi_sync.replica_enabled is (not goal.replica) or (
         can_restart_io and not goal.replica and semi_sync.replica_status
     ):
@@ -293,6 +315,7 @@ def timers_step(replica: Instance, policy: Policy, *, always: bool = False) -> S
         "connect_retry": channel.settings.connect_retry if channel.settings else None,
         "net_timeout": replica.settings.replica_net_timeout if replica.settings else None,
     }
+    # A timer that is already short enough keeps its value.
     short_timers = {
         name: value for name, value in current_timers.items() if value and value <= getattr(wanted_timers, name)
     }

@@ -170,7 +170,16 @@ def why_not_attach(server: Instance, primary: Instance, situation: Situation) ->
 
 
 def why_data_differs(server: Instance, primary: Instance, situation: Situation) -> RefusedPlan | None:
-    """Return why a server's data keeps it from replicating from the primary, or None if it does not."""
+    """Return why a server's data keeps it from replicating from the primary, or None if it does not.
+
+    The comparison of their GTID sets refuses in three cases:
+
+    - The sets cannot be compared, and commit times cannot be matched either.
+    - The server is ahead only in imports from an upstream, and the primary's import does not wait for it.
+    - The server has errant transactions.
+
+    The later checks find differences that equal GTID sets do not rule out, and transactions that cannot be fetched.
+    """
     classified_errant, remedy = situation.extra, "it needs a rebuild"
     if not situation.cluster.is_comparable(server):
         drift = drift_text(situation.cluster.drift_of(server), server.key)

@@ -70,6 +70,7 @@ def relocate_orphans(run: Run) -> Procedure[None]:
         yield Together(moves)
 
     new_sources, attempts = _find_completed_moves(run), _find_newest_repoints(run)
+    # The last plan has no steps, so it is a refusal, and `accept` raises `Abort`.
     if not new_sources:
         errors = "; ".join(f"{key}: {step.error}" for key, step in sorted(attempts.items()) if step.error)
         run.accept(replace(plan, refusal_reason=errors or plan.refusal_reason))
@@ -112,6 +113,7 @@ def _build_situation(run: Run) -> Situation:
         )
         changed_servers.append(replace(run.server(key), channels=tuple(channels)))
     for key, step in _find_newest_repoints(run).items():
+        # After a failed re-point, the next plan avoids the new source. After too many, it leaves out the replica.
         attempt_count = sum(
             other_step.instance == key and other_step.state is step.state for other_step in run.recovery.steps
         )
@@ -235,6 +237,7 @@ def _assign_sources(
     if ancestor is not None:
         moves.assign_source(situation, ancestor)
     if ancestor is not None and len(moves.left) < left_count:
+        # The best orphan replaces the dead server only if it has got a source itself.
         return best_orphan if best_orphan in moves.sources else ancestor.key
     # The others cannot be moved; replicas that already have a source keep it.
     return sibling.key if sibling is not None and sibling.key in moves.sources.values() else None
@@ -254,6 +257,7 @@ def _regroup_orphans(situation: Situation, moves: Moves) -> InstanceKey | None:
     moves.sources.update(best_outcome.sources)
     moves.left = [replica for replica in moves.left if replica.key not in moves.sources]
     moves.why_not.update(best_outcome.lost)
+    # If an orphan is left although its settings would let it follow the best orphan, its position is the cause.
     is_another_ahead = any(
         not why_not_replicate_from(replica, best_orphan, situation.policy)
         for replica in moves.left
@@ -297,6 +301,10 @@ def _count_replicas(instance: Instance, situation: Situation) -> int:
 
 
 def _has_received_more(replica: Instance, other: Instance) -> bool:
+    """Return whether a replica is ahead of its sibling, by GTIDs if these are comparable, else by file position.
+
+    Return False if neither is known.
+    """
     source = replica.sources[0]
     own_gtids, other_gtids = get_received(replica, source), get_received(other, source)
     if (
@@ -331,6 +339,11 @@ def _why_sibling_is_unfit(sibling: Instance, situation: Situation) -> tuple[Refu
 
 
 def _why_sibling_is_behind(sibling: Instance, failed: Instance) -> tuple[Refusal, str] | None:
+    """Return why a sibling lacks transactions that the dead server had, apart from errant ones.
+
+    GTID sets are compared if possible, and file positions otherwise. If neither is known, the result is None too:
+    `why_orphan_cannot_move` still checks each move. The dead server must have a source.
+    """
     source = failed.sources[0]
     failed_gtids, sibling_gtids = get_executed(failed), get_received(sibling, source)
     if (

@@ -49,7 +49,18 @@ def _plan_remaining_steps(run: Run, kind: StepKind) -> Sequence[Step]:
 
 
 def plan_writable(situation: Situation) -> Plan:
-    """Plan to make a read-only primary writable, and to remove a channel that a restart or a switchover has left."""
+    """Plan to make a read-only primary writable, and to remove a channel that a restart or a switchover has left.
+
+    There are three cases:
+
+    - The primary has restarted. A channel from a member is removed, because a power cut may have restored it.
+    - A rollback, or the end of a write freeze, has not made the primary writable yet. Its channels are removed if their
+      IO threads are stopped, like the channel from DEMOTE. This case needs no setting in the policy.
+    - The primary is read-only for another reason. Any source then forbids the plan.
+
+    In the first two cases, a channel from the declared co-primary stays, and a primary that is already writable may
+    still need the clean-up.
+    """
     primary, is_after_restart = situation.primary, situation.kind is RecoveryKind.RESTARTED_PRIMARY
     record = situation.cluster.record_at(primary.key)
     is_rollback_pending = not is_after_restart and record is not None and record.owes_writes
@@ -67,7 +78,8 @@ def plan_writable(situation: Situation) -> Plan:
         reason = f"{primary.key} is a member of a group, which decides where writes are accepted"
         return refuse_plan(situation, (), PlanRefusal.PRIMARY_NOT_UNIQUE, reason)
     sources = [instance_of(situation.snapshot, source) for source in primary.sources]
-    partners = (source.key for source in sources if source.server_uuid == situation.cluster.partner != "")
+    partner_uuid = situation.cluster.partner
+    partners = (source.key for source in sources if partner_uuid and source.server_uuid == partner_uuid)
     partner = next(partners, None) if is_after_restart or is_rollback_pending else None
     is_demoted = is_rollback_pending and all(channel.io_state is ThreadState.OFF for channel in primary.channels)
     for source in sources:

@@ -189,6 +189,7 @@ def change_source_step(
 ) -> Step:
     """Return the step that changes a channel's source or positioning, and starts all threads except `kept_stopped`."""
     stop, start = sequences.stop_and_start(replica, channel)
+    # The channel may reach its source under another address than the source's key.
     source = channel.source if change.config.source == channel.endpoint else change.config.source
     start_operations = (
         start_without_threads(kept_stopped, start)
@@ -200,7 +201,10 @@ def change_source_step(
 
 
 def why_orphan_cannot_move(situation: Situation, orphan: Instance, target: Instance) -> str:
-    """Return why a replica of the failed server cannot be re-pointed to another source now, or "" if it can."""
+    """Return why a replica of the failed server cannot be re-pointed to another source now, or "" if it can.
+
+    The replica must have a channel from the failed server.
+    """
     channel = find_channel(orphan, situation.failed)
     assert channel is not None
     try:
@@ -312,7 +316,7 @@ def check_gtid_sets(
     Args:
         source: The replica's current source, or None if it has none. Transactions from its other sources do not count.
         is_orphan: The current source is dead. The replica's relay log then counts too, because no server may be able to
-            send it again. Transactions that were errant on the dead source do not count, or the replica would have no
+            send it again. Transactions that are already known as errant do not count, or the replica would have no
             source at all.
     """
     replica_gtids = get_received(replica, source) if is_orphan and source is not None else get_executed(replica)
@@ -331,20 +335,17 @@ def check_gtid_sets(
             f"{target.key} has purged {purged_and_missing}, which {replica.key} lacks, so it needs a rebuild",
         )
     errant_gtids = subtract(replica_gtids, target_gtids)
+    # Transactions that the target lacks are not errant if they came from the replica's other sources.
     if errant_gtids and source is not None:
         current_source = snapshot.instances.get(source)
         source_gtids = target_gtids, None if current_source is None else get_executed(current_source)
         errant_gtids = subtract_if_known(errant_gtids, find_gtids_from_other_sources(replica, source, source_gtids))
-        if (
-            is_orphan
-            and (
-                replicated := classify_transactions(
-                    replica, Instance(source, flavor=replica.flavor), (), source_gtids
-                ).replicated
-            )
-            is not None
-        ):
-            errant_gtids = subtract(replicated, target_gtids)
+        if is_orphan:
+            # Of an orphan's transactions, only those that came from the dead source must be on the target.
+            dead_source = Instance(source, flavor=replica.flavor)
+            replicated = classify_transactions(replica, dead_source, (), source_gtids).replicated
+            if replicated is not None:
+                errant_gtids = subtract(replicated, target_gtids)
     if errant_gtids:
         raise Refused(
             ChangeRefusal.ERRANT_GTID,

@@ -34,6 +34,7 @@ def kill_for_rewind(run: Run) -> Procedure[bool]:
     member = cluster.member_at(run.recovery.failed)
     if not run.asks_for_rewinds or member is None or run.recovery.last_step(StepKind.FENCE) is not None:
         return False
+    # `build_tail_search` returns a string if it refuses.
     if why_no_rewind(member, run.policy, run.now) or isinstance(build_tail_search(member, cluster), str):
         return False
     kill = KillCommand(Step(0, StepKind.KILL, member.key), process=member.record.process)
@@ -61,6 +62,7 @@ def check_rewound_rows(run: Run) -> Procedure[None]:
         raise Abort(f"its rows were not checked after its rewind: {result.error}")
     reason = f"a rewind has cut them from its binary log, but it may have their rows: {result.error}"
     rewound_gtids, is_committed = get_rewound_gtids(record), isinstance(result, RowsResult) and result.committed
+    # A changed row means that the commit completed, so a client may have seen it. An earlier check may have found that.
     if is_committed or (record.errant is not None and record.errant.possibly_acknowledged == rewound_gtids):
         extra = ExtraTransactions(possibly_acknowledged=rewound_gtids, reason=reason)
     else:

@@ -49,7 +49,7 @@ class Together:
 
     Attributes:
         steps: A step that needs arguments is given as its command.
-        then: The steps to announce.
+        then: The steps to announce. Each must be of a kind that has a hold.
         can_do_without: Returns whether the procedure can go on without the servers that have failed meanwhile.
     """
 
@@ -131,6 +131,7 @@ class Run:
         self._made_writable: set[InstanceKey] = set()
         self._ended: set[InstanceKey] = set()
         self._merged: tuple[TopologySnapshot, Cluster] | None = None
+        """The cache of `situation`: a snapshot, and the cluster with `readings` merged into that snapshot."""
         self._unwritten: dict[int, Step] = {}
 
     # The servers.
@@ -167,13 +168,15 @@ class Run:
         if server.key != recovery.failed or not recovery.kind.begins_with_freeze:
             return False
         has_other_history = server.reading.last_check_valid and not self.cluster.is_comparable(server)
-        is_another = "" != server.server_uuid != recovery.failed_server_uuid != ""
+        are_uuids_known = bool(server.server_uuid and recovery.failed_server_uuid)
+        is_another = are_uuids_known and server.server_uuid != recovery.failed_server_uuid
         return is_another or (has_other_history and recovery.kind.counts_as_promotion)
 
     def was_promoted(self, server: Instance) -> bool:
         """Return whether a promotion with an unknown result has taken effect.
 
-        A writable server is not enough proof, because a restart can make a server writable too.
+        A writable server is not enough proof, because a restart can make a server writable too. So its process must be
+        older than the recovery, or its channels must be gone.
         """
         is_same_process = has_run_for(server, self.now - (self.recovery.start_time or self.now))
         return (
@@ -229,14 +232,18 @@ class Run:
         if self.cluster.record is not None:  # Later steps store the records of their servers again.
             given_up = [self.cluster.record_at(key) for key in purge.given_up]
             members = [
-                replace(one, is_given_up=True) if one in given_up else one for one in self.cluster.record.members
+                replace(member, is_given_up=True) if member in given_up else member
+                for member in self.cluster.record.members
             ]
             self.cluster, self._merged = self.cluster.with_members(members), None
         (step,) = purge.steps
         return replace(step, number=0, purpose=f"{step.purpose}: {purge.reason or f'requested by {purge.owner}'}")
 
     def observe(self, server: Instance) -> None:
-        """Store a new reading of a server."""
+        """Store a new reading of a server.
+
+        Also note if the server has become writable without a restart or a promotion by this recovery.
+        """
         if self.is_other_server(server):
             server = as_absent_primary(server, self.recovery.failed_server_uuid)
         previous_reading, promote = self.server(server.key), self.recovery.last_step(StepKind.PROMOTE, server.key)
@@ -253,7 +260,16 @@ class Run:
             self._ended.discard(server.key)
 
     def note_result(self, step: Step, result: StepResult) -> None:
-        """Update what this recovery knows about a server from the result of a step."""
+        """Update what this recovery knows about a server from the result of a step.
+
+        The server's reading is replaced by the first of these that applies:
+
+        - the reading in the result, except that of a promotion;
+        - an unreachable reading, if the server did not respond, a probe gave no reading, or the result is unknown;
+        - the old reading with the effect of a completed APPLY or MAKE_READ_ONLY.
+
+        Otherwise the old reading stays, but loses its time, so that the guards read the server again.
+        """
         if step.instance is not None and result.state is StepState.FAILED and step.get_operations(RelaxFlushing):
             self.save_flushing(step.instance, None)
             self.record(replace(step, undo=()))  # A refusal of the undo would end a rollback early.
@@ -264,6 +280,7 @@ class Run:
             self._ended.add(server.key)
         if step.kind in (StepKind.FENCE, StepKind.BLOCK) and server.key == self.recovery.failed:
             self.fence, self.rescue = result, None  # The server may have run again since its log was rescued.
+            # Another server has the address, so the failed primary's process has ended.
             if result.done and result.reading is not None and self.is_other_server(result.reading):
                 self.fence = StepResult(result.number, result.state, result.outcome, gone=True)
         if isinstance(result, FenceResult) and result.done:
@@ -278,10 +295,9 @@ class Run:
         elif get_command_class(step).probes or result.dead or result.state is StepState.UNKNOWN:
             self.observe(as_unreachable(server, result.error or result.outcome))
         elif step.kind is StepKind.APPLY and result.done:
-            self.readings[server.key], self._merged = (
-                with_relay_log_applied(server),
-                None,
-            )  # No newer than the last reading.
+            # Not `observe`, because this is no newer than the last reading.
+            self.readings[server.key] = with_relay_log_applied(server)
+            self._merged = None
         elif step.kind is StepKind.MAKE_READ_ONLY and result.done:
             self.observe(step.apply(server))
         else:

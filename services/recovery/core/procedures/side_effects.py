@@ -115,7 +115,7 @@ class SideEffectSchedule:
 
     @property
     def _has_begun(self) -> bool:
-        """Whether the procedure has started a step."""
+        """Whether the procedure has started a step. Hooks, and late fences of other servers, do not count."""
         recovery = self._run.recovery
         return any(
             step.instance == recovery.failed if step.kind is StepKind.FENCE else step.kind is not StepKind.HOOK
@@ -123,6 +123,7 @@ class SideEffectSchedule:
         )
 
     def _schedule_in_order(self, hooks: Sequence[Hook], *, may_abort: bool) -> Iterator[Command]:
+        """Yield the next due hook until none is left. Record each command's step before asking for the next."""
         while True:
             if may_abort and (failed_step := find_aborting_step(hooks, self._run.recovery.steps)):
                 error = f"{PRE_HOOK_FAILED}: hook {failed_step.subject}: {failed_step.error}"

@@ -123,6 +123,11 @@ def get_client_wait(recovery: Recovery, steps: Sequence[Step]) -> timedelta | No
 
 
 def _block_and_promote(run: Run) -> Procedure[StepResult]:
+    """Run a switchover up to its promotion, and return the result of that step. The caller rolls back after `Abort`.
+
+    A new leader runs this from the top too. If the record has a BLOCK step, applications may already be waiting, so the
+    preparations are skipped.
+    """
     # 1. Check that every later step can succeed, and choose the target. Applications notice nothing.
     if not run.is_done(StepKind.CHOOSE):
         yield from _preflight_and_choose(run)
@@ -342,6 +347,7 @@ def _list_targets(situation: Situation, choice: Choice) -> tuple[tuple[Instance,
         reason = f"{situation.failed} has {len(replicas)} replicas: name one, or let primacy choose the best"
         return (), (PlanRefusal.SUCCESSOR_NOT_INDICATED, reason)
     best_key = choice.best and choice.best.candidate.key
+    # A refusal by the policy is left to `_why_target_is_unfit`, which reports it.
     allowed_replicas = (
         replica
         for replica in choice.ordered
@@ -363,6 +369,7 @@ def _why_target_is_unfit(situation: Situation, choice: Choice, target: Instance)
     errant = None if is_by_position else _find_errant_gtids(situation, choice, target)
     fresh_target = replace(target, reading=replace(target.reading, outdated=False), errant_gtid_set=str(errant or ""))
     readiness = cluster.readiness_of(fresh_target, situation.primary, by_gtid=not is_by_position)
+    # The only replica needs no binary log if it uses GTIDs, because no sibling must replicate from it.
     accepted_checks = _LIMITED_BY_POLICY | (
         set() if is_by_position or len(situation.replicas) > 1 else {FailedCheck.NO_LOG}
     )
@@ -449,6 +456,9 @@ def _why_lagging(situation: Situation, target: Instance, limit: timedelta, limit
     """Return why a replica's lag prevents the switchover.
 
     An unknown lag prevents it unless the relay log is applied.
+
+    The replica must have a channel from the primary. For a delayed replica, the lag is its distance from the configured
+    delay, in either direction.
     """
     channel = find_channel(target, situation.failed)
     assert channel is not None
@@ -458,7 +468,7 @@ def _why_lagging(situation: Situation, target: Instance, limit: timedelta, limit
             PlanRefusal.SUCCESSOR_LAGGING,
             f"the lag of {target.key} is not known, and it has not applied its relay log",
         )
-    excess_lag = abs((lag or timedelta()) - channel.sql_delay) if lag is not None else timedelta()
+    excess_lag = abs(lag - channel.sql_delay) if lag is not None else timedelta()
     if excess_lag > limit:
         reason = f"{target.key} lags {excess_lag.total_seconds():g} s, more than {limit_name}"
         return PlanRefusal.SUCCESSOR_LAGGING, f"{reason} ({limit.total_seconds():g} s)"
@@ -505,6 +515,7 @@ def _why_final_position_unreachable(situation: Situation, choice: Choice, replic
         return "it does not replicate, and without GTID it must have all changes first"
     if get_configured_delay(replica):
         return "it is a delayed replica, and without GTID it must have all changes first"
+    # The shorter limit applies, and its name goes into the message.
     limit = min(
         (situation.policy.reasonable_maintenance_lag, "reasonable_maintenance_lag"),
         (situation.catch_up_timeout, "the catch-up timeout"),

@@ -64,6 +64,7 @@ def reconcile_upstreams(run: Run) -> Procedure[None]:
 def plan_upstreams(situation: Situation) -> Plan:
     """Plan the upstreams of the situation's server. The situation's target is the primary, by default that server."""
     primary = situation.target or situation.failed
+    # Recorded steps mean that a former leader has begun, and may have left a channel stopped.
     is_primary, is_resumed = primary == situation.failed, bool(situation.steps)
     steps = upstream_steps(situation.subject, situation.cluster, is_primary=is_primary, starts=is_resumed)
     steps += _restart_steps(situation.subject, situation.steps)
@@ -175,13 +176,20 @@ def renew_password_operations(
 
 
 def _get_account(channel: ReplicationChannel) -> object:
+    """Return the source and the user of a channel, as a value that is only good for comparing."""
     return channel.endpoint, channel.settings and channel.settings.user
 
 
 def _upstream_operations(
     server: Instance, upstream: Upstream, *, is_primary: bool, starts: bool
 ) -> Iterator[Operation]:
-    """Yield the operations that create, start, stop or remove one upstream on a server, as its role requires."""
+    """Yield the operations that create, start, stop or remove one upstream on a server, as its role requires.
+
+    - An accepted upstream is created on the primary, and removed from any other server.
+    - An upstream that was only found, and that no operator has decided on, is never removed. It is stopped on a server
+      that is not the primary.
+    - Any other upstream is removed from every server.
+    """
     channel, name = channel_of(server, upstream), upstream.channel.name
     if is_primary and upstream.state is UpstreamState.ACCEPTED:
         if channel is None:

@@ -34,6 +34,7 @@ class ApplyCommand(ApplierCommand):
 
 
 def apply_step(replica: Instance) -> Step:
+    """Return the step that applies a replica's relay log. Its undo restores the state of the applier."""
     step = make_step(replica, StepKind.APPLY, _start_applier_operations(replica), reversible=True)
     if step.undo or all(channel.gtid_positioning for channel in replica.channels):
         return step

@@ -92,6 +92,7 @@ class BlockResult(StepResult):
 def block_step(primary: Instance, client_drain_timeout: timedelta = timedelta()) -> Step:
     """Return the step that blocks writes. If sessions obstruct it, it turns into a fence, so it has a fence's undo."""
     fence = fence_operations(primary)
+    # The undo restores a writable primary, even if an earlier attempt has already made it read-only.
     undo = build_undo(fence, SetReadOnly(False).apply(primary))
     drain = (WaitForClients(timeout=client_drain_timeout),) if client_drain_timeout else ()
     if dialect_of(primary).mariadb:

@@ -41,7 +41,10 @@ def await_catch_up_step(target: Instance, primary: InstanceKey) -> Step:
 
 
 def catch_up_step(successor: Instance, failed: InstanceKey, donor: InstanceKey) -> Step:
-    """Return the step in which the chosen replica fetches its missing transactions from a donor."""
+    """Return the step in which the chosen replica fetches its missing transactions from a donor.
+
+    The step has an undo only while the replica still has its channel from `failed`.
+    """
     operations = _fetch_operations(successor, failed, donor)
     return make_step(successor, StepKind.CATCH_UP, operations, source=donor, reversible=failed in successor.sources)
 

@@ -170,6 +170,7 @@ class Command:
     def finish_step(self, result: StepResult, now: datetime) -> Step:
         """Return the step as the journal stores it after a result."""
         assert result.state.ended
+        # A step that has sent nothing needs no undo. All its statements remain, unless it is a probe.
         step, nothing_sent = self.step, result.dead or isinstance(result, GuardResult)
         if result.operations is not None:
             dialect = step.dialect if result.reading is None else dialect_of(result.reading)

@@ -68,6 +68,10 @@ class FenceCommand(Command):
         )
 
     def assume(self, dry_run: DryRun) -> StepResult:
+        """Return the result in a dry run. An agent or a required fence is assumed to succeed on a server that is down.
+
+        Without either, a stalled server that responds is only locked out.
+        """
         assert self.step.instance is not None
         server = dry_run.server(self.step.instance)
         is_down = server.stalled or not server.reading.last_check_valid
@@ -121,6 +125,7 @@ def fence_step(server: Instance, *, read_only_has_failed: bool = False) -> Step:
     """
     operations = fence_operations(server, read_only_has_failed=read_only_has_failed)
     if server.stalled:  # The full fence follows only if the disk works again. The undo must cover it too.
+        # `dict.fromkeys` drops the operations that occur in both, and keeps the order.
         operations = tuple(dict.fromkeys((*_stalled_lock_out_operations(server), *operations)))
     return make_step(server, StepKind.FENCE, operations, reversible=server.read_only is False)
 
@@ -171,7 +176,8 @@ def _stalled_lock_out_operations(instance: Instance) -> Operations:
 def may_have_ended_wait(step: Step) -> bool:
     """Return whether a step is a fence that switches semi-sync off, and lost its connection after a change.
 
-    The lock-out of a stalled primary does not count, because it leaves semi-sync unchanged.
+    A fence with `RefuseWriteTransactions` does not count. The lock-out of a stalled primary has that operation, and
+    leaves semi-sync unchanged. A MariaDB fence that ends the wait of an applier has it too.
     """
     if (step.kind, step.state) != (StepKind.FENCE, StepState.UNKNOWN) or step.end_time is None:
         return False

@@ -84,7 +84,10 @@ def _is_login_ending_below(step: Step, source: InstanceKey) -> bool:
 def _connect_operations(
     replica: Instance, primary: InstanceKey, target: InstanceKey, settings: Operations = ()
 ) -> Operations:
-    """Return the operations that connect a replica to the target. Its IO thread restarts with `settings`."""
+    """Return the operations that connect a replica to the target. Its IO thread restarts with `settings`.
+
+    The replica must have a channel from `primary`. On MySQL only its IO thread stops, so the relay log is kept.
+    """
     channel = find_channel(replica, primary)
     assert channel is not None
     name, change = get_channel_name(replica, channel), ChangeSource.of(channel, target)

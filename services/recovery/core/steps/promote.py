@@ -69,7 +69,14 @@ class PromoteResult(StepResult):
 
 
 def promote_step(chosen: Instance, failed: Instance, donor: InstanceKey | None = None) -> Step:
-    """Return the step that promotes a replica. A co-primary keeps replicating from its partner."""
+    """Return the step that promotes a replica.
+
+    An ordinary replica loses its channels. If `failed` replicates from it, the two are co-primaries: the replica keeps
+    a channel from `failed`, which is then the step's `source`, and the step has no undo.
+
+    Args:
+        donor: The replica from which a co-primary fetches first. Its channel must then be pointed back to `failed`.
+    """
     if chosen.key not in failed.sources:
         return make_step(
             chosen, StepKind.PROMOTE, _promotion_operations(chosen), undo=_undo_promotion_operations(chosen)
@@ -174,6 +181,7 @@ def _find_events_disabled_by_operator(primary: Instance, members: Collection[Ins
 
 
 def _may_check_privileges(replica: Instance) -> bool:
+    """Return whether a MySQL applier has a `PRIVILEGE_CHECKS_USER`. Unread settings count as having one."""
     channels = replica.channels if not dialect_of(replica).mariadb else ()
     return any(channel.settings is None or channel.settings.privilege_checks_user for channel in channels)
 

@@ -115,7 +115,10 @@ def set_start_position_step(primary: Instance, target: Instance) -> Step:
 
 
 def leave_unstarted_step(primary: Instance, target: Instance, *, by_position: bool) -> Step | None:
-    """Return the last step for an old primary whose replication the operator will start, or None if it needs none."""
+    """Return the last step for an old primary whose replication the operator will start, or None if it needs none.
+
+    Without GTID, the step sets the start position. On MariaDB, it releases the read lock that has blocked the writes.
+    """
     step = set_start_position_step(primary, target) if by_position else make_step(primary, StepKind.REPOINT)
     if dialect_of(primary).mariadb:
         return replace(step, operations=(*step.operations, SetReadLock(False)))

@@ -29,6 +29,10 @@ from services.shared.topology.key import InstanceKey
 
 
 def plan_configure(context: ChangeContext) -> ChangePlan:
+    """Plan the fixes of each server. Variables are persisted by SQL if possible, and otherwise in the option file.
+
+    A fix that cannot be made now is left out with its reason, and does not refuse the others.
+    """
     steps, left_out = list[Step](), list[LeftOut]()
     option_file_fixes: dict[InstanceKey, Mapping[str, str]] = {}
     for key, fix in sorted(context.request.fixes.items()):

@@ -147,7 +147,10 @@ class ChangeContext:
         return instance
 
     def get_channel(self, instance: Instance) -> ReplicationChannel:
-        """Return the channel that the request names, or the instance's only channel."""
+        """Return the channel that the request names, or the instance's only channel.
+
+        A start, a stop or a restart may also mean an upstream: by its name, or if it is the server's only channel.
+        """
         upstreams = instance.upstreams if self.request.kind in _THREAD_CHANGES else ()
         only_upstream_name = upstreams[0].name if len(upstreams) == 1 and not instance.channels else None
         upstream_name = only_upstream_name if self.request.channel is None else self.request.channel

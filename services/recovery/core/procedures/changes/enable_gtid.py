@@ -113,7 +113,12 @@ def _list_channels_between_members(replica: Instance, members: Sequence[Instance
 def _check_replicates(
     context: ChangeContext, member: Instance, members: Sequence[Instance], *, must_catch_up: bool
 ) -> None:
-    """Check that a member will apply every transaction without a GTID. A missed one could never be detected."""
+    """Check that a member will apply every transaction without a GTID. A missed one could never be detected.
+
+    Args:
+        must_catch_up: `gtid_mode` changes, so every channel is checked. Otherwise only the channels that still use file
+            and offset are checked.
+    """
     channels = _list_channels_between_members(member, members)
     if must_catch_up and not channels and member.key != context.request.instance:
         raise Refused(

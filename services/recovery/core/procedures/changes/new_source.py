@@ -68,7 +68,7 @@ def plan_move_up(context: ChangeContext) -> ChangePlan:
 
 
 def plan_repoint(context: ChangeContext) -> ChangePlan:
-    """Plan to re-point a replica to its source again, or to another name of the same source."""
+    """Plan to re-point a replica to its present source again. With another target, this is a relocation."""
     replica = context.instance
     channel = context.get_channel(replica)
     if context.request.target not in (None, channel.source):
@@ -192,6 +192,7 @@ def _check_acknowledgements(context: ChangeContext, key: InstanceKey, steps: Seq
     acknowledgers_before = {
         replica.key for replica in context.snapshot.direct_replicas(source.key) if is_acknowledging(replica)
     }
+    # Of the steps of a move, only the re-point has a `source`.
     acknowledgers_after = acknowledgers_before - {step.instance for step in steps if step.source}
     needed_count = source.semi_sync.wait_for_replica_count or 1
     if len(acknowledgers_after) < needed_count <= len(acknowledgers_before):
@@ -213,6 +214,9 @@ def _move_steps(
 ) -> tuple[Step, ...]:
     """Return the steps that re-point a replica to another source.
 
+    A channel with GTID positioning moves by GTID. Any other channel moves to an exact file position if possible, and
+    otherwise by a match of commit times. If neither is possible, the move is refused.
+
     Args:
         is_only_move: No other replica is moved, so replication on other servers may be stopped if there is no GTID.
     """
@@ -226,6 +230,7 @@ def _move_steps(
         check_move_by_gtid(context.snapshot, replica, target, channel)
     check_relay_log(context.snapshot, replica, channel)
     if by_position:  # An exact position is better than a match, which causes data drift.
+        # If there is no exact position, fall through to the match. Without a match, the refusal is final.
         with suppress(Refused) if can_use_commit_times else nullcontext():
             return plan_move_by_position(context.snapshot, replica, channel, target, context.request.timeout)
     plan_move = plan_move_by_commit_times if can_use_commit_times else plan_move_by_gtid

@@ -79,6 +79,7 @@ def change_topology(run: Run) -> Procedure[None]:
         ]
         if not due_steps:
             break
+        # A cancellation raises `Abort` here. The next pass sees `cancelled_by`, and undoes the lanes.
         with suppress(Abort):
             yield Together(due_steps[:_MAX_PARALLEL_LANES])
 
@@ -116,6 +117,7 @@ def _find_next_step(lane: Sequence[Step], recorded_steps: Sequence[Step], *, is_
 
 
 def _find_next_change(lane: Sequence[Step], recorded_steps: Sequence[Step]) -> Step | None:
+    """Return the first step of a lane that is not done, or None if all are done or that step may not be repeated."""
     for planned_step in lane:
         attempts = _list_attempts(recorded_steps, planned_step, StepKind.CHANGE)
         if not attempts or (_needs_attempt(attempts) and planned_step.repeatable):
@@ -126,6 +128,7 @@ def _find_next_change(lane: Sequence[Step], recorded_steps: Sequence[Step]) -> S
 
 
 def _find_next_undo(lane: Sequence[Step], recorded_steps: Sequence[Step]) -> Step | None:
+    """Return the undo of the last step that may have had an effect and still needs its undo, or None."""
     for planned_step in reversed(lane):
         attempts = _list_attempts(recorded_steps, planned_step, StepKind.CHANGE)
         has_effect = bool(attempts) and not _has_changed_nothing(attempts[-1])

@@ -71,6 +71,7 @@ def _count_requested_logs(server: Instance, logs: Sequence[LogFile], needs: Sequ
         problem = f"{server.key} has no binary log {oldest_kept}: {names[0]} to {names[-1]}"
         raise Refused(ChangeRefusal.UNKNOWN_LOG, problem)
     count = names.index(oldest_kept) if oldest_kept else count_old_logs(logs)
+    # The first need allows the fewest files to be purged. Without a named file, the purge stops there.
     if needs and needs[0].count < count:
         if oldest_kept or not needs[0].count:
             raise Refused(ChangeRefusal.LOG_NEEDED, f"{names[needs[0].count]} of {server.key} is kept for {needs[0]}")
@@ -82,6 +83,10 @@ def _count_requested_logs(server: Instance, logs: Sequence[LogFile], needs: Sequ
 
 
 def _purge_operations(logs: Sequence[LogFile], count: int) -> Iterator[PurgeBinaryLogs]:
+    """Yield the statements that delete the oldest `count` files, split by `_MAX_STATEMENT_BYTES`.
+
+    Each statement names the first file to keep, so `count` must be less than the number of files.
+    """
     first = 0
     for end in range(1, count + 1):
         if end == count or sum_sizes(logs[first : end + 1]) > _MAX_STATEMENT_BYTES:

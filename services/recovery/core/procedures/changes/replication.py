@@ -145,6 +145,7 @@ def _semi_sync_at_start_steps(context: ChangeContext, replica: Instance) -> tupl
     starts.
     """
     should_acknowledge = replica.promotion_rule is not PromotionRule.MUST_NOT
+    # `is` excludes None, which means that the plugin is missing or was not read.
     differs = replica.semi_sync.priority and replica.semi_sync.replica_enabled is (not should_acknowledge)
     acknowledges = should_acknowledge if differs and context.policy.durability is None else None
     must_disable_wait = replica.semi_sync.source_enabled and (acknowledges or (replica.semi_sync.priority or 0) > 0)
@@ -157,6 +158,11 @@ def _semi_sync_at_start_steps(context: ChangeContext, replica: Instance) -> tupl
 
 
 def plan_skip(context: ChangeContext) -> ChangePlan:
+    """Plan to skip the transaction at which an applier has stopped with an error.
+
+    With MySQL's GTIDs, an empty transaction takes its place. Without GTID, the skip counter is used. With MariaDB's
+    GTIDs, the request is refused.
+    """
     replica = context.instance
     channel = context.get_channel(replica)
     if channel.sql_state is ThreadState.ON or not channel.sql_errno:
@@ -213,6 +219,7 @@ def plan_delay(context: ChangeContext) -> ChangePlan:
         else ()
     )
     purpose = f"change the delay from {channel.sql_delay.total_seconds():g} s to {delay.total_seconds():g} s"
+    # The undo of the stop starts exactly the threads that were running.
     return context.plan((change_step(replica, purpose, stop, change, *stop.undo(replica), *wait),))
 
 
@@ -245,6 +252,7 @@ def plan_disable_gtid(context: ChangeContext) -> ChangePlan:
 
 
 def _get_threads_to_keep_stopped(context: ChangeContext, channel: ReplicationChannel) -> Threads:
+    """Return the threads that an operator has stopped, or both threads if the channel is not running at all."""
     return (
         context.cluster.get_threads_stopped_by_hand(context.instance, channel) if was_running(channel) else Threads.BOTH
     )

@@ -61,6 +61,10 @@ def find_transactions_to_inject(context: ChangeContext) -> MysqlGtidSet:
 
 
 def plan_inject(context: ChangeContext) -> ChangePlan:
+    """Plan empty transactions on the primary for a replica's errant transactions.
+
+    If they have changed data, or that is unknown, the request needs `force`, and the replica then has data drift.
+    """
     replica, chosen_gtids, changes_data = (
         context.instance,
         find_transactions_to_inject(context),
@@ -144,6 +148,7 @@ def plan_read_only(context: ChangeContext) -> ChangePlan:
     instance = context.instance
     read_only, switches_cluster = context.request.read_only, _switches_cluster_writes(context, instance)
     dialect = dialect_of(instance)
+    # On MySQL, a server with `read_only` but without `super_read_only` still needs the statement.
     is_complete = dialect.mariadb or not read_only or instance.super_read_only is not False
     if instance.read_only is read_only and is_complete and not instance.is_partly_fenced and not switches_cluster:
         raise Refused(

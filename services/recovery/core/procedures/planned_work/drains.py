@@ -115,7 +115,8 @@ def drain_servers(context: JobContext, endpoints: Sequence[InstanceKey], options
         effects = tuple(f"the downtime of {entry.endpoint} is extended" for entry in extended_entries)
         return Store(context.work.with_drained(*extended_entries), effects)
     for server in servers:
-        for replica in _list_dependent_replicas(context, server, ()):
+        if dependent_replicas := _list_dependent_replicas(context, server, ()):
+            replica = dependent_replicas[0]  # The next call moves the next replica.
             source = _find_source_in_service(context, server)
             request = ChangeRequest(
                 ChangeKind.RELOCATE, replica.key, source, owner=options.owner, reason=options.reason
@@ -133,7 +134,7 @@ def drain_servers(context: JobContext, endpoints: Sequence[InstanceKey], options
 
 
 def plan_drain(context: JobContext, keys: Collection[InstanceKey], successor: InstanceKey | None) -> list[str]:
-    """Return the effects of draining further servers."""
+    """Return the effects of draining further servers, or raise `WorkRefused` if the cluster cannot do without them."""
     primary, leaving = context.primary, {*context.cluster.drained, *keys}
     if primary.group is not None:
         raise WorkRefused(
@@ -234,7 +235,12 @@ def _choose_successor(
 
 
 def _why_too_few_acknowledgers(context: JobContext, primary: Instance, leaving: Collection[InstanceKey]) -> str:
-    """Return why the present or next primary could not keep the durability without `leaving`, or "" if it could."""
+    """Return why the present or next primary could not keep the durability without `leaving`, or "" if it could.
+
+    If the policy enforces no durability, the wait count is capped at the number of replicas that acknowledge now. An
+    asynchronous policy needs no replica. Any other policy needs the whole wait count, from replicas that may
+    acknowledge for `primary`.
+    """
     situation, semi_sync, durability = (
         context.situation,
         context.primary.semi_sync,
@@ -272,9 +278,8 @@ def _why_too_few_acknowledgers(context: JobContext, primary: Instance, leaving: 
 def _may_commit_alone(context: JobContext, primary: Instance, leaving: Collection[InstanceKey]) -> bool:
     """Return whether the durability lets a primary commit while its last acknowledging replica is drained."""
     situation = replace(context.situation, cluster=context.cluster.with_drained(leaving))
-    if (
-        durability := get_enforced_durability(situation)
-    ) is None:  # The operator manages semi-sync, so only its timeout helps.
+    durability = get_enforced_durability(situation)
+    if durability is None:  # The operator manages semi-sync, so only its timeout helps.
         timeout = context.primary.semi_sync.timeout
         return is_only_replica_drained(situation, primary) and timeout is not None and timeout <= STOCK_TIMEOUT
     is_allowed = situation.policy.may_degrade if durability.is_strict else is_only_replica_drained(situation, primary)
@@ -332,7 +337,7 @@ def _close_sessions(context: JobContext, entry: DrainedServer) -> Move | None:
         return Store(context.work.with_drained(replace(entry, recovery_id=context.new_id)))
     if attempt.change is None:  # Its switchover has closed them.
         return None
-    if attempt.state.succeeded:
+    if attempt.state.succeeded:  # Report only the last outcome.
         return Store(
             finished_work, tuple(f"{server.key}: {step.outcome}" for step in attempt.steps if step.outcome)[-1:]
         )
@@ -371,6 +376,11 @@ def undrain_servers(
 
 
 def _return_to_service(context: JobContext, entry: DrainedServer, owner: str, *, await_restart: bool) -> Move | None:
+    """Return the next move until a drained server may be in service again, or None if it may.
+
+    The server must respond, discovery must have seen its present state, and it must have caught up. Then its replicas
+    return, and analysis must report no problem on it.
+    """
     server = context.server(entry.endpoint)
     discovered = instance_of(context.discovered, server.key)
     if silence_reason := describe_unreachable(server):
@@ -395,7 +405,8 @@ def _return_to_service(context: JobContext, entry: DrainedServer, owner: str, *,
     ):
         return move
 
-    for replica in map(context.server, entry.replicas[:1]):
+    if entry.replicas:  # One replica returns per call.
+        replica = context.server(entry.replicas[0])
         remaining_work = context.work.with_drained(replace(entry, replicas=entry.replicas[1:]))
         if replica.key == context.primary.key or server.key in replica.sources:
             return Store(remaining_work)
@@ -455,7 +466,8 @@ def _describe_blocker(context: JobContext, key: InstanceKey) -> str:
 def _has_caught_up(context: JobContext, replica: Instance, channel: ReplicationChannel) -> bool:
     """Return whether a replica has reached a recent position of its source.
 
-    The lag alone does not show that, because it omits transactions that the replica has not received.
+    The lag alone does not show that, because it omits transactions that the replica has not received. A delayed
+    replica must only have received that position. With filters or without GTID, file positions are compared.
     """
     mark, lag = context.marks.get(channel.source), get_lag(replica, channel.source)
     if not channel.sql_delay and (lag is None or lag > _MAX_CAUGHT_UP_LAG):

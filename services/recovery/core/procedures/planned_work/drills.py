@@ -38,5 +38,6 @@ def why_skipped(work: PlannedWork, health: ClusterHealth | None, now: datetime) 
 def record_drill_outcome(drill: Drill, problem: str, now: datetime) -> Drill:
     """Return a drill that was due, with its outcome and its next time."""
     assert drill.next_time is not None
+    # If whole weeks were missed, the outcome belongs to the latest time that was due.
     last_time = drill.next_time + (now - drill.next_time) // _WEEK * _WEEK if drill.weekly else drill.next_time
     return replace(drill, next_time=last_time + _WEEK if drill.weekly else None, last_time=last_time, problem=problem)

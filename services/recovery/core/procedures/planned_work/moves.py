@@ -100,9 +100,9 @@ class JobContext:
         if not isinstance(replica_gtids, MysqlGtidSet) or not isinstance(primary_gtids, MysqlGtidSet):
             return None
         extra_gtids = replica_gtids - primary_gtids
-        is_unreported = not discovered_replica.errant_gtid_set and extra_gtids != extra_gtids.without_uuids(
-            [replica.server_uuid]
-        )
+        # Discovery may not have reported the replica's own transactions as errant yet.
+        has_own_gtids = extra_gtids != extra_gtids.without_uuids([replica.server_uuid])
+        is_unreported = has_own_gtids and not discovered_replica.errant_gtid_set
         if is_unreported or may_have_harmless_errant(discovered_replica, self.errant_content(discovered_replica)):
             return Waiting(
                 f"{replica.key} has errant transactions, which are injected if they change no data", replica.key

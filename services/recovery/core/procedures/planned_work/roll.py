@@ -60,6 +60,8 @@ def advance_roll(context: JobContext, options: RollOptions) -> Move | None:
         return begin_roll(context, options)
     current = roll.current
 
+    # A server has its turn. The cases are in reverse order: its work is recorded, is being reported, or is still to
+    # come.
     if current is not None and roll.serviced:
         undrain_move = undrain_servers(context, [current], options.drain.owner, await_restart=options.await_restart)
         return undrain_move or wait_for_acknowledgers(context) or _finish_server(context, roll, context.server(current))
@@ -69,6 +71,7 @@ def advance_roll(context: JobContext, options: RollOptions) -> Move | None:
     if current is not None and context.drain_of(current) is not None:
         return drain_servers(context, [current], options.drain)
 
+    # No server is drained for the roll. Check the cluster, record the next server, and drain it.
     members = _sort_for_roll(context, map(context.server, roll.remaining))
     if not members:
         return _store_current_server(context, replace(roll, remaining=()), None) if roll.remaining else None
@@ -197,6 +200,7 @@ def _warn_of_blocked_failover(context: JobContext) -> list[str]:
 
 
 def _is_excused(context: JobContext, server: Instance) -> bool:
+    """Return whether a roll leaves out a replica: it is drained, or it is in a downtime and does not replicate."""
     is_down = server.downtime is not None and not (server.reading.last_check_valid and server.replicating)
     return server.key != context.primary.key and (is_down or context.drain_of(server.key) is not None)
 

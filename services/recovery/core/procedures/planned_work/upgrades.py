@@ -48,7 +48,8 @@ def require_logins(context: JobContext, server: Instance, outcome: str) -> Inspe
     if move := inspect_servers(context, [server, primary]):
         return move
     is_upgraded = primary.version_numbers[:2] < server.version_numbers[:2]
-    for plugin in _find_missing_plugins(context, server) if is_upgraded else ():
+    if is_upgraded and (plugins := _find_missing_plugins(context, server)):
+        plugin = plugins[0]
         raise WorkRefused(
             f"{outcome}, because {plugin.named_accounts} cannot log in to {_describe_server(server)}:"
             f" {plugin.name} is not active there. They still can on the primary {_describe_server(primary)}."
@@ -91,6 +92,7 @@ def require_options(
         old_software = context.software[server.key]
         assert new_software is not None
         assert old_software is not None
+        # The options that are variables in the old version, and not in the new version.
         unknown_options = (
             (old_software.options & old_software.variables.keys()) - new_software.variables.keys() - set(ignored)
         )
@@ -123,6 +125,7 @@ def has_older_release(server: Instance, other: Instance) -> bool:
     Even a patch release can remove options.
     """
     are_read = server.reading.last_check_valid and other.reading.last_check_valid
+    # An unknown version is parsed as `()`, which must not count as older.
     return are_read and server.flavor is other.flavor and () < _parse_release(server) < _parse_release(other)
 
 
