@@ -62,7 +62,10 @@ class _Cost(NamedTuple):
         severity: How badly the candidate's mismatches with the primary would affect applications.
         is_in_backup: The promotion would start an SQL thread that a backup may have stopped.
         rule: The promotion rule, and whether a preferred candidate is in another location than the primary.
+        is_indirect: The candidate is the replica of a replica.
         lost_count: The number of replicas that cannot follow this candidate, but might follow another.
+        is_slow: See `Outcome.is_slow`.
+        ties: Minor preferences, such as the same site or an older version. The address comes last, so costs differ.
     """
 
     is_partial: bool
@@ -87,7 +90,7 @@ class Choice:
 
     Attributes:
         best: The outcome of the replica to promote; None if no replica may be promoted.
-        ordered: All direct replicas, the most promising first, whether they may be promoted or not.
+        ordered: `replica_set.replicas`, the most promising first, whether they may be promoted or not.
         refusals: The replicas that may not be promoted, with the reason.
         bounds: The lowest possible cost of each replica.
     """
@@ -209,6 +212,7 @@ def _compute_min_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
     """Return the cost of a replica if it lost nothing, and every replica that can change its source followed it."""
     failed, rule, delay = replica_set.failed, replica.promotion_rule, get_configured_delay(replica)
     holding, is_slow = replica_set.holdings.get(replica.key), replica_set.is_slow(replica)
+    # A preferred replica may have a short delay. For any other replica, every delay counts.
     is_delayed = delay > (replica_set.policy.reasonable_maintenance_lag if rule in PREFERRED else timedelta())
     severity = readiness_of(replica).severity
     if is_delayed or replica.key in replica_set.cluster.drained:
@@ -249,6 +253,8 @@ def _compute_min_cost(replica_set: ReplicaSet, replica: Instance) -> _Cost:
 
 
 def _compute_cost(replica_set: ReplicaSet, candidate_outcome: Outcome, min_cost: _Cost) -> _Cost:
+    """Return `min_cost` with the fields filled in that depend on the outcome. No field gets better."""
+    # Immovable replicas are lost with every candidate, so they do not count.
     lost_count = len(candidate_outcome.lost) - len(replica_set.immovable)
     has_own_replicas = any(candidate_outcome.candidate.key in replica.sources for replica in replica_set.indirect)
     return min_cost._replace(
@@ -313,6 +319,7 @@ def _sort_by_own_cost(choice: Choice) -> list[Instance]:
     versions = sorted(replica.version_numbers for replica in movable)
 
     def cost(replica: Instance) -> _Cost:
+        # A replica with an older version than the candidate could not follow it. This estimates `lost_count`.
         older_count = bisect_left(versions, replica.version_numbers)
         return choice.bounds[replica.key]._replace(
             commits_wait=replica.fails_writes,
@@ -334,6 +341,7 @@ def _why_best(choice: Choice, chosen: Outcome, lacking: _MissingGtids) -> str:
 def _build_other_entry(
     choice: Choice, chosen: Outcome | None, replica: Instance, lacking: _MissingGtids
 ) -> PromotionCandidate:
+    """Return the entry of a replica that is not chosen. It names a source only if that is not the new primary."""
     refusal, reason = choice.refusals.get(replica.key, (None, ""))
     verdict = CandidateVerdict.ELIGIBLE if refusal is None else CandidateVerdict.REFUSED
     reason = reason or _describe_replica(choice.replica_set, replica, lacking)
@@ -351,6 +359,7 @@ def _build_other_entry(
 
 
 def _describe_replica(replica_set: ReplicaSet, replica: Instance, lacking: _MissingGtids) -> str:
+    """Return the facts about a replica that matter for the choice, its position first, as one text."""
     holding = replica_set.holdings.get(replica.key)
     if holding is None:
         return f"replicates from {replica.sources[0]}"

@@ -58,7 +58,10 @@ def why_broken(replica: Instance, source: InstanceKey, flavor: Flavor | None) ->
 
 
 def why_banned(replica: Instance, cluster: Cluster) -> RefusedCandidate | None:
-    """Return why a replica is never promoted; None if it may be."""
+    """Return why a replica is never promoted; None if it may be.
+
+    The code is `IGNORED_HOST` for every ban that has no code of its own, such as data drift or an unfinished copy.
+    """
     reason = cluster.why_banned(replica)
     if not reason:
         return None

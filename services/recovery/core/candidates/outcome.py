@@ -6,6 +6,16 @@ acknowledgements. See `docs/concepts/choice.md`.
 Replicas are compared by the transactions that they have *received*: as GTID sets, or by file and offset if they do not
 use GTID auto-positioning. A *donor* is a replica from which the candidate fetches missing transactions before its
 promotion. A replica is *lost* if it cannot replicate after the promotion.
+
+Example of the GTID sets in `ReplicaSet`. The primary has the UUID `p`. db2 has received p:1-100, and has written e:1
+itself. db3 has received p:1-105.
+
+    holdings[db2].everything   p:1-100,e:1   all that db2 has executed or received
+    holdings[db2].errant       e:1           the part that the primary never had
+    holdings[db2].replicated   p:1-100       the part that came from the primary
+    histories[db2]             p:1-100       `replicated`, plus "errant" GTIDs of `p` that the primary lost in a crash
+    available_gtids            p:1-105       the union of all histories; unreachable replicas have none
+    missing_gtids[db2]         p:101-105     `available_gtids` without `everything`
 """
 
 from __future__ import annotations
@@ -72,8 +82,9 @@ class ReplicaSet:
     """A primary that is to be replaced, and its replicas.
 
     Attributes:
-        replicas: All direct replicas, reachable or not.
-        indirect: The replicas of the direct replicas.
+        replicas: The direct replicas, reachable or not. In a failover, this includes the replicas of a dead
+            intermediate replica that are presented as direct ones; see `Situation.replicas`.
+        indirect: The replicas of `replicas`.
         stuck: Replicas that do not apply their relay log, with the reason.
         without_donor: Replicas that must not use a donor, for example because an earlier attempt has failed.
         is_switchover: The candidate first gets everything from the primary itself.
@@ -122,6 +133,7 @@ class ReplicaSet:
 
     @cached_property
     def flavor(self) -> Flavor:
+        """The flavor of the primary or, if that is unknown, of most replicas."""
         flavors = (replica.flavor for replica in self.replicas if replica.flavor is not None)
         return self.failed.flavor or next((flavor for flavor, _ in Counter(flavors).most_common(1)), Flavor.MYSQL)
 
@@ -131,18 +143,20 @@ class ReplicaSet:
 
     @cached_property
     def by_gtid(self) -> bool:
-        """Whether any reachable replica uses GTID auto-positioning, so that it can change its source at any point."""
+        """Whether any reachable replica uses GTID auto-positioning, so that it can change its source at any point.
+
+        Also True if no replica is reachable.
+        """
         reachable = self.reachable
         return not reachable or any(not why_no_gtid(replica, self.failed.key, self.flavor) for replica in reachable)
 
     @cached_property
     def holdings(self) -> Mapping[InstanceKey, ReplicaTransactions]:
-        """The transactions of each direct replica."""
+        """The transactions of each of `replicas`, as last read; unknown for a replica of another flavor."""
         replicas, failed = self.replicas, self.failed
         uuids = [replica.server_uuid for replica in replicas]
-        has_multi_source = any(
-            len(replica.channels) > 1 for replica in replicas
-        )  # Only multi-source replicas need this.
+        # The sets of single-source siblings show which transactions of a multi-source replica came from the primary.
+        has_multi_source = any(len(replica.channels) > 1 for replica in replicas)
         single_source_gtids = (
             [get_received(replica, failed.key) for replica in replicas if len(replica.channels) == 1]
             if has_multi_source
@@ -203,12 +217,16 @@ class ReplicaSet:
     def measure_gap(self, replica: Instance) -> int | None:
         """Return how far a direct replica is behind the most advanced one; None = unknown.
 
-        The unit is transactions, or without GTIDs the number of replicas that are ahead.
+        The unit is transactions if the replicas use GTIDs, and a reachable replica has at least one of the primary.
+        Otherwise file positions are compared, and the result is the number of reachable replicas that are ahead.
         """
         if self.by_gtid:
             missing_gtids = self.missing_gtids.get(replica.key)
-            if missing_gtids is None or self.available_gtids:
-                return None if missing_gtids is None else missing_gtids.count()
+            if missing_gtids is None:
+                return None
+            if self.available_gtids:
+                return missing_gtids.count()
+        # Without GTIDs, or with only empty GTID sets, file positions alone can tell the replicas apart.
         position = get_received_position(replica, self.failed.key)
         if position is None:
             return 0 if self.by_gtid else None  # No replica received anything, so none is behind.
@@ -252,7 +270,7 @@ class Outcome:
         drift: The data drift that the candidate gets together with the donor's transactions.
         gtids: The candidate's transactions at the promotion; None if unknown.
         behind: How far the candidate then still is behind the reachable replicas, in the unit of
-            `ReplicaSet.measure_gap`. The promotion loses that much.
+            `ReplicaSet.measure_gap`; 0 if unknown. It only compares candidates: `estimate_loss` states the loss.
         sources: The new source of each replica that is not lost: the candidate, or else the donor.
         lost: The lost replicas, with the reason.
         why_commits_wait: Why commits would hang after the promotion; empty if they would complete.
@@ -283,6 +301,8 @@ def predict_outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
             lost[replica.key] = why
         else:
             sources[replica.key] = candidate.key
+    # A replica that cannot follow the candidate may still follow the donor, for example if the candidate has purged
+    # binary logs that the replica needs.
     if donor is not None and donor.key in sources and donor.key not in replica_set.stopped:
         for replica in replica_set.replicas:
             if replica.key in lost and not _why_lost(replica_set, replica, donor, gtids, stays_replica=True):
@@ -291,8 +311,13 @@ def predict_outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
 
     if gtids is not None and replica_set.by_gtid and replica_set.available_gtids:
         behind = subtract(replica_set.available_gtids, gtids).count()
+    elif replica_set.is_switchover:  # The candidate first gets everything from the primary.
+        behind = 0
     else:
-        behind = (replica_set.measure_gap(donor or candidate) or 0) if not replica_set.is_switchover else 0
+        # There are no GTID sets to compare, so use the gap of the server whose position the candidate reaches. An
+        # unknown gap becomes 0, which does not claim that nothing is lost: `choose_candidate` normally refuses such a
+        # replica, and `estimate_loss` reports an unknown loss if it is promoted nevertheless.
+        behind = replica_set.measure_gap(donor or candidate) or 0
     is_slow = replica_set.is_slow(candidate) or (
         donor is not None and donor.key in sources and replica_set.is_slow(donor)
     )
@@ -308,7 +333,11 @@ def predict_outcome(replica_set: ReplicaSet, candidate: Instance) -> Outcome:
 
 
 def _choose_donor(replica_set: ReplicaSet, candidate: Instance) -> tuple[Instance | None, GtidSet | None]:
-    """Return the donor that gives a candidate the most, and the transactions that the candidate then has."""
+    """Return the donor that gives a candidate the most, and the transactions that the candidate then has.
+
+    The donor is None if the candidate needs none, or no usable replica would give it more. The transactions are None if
+    the candidate's position is unknown. The donor of an indirect candidate is always its own source.
+    """
     if candidate.key not in replica_set.holdings:  # An indirect replica continues to read from its source.
         source = next(replica for replica in replica_set.replicas if replica.key in candidate.sources)
         own_gtids = get_executed(candidate)
@@ -418,6 +447,9 @@ def why_no_donor(donor: Instance, candidate: Instance, primary: Instance, cluste
     candidate_gtids = get_received(candidate, candidate.channels[0].source)
     if purged_gtids := subtract_if_known(get_purged(donor) or make_empty_set(Flavor.MYSQL), candidate_gtids):
         return f"it has purged {purged_gtids}"
+    # `why_not_replicate_from` judges a permanent source. A donor's version and delay do not matter for a catch-up, so
+    # they are neutralized. So is its binary log format: if the candidate rejects row events, the failover changes the
+    # candidate's format for the catch-up. That operation, `SetBinlogFormat`, needs group version 0.3.
     if cluster.group_version >= GroupVersion.V0_3 or not rejects_row_events(candidate):
         donor = altered(donor, binlog_format=candidate.binlog_format)
     return why_not_replicate_from(candidate, _without_delay(altered(donor, version=candidate.version)), cluster.policy)
@@ -440,7 +472,10 @@ def _why_lost(
     *,
     stays_replica: bool = False,
 ) -> str:
-    """Return why a replica cannot replicate from `source` once that has `source_gtids`, or "" if it can."""
+    """Return why a replica cannot replicate from `source` once that has `source_gtids`, or "" if it can.
+
+    With `stays_replica`, `source` is a donor that is not promoted, so it keeps its delay and its channel.
+    """
     failed, is_promoted = replica_set.failed.key, replica_set.promotes and not stays_replica
     if replica.key in replica_set.immovable:
         return replica_set.immovable[replica.key]
@@ -501,16 +536,14 @@ def why_diverged(replica_holding: ReplicaTransactions, source_holding: ReplicaTr
     extra_gtids = subtract(replica_holding.replicated, source_holding.everything)
     if extra_gtids:
         return f"it has transactions that {source.key} lacks: {extra_gtids}"
-    unlogged = bool(source.channels_in_use) and not source.log_replica_updates
-    unavailable_gtids = source_holding.everything if unlogged else get_purged(source)
-    if unavailable_gtids is None or subtract(unavailable_gtids, replica_holding.everything):
-        why = "does not log replicated changes, such as" if unlogged else "has purged transactions it lacks"
-        missing_text = (
-            f" {subtract(unavailable_gtids, replica_holding.everything)}, which it lacks"
-            if unlogged and unavailable_gtids is not None
-            else ""
-        )
-        return f"cannot replicate from {source.key}, which {why}{missing_text}"
+    if source.channels_in_use and not source.log_replica_updates:  # It can send none of its present transactions.
+        if unlogged_gtids := subtract(source_holding.everything, replica_holding.everything):
+            return (
+                f"cannot replicate from {source.key}, which does not log replicated changes, such as {unlogged_gtids},"
+                " which it lacks"
+            )
+    elif (purged_gtids := get_purged(source)) is None or subtract(purged_gtids, replica_holding.everything):
+        return f"cannot replicate from {source.key}, which has purged transactions it lacks"
     if isinstance(replica_holding.everything, MariadbGtidSet) and isinstance(source_holding.everything, MariadbGtidSet):
         diverged_domains = replica_holding.everything.parted_domains(source_holding.everything)
         if diverged_domains:
@@ -522,6 +555,11 @@ def why_diverged(replica_holding: ReplicaTransactions, source_holding: ReplicaTr
 
 
 def _why_commits_wait(replica_set: ReplicaSet, candidate: Instance, sources: Mapping[InstanceKey, InstanceKey]) -> str:
+    """Return why commits on a candidate would hang after its promotion, or "" if they would complete.
+
+    They hang if its write probe fails, or if strict durability is in force and none of its future replicas would
+    acknowledge. `sources` is as in `Outcome`.
+    """
     cluster = replica_set.cluster
     if candidate.fails_writes:
         return f"the write probe of {candidate.key} fails"
@@ -538,6 +576,7 @@ def _why_commits_wait(replica_set: ReplicaSet, candidate: Instance, sources: Map
     reasons |= {
         key: STOPPED for key, threads in replica_set.stopped.items() if key in reasons and Threads.IO in threads
     }
+    # A follower without a reason would acknowledge.
     if not all(reasons.values()):
         return ""
     details = "; ".join(f"{key}: {why}" for key, why in reasons.items())

@@ -61,6 +61,11 @@ def find_weaknesses(replica_set: ReplicaSet) -> list[Weakness]:
 
 
 def _generate_weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
+    """Yield the weaknesses of a cluster, possibly with repetitions.
+
+    Three failures are tried: the primary dies while all replicas are level, the primary dies while one replica alone
+    has the last write, and a semi-sync replica dies. The second needs GTIDs.
+    """
     primary, policy, usual_outcome = replica_set.failed, replica_set.policy, choose_candidate(replica_set).best
     if usual_outcome is None:
         yield Weakness(
@@ -78,6 +83,7 @@ def _generate_weaknesses(replica_set: ReplicaSet) -> Iterator[Weakness]:
             outcome = None
         if outcome is not None:
             yield from _find_outcome_weaknesses(replica_set, outcome, replica)
+        # True if the last write would not reach the new primary.
         if outcome is None or outcome.behind > usual_outcome.behind:
             case = f"if only {replica.key} had the last write"
             if replica_set.is_worth_waiting_for(replica) and check_loss(_LOSS_OF_MANY, policy):
@@ -170,6 +176,7 @@ def _as_read_at_once(situation: Situation) -> Situation:
         if (channel := find_channel(replica, situation.failed)) and channel.io_state is ThreadState.ON
     ]
     positions = dict.fromkeys(channel.read_position for _, channel in connected if channel.read_position)
+    # With fewer than two distinct positions, the replicas are already level.
     if len(positions) < 2:
         return situation
     newest = reduce(lambda first, second: first if first.follows(second) else second, positions)

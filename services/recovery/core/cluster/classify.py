@@ -67,7 +67,10 @@ def classify_member(
 
 
 def find_new_setback(record: MemberRecord | None, server: Instance) -> Setback | None:
-    """Return the transactions that a server has lost since the mysqld process in `record`, or None."""
+    """Return the transactions that a server has lost since the mysqld process in `record`, or None.
+
+    If the server has lost transactions in two restarts, and primacy has handled neither loss, the result has both.
+    """
     setback, confirmed_process = server.setback, 0 if record is None else record.process or record.last_process
     if setback is None or _is_setback_handled(setback.process, confirmed_process, server):
         return None
@@ -95,5 +98,6 @@ def find_lost_from_record(record: MemberRecord, reading: Instance) -> GtidSet | 
         return None
     executed_gtids = get_executed(reading)
     if isinstance(recorded_gtids, MariadbGtidSet) and isinstance(executed_gtids, MariadbGtidSet):
+        # Sequence numbers alone would miss recorded GTIDs that the position has passed without having them.
         return (recorded_gtids - executed_gtids) | MariadbGtidSet.parse(overtaken(reading, record.position))
     return subtract_if_known(recorded_gtids, executed_gtids)

@@ -143,6 +143,7 @@ class Cluster:
         return None if record is None else record.saved_flushing
 
     def _record_of(self, server: Instance) -> MemberRecord | None:
+        """Return the record with the UUID of `server`. A cluster without members falls back to the restored backup."""
         records = self._records or self.restored_members
         return next((record for record in records if record.server_uuid == server.server_uuid), None)
 
@@ -162,6 +163,8 @@ class Cluster:
         if record.role is not Role.PRIMARY and instance is not None and instance.sources:
             instance = instance if instance.cluster_id == self.cluster_id else None  # Moved to another cluster.
         reading = instance if instance is not None and self.is_current(instance) else None
+        # The member was not found. A server at its address is another one only if its probe is current, and it is not
+        # this MariaDB member under a different derived UUID.
         is_other = instance is None and at_address is not None and at_address.server_uuid != record.server_uuid
         other_server = at_address if at_address is not None and is_other and self.is_current(at_address) else None
         other_server = (
@@ -232,6 +235,7 @@ class Cluster:
         """
         record = min(
             (record for record in self._records if self.snapshot.known_as(record.endpoint) == server.key),
+            # Several members can be recorded at one address. The roles that restrict a server most come first.
             key=lambda record: (record.role not in REPLACED, record.role not in (Role.CLAIMED, Role.RIVAL)),
             default=MemberRecord(server.server_uuid, server.key, Role.REPLICA),
         )
@@ -264,6 +268,7 @@ class Cluster:
         drifts = drift_of(record, server)
         if record is not None and self._has_new_skip_trace(record, server):
             drifts = merged(*drifts, Drift(Cause.SKIPPED, server.executed_gtid_set))
+        # The rest detects local writes on a MariaDB replica, which needs current readings to compare.
         if server.mariadb_gtid_state is None or record is None or record.role is Role.PRIMARY:
             return drifts
         primary = None if self.primary is None else self.primary.instance
@@ -280,6 +285,10 @@ class Cluster:
         return self.group_version >= GroupVersion.V0_2
 
     def _has_new_skip_trace(self, record: MemberRecord, server: Instance) -> bool:
+        """Return whether a replica may have skipped a transaction, and neither the record nor a row check covers that.
+
+        A verification covers the skip if it began with the same trace, included all tables, and ran to its end.
+        """
         if not (self.records_skip_traces and may_have_skipped(record, server)):
             return False
         verifications = () if self.record is None else self.record.planned_work.verifications
@@ -485,6 +494,10 @@ class Cluster:
         return self._get_effect_times(EffectKind.WAIT_IN_DOUBT)
 
     def _get_effect_times(self, kind: EffectKind) -> dict[InstanceKey, datetime]:
+        """Return when steps had an effect of this kind, by server, since primacy last stored the semi-sync state.
+
+        The result is empty for a cluster with neither a stored state nor a durability policy.
+        """
         if self.record is None or not (self.remembered.cluster_id or self.policy.durability):
             return {}
         new_effects = (effect for effect in self.record.effects if effect.version > self.remembered.record_version)
@@ -523,9 +536,8 @@ class Cluster:
     def for_successor(self, successor: InstanceKey | None, *, automatic: bool) -> Cluster:
         """Return the cluster with the restrictions lifted that would forbid promoting an operator's chosen successor.
 
-        This matters only for a successor in a standby, and also lifts the limits
-        on data center and region. With `automatic`, primacy merely completes a manual promotion, so the other members
-        of the standby stay excluded.
+        This matters only for a successor in a standby, and also lifts the limits on data center and region. With
+        `automatic`, primacy merely completes a manual promotion, so the other members of the standby stay excluded.
         """
         if successor is None or not self.standby_of(successor):
             return self

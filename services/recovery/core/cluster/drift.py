@@ -66,6 +66,8 @@ def detect_local_write_drift(server: Instance, role: Role, primary: Instance) ->
         yield Drift(Cause.SKIPPED)
     if role not in (Role.REPLICA, Role.LEFT, Role.CLAIMED) or not server.channels or primary.sources:
         return
+    # A write is drift only on a server that acts as a replica. After a setback, the primary itself may have lost the
+    # transaction.
     is_receiving = role is not Role.CLAIMED and any(channel.io_state is ThreadState.ON for channel in server.channels)
     if (server.read_only or is_receiving) and primary.setback is None and has_unreplicated_write(server, primary):
         yield Drift(Cause.WRITE_ON_REPLICA)
@@ -78,11 +80,13 @@ def select_spreading_drift(drifts: Iterable[Drift], candidate: Instance | None =
         candidate: The recipient, if it is about to fetch only the transactions that it has not received. None: the
             recipient may have received any transaction from that server.
     """
+    # A rewind has removed its transactions from the binary log, so that drift cannot spread.
     in_log = (drift for drift in drifts if drift.cause is not Cause.REWOUND)
     return tuple(drift for drift in in_log if candidate is None or not _has_received_affected_gtids(candidate, drift))
 
 
 def _has_received_affected_gtids(candidate: Instance, drift: Drift) -> bool:
+    """Return whether a candidate has already received all GTIDs of a drift; False if the drift names none."""
     affected_gtids = try_parse_gtids(candidate.flavor, drift.gtid_set) if drift.gtid_set and candidate.sources else None
     return affected_gtids is not None and not subtract_if_known(
         affected_gtids, get_received(candidate, candidate.sources[0])
@@ -92,13 +96,18 @@ def _has_received_affected_gtids(candidate: Instance, drift: Drift) -> bool:
 def spread_primary_drift(primary: MemberRecord) -> Drifts:
     """Return the data drift that all other members get when a server with data drift has become the primary.
 
-    For example, a replica has skipped a transaction and
-    is then promoted. Its rows are now the reference, so every other member may differ from it.
+    For example, a replica has skipped a transaction and is then promoted. Its rows are now the reference, so every
+    other member may differ from it.
     """
     return merged(*(_convert_for_other_members(drift, primary.position) for drift in primary.drift))
 
 
 def _convert_for_other_members(drift: Drift, position: str) -> Drift:
+    """Return the drift that another member gets from one drift of the new primary, whose GTID set is `position`.
+
+    Drift that makes GTIDs incomparable is passed on unchanged. Other drift is limited to `position`, and gets the cause
+    `PROMOTION` if it is an alarm.
+    """
     if not drift.handling.is_comparable:
         return drift
     return Drift(Cause.PROMOTION if drift.handling.is_alarm else drift.cause, position)

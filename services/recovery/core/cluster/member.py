@@ -20,9 +20,12 @@ class Member:
     """A server that is recorded as part of a cluster, with its last probe result.
 
     Attributes:
+        key: The address at which discovery finds the member, else its recorded address.
         instance: The last probe result, however old; None if discovery does not find the server in this cluster.
         reading: `instance`, if the server responds and was read after its last change; otherwise None.
-        other_server: Another server that responds at its address.
+        other_server: A server with another UUID that responds at its address.
+
+    For example, a member that is down has an `instance` from before its failure, but no `reading`.
     """
 
     record: MemberRecord

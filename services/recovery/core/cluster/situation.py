@@ -1,9 +1,15 @@
 """The input for planning a recovery: the cluster, the request, and the results of the steps so far. Pure.
 
-If the direct replicas of a failed primary died with it, the nearest responding servers further down the replication
-chain become the candidates for promotion. They are called surviving descendants. For example, in A -> B -> C with A and
-B dead, C is one. Only servers with GTID auto-positioning qualify, because a position in the binary log of one dead
-server means nothing to the replicas of another.
+The candidates for promotion are normally the direct replicas of the failed primary. The replicas of a dead intermediate
+replica, called *descendants*, join them in two cases: a descendant is ahead of every direct replica that responds, or
+none responds and an operator forces the failover. Only descendants with GTID auto-positioning qualify, because a
+position in the binary log of one dead server means nothing to the replicas of another.
+
+`Situation` has three views of these servers. Example, with A -> B -> C and A -> D, where A and B are dead, and C is
+ahead of D:
+- `direct_replicas` is B and D.
+- `candidates` is B, D and C. The channel of C names its real source, B.
+- `replicas` is also B, D and C, but the channel of C is rewritten to name A. Use it to compare positions.
 """
 
 from __future__ import annotations
@@ -165,6 +171,7 @@ def as_absent_primary(other_server: Instance, server_uuid: str) -> Instance:
 
 
 def is_absent(primary: Instance) -> bool:
+    """Return whether `primary` is a placeholder from `as_absent_primary`."""
     return primary.reading.error == _ABSENT
 
 
@@ -211,7 +218,8 @@ class Situation:
         copy_hosts: What the agents on the database hosts report about their ability to copy a server.
         passed_over: Replicas that were chosen instead of the most advanced replica, and failed to catch up with it.
         catch_up_timeout: Longest wait for a replica that has changes to apply.
-        between: Dead replicas of the failed primary whose own replicas are candidates; None: as in the snapshot.
+        dead_intermediates: Dead replicas whose own replicas are candidates. A running failover sets this to the sources
+            of the descendants that it has frozen. If None, they are selected from the snapshot.
     """
 
     cluster: Cluster
@@ -239,7 +247,7 @@ class Situation:
     rebuild_hook: str = ""
     copy_hosts: CopyHosts = no_copy_host
     catch_up_timeout: timedelta = timedelta(seconds=10)
-    between: frozenset[InstanceKey] | None = None
+    dead_intermediates: frozenset[InstanceKey] | None = None
     accept_loss: bool = False
 
     @property
@@ -299,14 +307,32 @@ class Situation:
             return NO_THREADS
         if ThreadState.OFF not in (channel.io_state, channel.sql_state) and not channel.runs_until:
             return NO_THREADS
-        stopped_threads = self.cluster.get_threads_stopped_by_hand(replica, channel)
-        for step in (step for step in self.steps if step.instance == replica.key):  # Ignore this recovery's stops.
-            stopped_threads = Threads.BOTH if step.kind is StepKind.REPOINT else stopped_threads
-            stopped_threads &= ~find_started_threads((*step.operations, *step.undo))
-        is_frozen = (
+        stopped_threads = self._without_own_stops(replica, self.cluster.get_threads_stopped_by_hand(replica, channel))
+        is_frozen_by_hand = (
             is_failover and stopped_threads == Threads.IO and not channel.sql_delay and not self._had_running_io_thread
         )
-        return NO_THREADS if is_frozen else stopped_threads
+        return NO_THREADS if is_frozen_by_hand else stopped_threads
+
+    def _without_own_stops(self, replica: Instance, stopped_threads: Threads) -> Threads:
+        """Return which threads an operator has stopped, given the `stopped_threads` that a probe attributes to one.
+
+        A probe cannot tell an operator's stop from a stop by this recovery, but the steps can. A thread is not the
+        operator's if a step starts it, or if the undo of a step would start it: that thread ran before the step. A
+        re-point stops both threads, and starts all that need not stay stopped, so it overrides the probe.
+
+        Example:
+        1. An operator has stopped the SQL thread of db2. The freeze then stops the IO thread, so a probe shows both
+           threads stopped.
+        2. The undo of the freeze would start the IO thread, so the result is only the SQL thread.
+        3. The re-point of db2 starts only the IO thread, so the result stays the same.
+        """
+        for step in self.steps:
+            if step.instance != replica.key:
+                continue
+            if step.kind is StepKind.REPOINT:
+                stopped_threads = Threads.BOTH
+            stopped_threads &= ~find_started_threads((*step.operations, *step.undo))
+        return stopped_threads
 
     def is_stopped_for_backup(self, replica: Instance) -> bool:
         """Return whether a backup tool may have stopped a replica's SQL thread; a failover may then start it again."""
@@ -324,6 +350,7 @@ class Situation:
     def _had_running_io_thread(self) -> bool:
         """Whether the IO thread of a replica that responds was running when this recovery began."""
         if freezes := [step for step in self.steps if step.kind is StepKind.FREEZE]:
+            # A freeze has an undo only if it found the IO thread running. Later readings show the freeze itself.
             return any(step.undo for step in freezes)
         replicas = (replica for replica in self.direct_replicas if replica.reading.last_check_valid)
         return any(channel.io_state is not ThreadState.OFF for replica in replicas for channel in replica.channels)
@@ -334,6 +361,7 @@ class Situation:
 
     @property
     def is_locked_out(self) -> bool:
+        """Whether the fence has locked clients out of the primary; see `FenceResult.locked_out`."""
         return isinstance(self.fence, FenceResult) and self.fence.locked_out
 
     @property
@@ -450,27 +478,34 @@ class Situation:
 
     @property
     def direct_replicas(self) -> tuple[Instance, ...]:
-        return tuple(map(self._mark_unreachable_if_excluded, self.snapshot.direct_replicas(self.failed)))
+        """The replicas whose source is the failed server, reachable or not; unusable ones are marked as unreachable."""
+        return tuple(map(self._as_unreachable_if_unusable, self.snapshot.direct_replicas(self.failed)))
 
     @property
     def candidates(self) -> tuple[Instance, ...]:
         """The servers that might be promoted: direct replicas and, where needed, the replicas of dead replicas."""
-        between = self._dead_intermediates
-        descendants = find_descendants(self.snapshot, between) if between else ()
-        return (*self.direct_replicas, *map(self._mark_unreachable_if_excluded, descendants))
+        intermediates = self._select_dead_intermediates()
+        descendants = find_descendants(self.snapshot, intermediates) if intermediates else ()
+        return (*self.direct_replicas, *map(self._as_unreachable_if_unusable, descendants))
 
     @property
     def replicas(self) -> tuple[Instance, ...]:
-        """The candidates for promotion; an indirect replica is presented as a direct replica of the failed server."""
+        """The same servers as `candidates`, with each descendant's channel rewritten to name the failed server."""
         return tuple(
             server if self.failed in server.sources else as_direct_replica(server, self.failed)
             for server in self.candidates
         )
 
-    @property
-    def _dead_intermediates(self) -> frozenset[InstanceKey]:
-        if self.between is not None:
-            return self.between
+    def _select_dead_intermediates(self) -> frozenset[InstanceKey]:
+        """Return the dead replicas whose own replicas are candidates. The first case that applies decides.
+
+        1. A running failover has fixed them in `dead_intermediates`.
+        2. No direct replica responds. A forced failover skips all dead levels; any other recovery skips none.
+        3. A direct replica responds. A failover skips a dead direct replica only if a responding replica below it has
+           transactions that no responding direct replica has.
+        """
+        if self.dead_intermediates is not None:
+            return self.dead_intermediates
         replicas = self.snapshot.direct_replicas(self.failed)
         alive = [replica for replica in replicas if replica.reading.last_check_valid]
         if not alive:
@@ -493,12 +528,20 @@ class Situation:
             extra_gtids = extra_gtids and subtract_if_known(extra_gtids, get_received(replica, self.failed))
         return bool(extra_gtids) and descendant.key != self.failed
 
-    def _mark_unreachable_if_excluded(self, replica: Instance) -> Instance:
-        # A replica that is certainly still read-only can feed and follow another candidate.
+    def _as_unreachable_if_unusable(self, replica: Instance) -> Instance:
+        """Return a replica, marked as unreachable if the plan must neither promote nor re-point it.
+
+        There are two cases:
+        - The replica is in `excluded`. If it responds and is certainly still read-only, it stays unmarked: it cannot be
+          promoted, but can still be a donor and follow the new primary. The requested `target` gets no such exception:
+          once it is excluded, the plan neither fetches from it nor re-points it.
+        - The replica is in `dead_intermediates`, and has returned. It was not frozen, and its replicas have taken its
+          place.
+        """
         is_intact = replica.reading.last_check_valid and replica.read_only and replica.key not in self.maybe_promoted
         if replica.key in self.excluded and (not is_intact or replica.key == self.target):
             return as_unreachable(replica, self.excluded[replica.key])
-        has_returned = replica.reading.last_check_valid and replica.key in (self.between or ())
+        has_returned = replica.reading.last_check_valid and replica.key in (self.dead_intermediates or ())
         return as_unreachable(replica, _WAS_DEAD) if has_returned else replica
 
     def plan(self, successor: InstanceKey | None, steps: Iterable[Step], loss: Loss, **details: Any) -> Plan:
@@ -510,6 +553,7 @@ class Situation:
 
     @property
     def cluster_id(self) -> str:
+        """The cluster of the failed server, or of its replicas if that server has none; empty if unknown."""
         return self.primary.cluster_id or next(
             (replica.cluster_id for replica in self.replicas if replica.cluster_id), ""
         )

@@ -85,10 +85,13 @@ def is_held_back(record: MemberRecord, replica: Instance, channel: ReplicationCh
     is_recorded, is_replica = record.stop_cause in _BY_HAND, record.role is Role.REPLICA
     if channel.sql_state is not ThreadState.OFF:
         return bool(channel.sql_delay) and _is_io_thread_stopped(channel) and (is_replica or is_recorded)
+    # The SQL thread is stopped. A recorded stop by hand remains one; otherwise an error explains the stop.
     if is_recorded or channel.applier_errors:
         return is_recorded
     if channel.sql_delay and channel.names_source:
         return True
+    # A thread that has not run since mysqld started, as with `skip_replica_start`, is no sign of an operator. The
+    # exception is a process in which primacy has seen replication run.
     is_same_process = record.stop_cause is None and match_process(replica, record.process) is ProcessMatch.SAME
     return is_replica and (is_same_process or not channel.never_started)
 

@@ -35,6 +35,7 @@ def with_admissions(inputs: DecisionInput) -> DecisionInput:
 
     cluster = inputs.cluster
     present = {member.key for member in cluster.members if member.instance is not None}
+    # A member that discovery no longer finds leaves if another member is found at its address. The primary stays.
     staying = (
         member
         for member in cluster.members
@@ -44,12 +45,20 @@ def with_admissions(inputs: DecisionInput) -> DecisionInput:
 
 
 def _is_known_otherwise(server: Instance, cluster: Cluster) -> bool:
+    """Return whether a server is already a member, although discovery reports another UUID for it."""
     member = cluster.record_at(server.key)
     return member is not None and member.has_other_uuid_in_discovery(server)
 
 
 def _choose_role_of_new(server: Instance, record: ClusterRecord, inputs: DecisionInput) -> Role | None:
-    """Return the role with which a discovered server joins the cluster, or None if it does not join."""
+    """Return the role with which a discovered server joins the cluster, or None if it does not join.
+
+    - A former primary that was recorded without ever being read gets the role of its placeholder.
+    - The primary of another cluster never joins.
+    - A forgotten server that is writable and has members as replicas joins as a `rival`.
+    - Any other forgotten server, or a member of another cluster, joins only while it replicates.
+    - An unknown server joins if it has a source, or belongs to a replication group.
+    """
     if (unread := record.member(make_placeholder_uuid(server.key))) is not None:
         return unread.role
     other_record = inputs.other_record(server.server_uuid)

@@ -109,7 +109,10 @@ class Row(enum.Enum):
 
 
 _ALARMS: Final = range(Row.DEAD_PRIMARY.value, Row.WRITABLE_CO_PRIMARY.value + 1)
-"""The rules whose blocked action is an alarm: those about the primary, a split brain or a writable co-primary."""
+"""The rules whose blocked action is an alarm: those about the primary, a split brain or a writable co-primary.
+
+This relies on the order of `Row`: a new rule about the primary must be declared within this range.
+"""
 _FINDINGS: Final = {
     RecoveryKind.DEAD_PRIMARY: FindingKind.DEAD_PRIMARY,
     RecoveryKind.FENCE: FindingKind.NEEDS_FENCE,

@@ -100,12 +100,14 @@ def declare_resume(record: ClusterRecord, servers: Sequence[Instance]) -> Declar
     readings = {server.server_uuid: server for server in servers if server.reading.last_check_valid}
     notes = [] if writer is None else [as_primary(record, writer)]
     for member in record.members:
+        # Skip the primary: the writer or, without one, the recorded primary.
         if member.server_uuid == (writer or record).server_uuid:
             continue
         role, reading = member.role, readings.get(member.server_uuid)
         if role in (Role.CLAIMED, Role.RIVAL) and writer is None:  # The operator has not chosen between them.
             role = Role.RIVAL
         elif role in (Role.PRIMARY, Role.CLAIMED, Role.RIVAL, Role.DEPOSED):
+            # It may have taken writes, so it needs a fence (`deposed`) unless it is a read-only replica by now.
             role = Role.LEFT if reading is not None and reading.read_only and reading.sources else Role.DEPOSED
         elif role is Role.REPLICA and declaration.primary is not None:
             role = Role.LEFT
@@ -245,6 +247,7 @@ def declare_split(record: ClusterRecord, servers: Sequence[Instance], server: In
 def list_branch(top: Instance, servers: Sequence[Instance]) -> list[Instance]:
     """Return `top` and all its direct and indirect replicas among `servers`, the nearest first."""
     branch = [top]
+    # The list grows during the loop, which makes this a breadth-first search.
     for source in branch:
         branch += [other for other in servers if source.key in other.sources and other not in branch]
     return branch
@@ -310,6 +313,7 @@ def declare_upstream_accepted(
     """
     upstream = _find_upstream(record, name)
     holders = (server for server in servers if server.reading.last_check_valid and channel_of(server, upstream))
+    # False sorts first, so the primary is preferred.
     holder = min(holders, key=lambda server: server.server_uuid != record.server_uuid, default=None)
     channel = (holder and channel_of(holder, upstream)) or upstream.channel
     if refusal := why_immovable(channel, holder or servers[0], servers):

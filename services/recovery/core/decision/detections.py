@@ -39,6 +39,7 @@ _KINDS: Final = (
 """The recovery kind that hooks get for a detected problem without a recovery, by a substring of the problem's name."""
 
 DetectionKey = tuple[InstanceKey, bool]
+"""The failed server, and whether its problem has an automatic recovery (`Finding.actionable`)."""
 
 
 class HookProgress(enum.Enum):
@@ -134,6 +135,7 @@ class Detections:
         return detection.problem
 
     def _forget(self, present: Collection[DetectionKey], records: Iterable[JournalRecord], now: datetime) -> None:
+        """Drop the detections that are older than the period, or that a finished recovery has ended."""
         closed_records = [record for record in records if record.close_time is not None]
         for key, detection in tuple(self._detections.items()):
             has_expired = now - detection.since >= self._period

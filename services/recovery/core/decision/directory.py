@@ -56,6 +56,7 @@ def find_importing_writer(snapshot: TopologySnapshot, cluster_id: str) -> Instan
 
 
 def _is_followed(snapshot: TopologySnapshot, primary: Instance) -> bool:
+    """Return whether a server is the online primary of a replication group, or has a replica that replicates."""
     group = primary.group
     if group is not None and group.role is GroupMemberRole.PRIMARY and group.state is GroupMemberState.ONLINE:
         return True

@@ -59,6 +59,7 @@ def is_finding_current(finding: Finding, inputs: DecisionInput) -> bool:
     if failed is None:
         return True
     probe_time = failed.reading.last_probe_time
+    # The primary may have returned while a gate was closed, so its failure needs a probe from after that change.
     if probe_time is not None and inputs.gate_time is not None and probe_time < inputs.gate_time:
         return False
     # A reading that ends a failure reaches this service before analysis has judged it.
@@ -129,7 +130,12 @@ def find_members_ahead_of(promoted: Member, inputs: DecisionInput) -> list[Membe
 
 
 def describe_restart_loss(inputs: DecisionInput) -> str:
-    """Return a message naming transactions that the primary has lost and a member still has, or "" if none."""
+    """Return a message naming transactions that the primary has lost and a member still has, or "" if none.
+
+    Three kinds of evidence are tried: a direct comparison of GTIDs, lost GTIDs that the primary has not used again, and
+    lost GTIDs on a replica that has not reconnected. The direct comparison counts only if the primary is read-only, or
+    the member is disconnected and was read before the primary.
+    """
     primary, reading = inputs.primary, inputs.primary.reading
     if reading is None or reading.group is not None:
         return ""

@@ -4,9 +4,9 @@ A gate is *open* if its precondition is met, and *closed* otherwise. The gates a
 closed gate is reported with a remedy. Each `check_…` function returns `Closed`, or None if its gate is open.
 
 An operator's request bypasses the gates that only guard against mistakes of automation: the global switch, a pause, a
-downtime, confirmation by other nodes, the cooldown, the circuit breaker and the backoff. A request never bypasses the
-gates that prevent two writable servers: the leader lease, the policy, and one recovery at a time. The consensus service
-checks some gates again when it stores the new recovery.
+downtime, confirmation by other nodes, the cooldowns, the circuit breaker, the backoff and the detection hooks. A
+request never bypasses the gates that prevent two writable servers: the leader lease, the policy, and one recovery at a
+time. The consensus service checks some gates again when it stores the new recovery.
 """
 
 from __future__ import annotations

@@ -82,6 +82,7 @@ def has_lost_nothing(promotion: Recovery, history: Sequence[Recovery]) -> bool:
         return False
     if loss.state is LossState.PROVEN_NONE or has_lost_only_unacknowledged(corrected):
         return True
+    # The remaining proof is a rejoin: the same server attached without a rebuild, so it had nothing extra.
     later = (recovery for recovery in history[history.index(promotion) + 1 :] if recovery.state.succeeded)
     returns = (recovery for recovery in later if recovery.kind.attaches and recovery.failed == promotion.failed)
     first_return = next(returns, None)

@@ -101,8 +101,8 @@ def as_primary(record: ClusterRecord | None, server: Instance) -> MemberRecord:
 def renew_record(record: ClusterRecord | None, server: Instance, role: Role) -> MemberRecord:
     """Return a fresh member record for `server` with `role`, keeping only the facts that outlast a change of role.
 
-    These facts are its data drift, its last skip trace, the flush settings to restore,
-    and whether clients write there despite `read_only`.
+    These facts are its data drift, its last skip trace, its server ID, the flush settings to restore, and whether
+    clients write there despite `read_only`.
     """
     old_record = _get_member_record(record, server)
     drift = () if record is None else drift_of(old_record, replace(server, channels=()))  # Without filters of imports.
@@ -121,8 +121,7 @@ def renew_record(record: ClusterRecord | None, server: Instance, role: Role) -> 
 def _with_changed_data(subject: MemberRecord, recovery: Recovery) -> MemberRecord:
     """Return `subject`, the record of the recovered server, with the data drift that the recovery caused or cleared.
 
-    A step causes drift as soon as
-    it has begun, because its statement may have run even without a recorded result.
+    A step causes drift as soon as it has begun, because its statement may have run even without a recorded result.
     """
     change = recovery.change and recovery.change.kind
     for step in (step for step in recovery.steps if step.state is not StepState.PLANNED):
@@ -150,6 +149,7 @@ def build_step_notes(run: Run, steps: Iterable[Step]) -> list[MemberRecord]:
     """
     record, notes = run.cluster.record, list[MemberRecord]()
     for step in steps if record is not None else ():
+        # Empty transactions change the drift of the recovery's subject, on whichever server they are injected.
         key = run.recovery.failed if step.get_operations(InjectEmpty) else step.instance
         if key is None or step.get_operations(PurgeBinaryLogs):
             continue
@@ -355,6 +355,16 @@ def _with_errant(member: MemberRecord, recovery: Recovery) -> MemberRecord:
 
 
 def _assign_final_roles(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
+    """Yield the records that change because a recovery has ended. The first case that applies decides.
+
+    1. A new primary was recorded: the re-pointed servers become replicas.
+    2. The subject is still the primary: its pending rollback (`owes_writes`) is set or cleared.
+    3. A rejoin or a rebuild has succeeded: the subject becomes a replica.
+    4. A rebuild got as far as its comparison, and then failed: a detached subject that may have transactions of its own
+       becomes `diverged`.
+    5. An operator has changed the subject's replication: the record gets the new role and stop cause.
+    6. The subject was fenced, and no copy was planned: its comparison with the primary decides the role.
+    """
     recovery, server = run.recovery, run.old_primary
     subject = _get_member_record(record, server)
     if recovery.epoch:
@@ -420,6 +430,12 @@ def _mark_suspended_primary(record: ClusterRecord, run: Run) -> Iterator[MemberR
 
 
 def _choose_role_after_fence(role: Role, run: Run) -> Role:
+    """Return the role of a fenced server, given its present `role`.
+
+    It becomes `diverged` if it has or may have transactions that the primary lacks, or could not catch up in a rejoin.
+    A `deposed` server without such transactions becomes `fenced`. The role stays if the server was not compared, still
+    needs a check of its rows, or is a `replica` or `copying`.
+    """
     recovery = run.recovery
     is_compared = recovery.last_step(StepKind.VERIFY) is not None and run.successor.reading.last_check_valid
     if not is_compared or recovery.loss is None or role in (Role.REPLICA, Role.COPYING):
@@ -440,6 +456,11 @@ def _choose_role_after_fence(role: Role, run: Run) -> Role:
 
 
 def _assign_roles_after_promotion(record: ClusterRecord, run: Run) -> Iterator[MemberRecord]:
+    """Yield the records of the servers that a promotion has re-pointed or lost.
+
+    A re-pointed server becomes a `replica`, unless an earlier recovery has replaced it. A lost replica gets a new
+    record only if its SQL thread was stopped by hand, to store that cause.
+    """
     recovery = run.recovery
     repointed = {step.instance for step in recovery.steps if step.kind is StepKind.REPOINT and step.instance}
     repointed = {key for key in repointed if run.is_done(StepKind.REPOINT, key)}

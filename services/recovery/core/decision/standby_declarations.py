@@ -85,6 +85,7 @@ def declare_standby(
         member.server_uuid: replace(member, subcluster=alias) for member in record.members if not member.subcluster
     }
     for server in joining:
+        # Take the server's record from this cluster if it is a member already, else from the cluster that it leaves.
         origin = record if merged is None or record.member(server.server_uuid) else merged
         member = origin.member(server.server_uuid) or MemberRecord(server.server_uuid, server.key, Role.REPLICA)
         if server.key in diverged:
@@ -97,6 +98,7 @@ def declare_standby(
             raise DeclarationRefused(f"{member.endpoint} is the primary of {name}, and {top.key} does not follow it")
         role = Role.DIVERGED if top.key in diverged and member.role not in REPLACED else member.role
         notes.setdefault(member.server_uuid, replace(member, role=role, subcluster=name))
+    # A server that was never read has no UUID, and cannot be recorded.
     notes.pop("", None)
 
     update = RecordUpdate(tuple(notes.values()), merged_cluster_id=merged.cluster_id if merged is not None else "")
@@ -132,6 +134,7 @@ def _require_reversible(record: ClusterRecord, primary: Instance, top: Instance,
         intended = (
             drift for drift in drift_of(record.member(source.server_uuid), source) if not drift.handling.is_alarm
         )
+        # The reason is an unusable binary log, or else the intended drift.
         if refusal := no_source[1] if (no_source := why_no_source(source)) else drift_text(intended):
             raise DeclarationRefused(f"{source.key} cannot pass on all transactions: {refusal}")
     if refusal := why_not_replicate_from(top, primary):

@@ -109,6 +109,8 @@ def request_standby_moves(inputs: DecisionInput) -> Iterator[Action]:
             server.instance for server in sources if server.instance and server.record.subcluster == name
         ]
         tops = [top for top in find_roots(record, standby_servers) if top.key in movable]
+        # The best root follows the primary. Each other root moves below the best one once that replicates from the
+        # primary. A root that cannot follow the best one follows the primary instead.
         for top in tops:
             leader = tops[0]
             if top is not leader and _can_lead(record, leader) and not why_not_replicate_from(top, leader):

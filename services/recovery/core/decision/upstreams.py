@@ -33,6 +33,11 @@ def find_upstreams_to_record(inputs: DecisionInput) -> tuple[Upstream, ...] | No
     servers = inputs.cluster.servers
 
     def has_ended(upstream: Upstream) -> bool:
+        """Return whether to drop an upstream: no server has its channel, and it was given up.
+
+        An operator gives it up with a command or, if it was never accepted, by deleting the channel on the working
+        primary on which it was found.
+        """
         is_deleted = upstream.state is UpstreamState.FOUND and is_working and upstream.server_uuid == record.server_uuid
         is_given_up = is_deleted or upstream.state is UpstreamState.REMOVED
         return is_given_up and not any(channel_of(server, upstream) for server in servers)

@@ -149,6 +149,12 @@ def is_verification_due(cluster: Cluster, member: Member, policy: Policy, now: d
 def _is_wanted(
     member: MemberRecord, server: Instance | None, last: Verification | None, policy: Policy, now: datetime
 ) -> bool:
+    """Return whether the policy calls for a verification of a replica, given its `last` one.
+
+    One is due by `verify_interval`, or with `verify_drift` for drift or a conflict that `last` has not covered. A
+    partial or aborted `last` is ignored after an hour, and one that left out tables is ignored for drift after a day.
+    Rows that are already known to differ are verified again only by the interval.
+    """
     if last is not None and last.is_running:
         return False
     if last is not None and (last.tables or last.problem) and now - (last.end_time or now) >= _RETRY_DELAY:
@@ -262,6 +268,7 @@ def _can_continue_after_promotion(verification: Verification, promoted: Verifica
 
 
 def _may_have_changed(member: Member, verification: Verification) -> bool:
+    """Return whether a replica has had a conflict, restart, rebuild or other drift since a verification began."""
     record = member.record
     has_conflict = record.stop_cause is StopCause.CONFLICT or _has_new_conflict(member.instance, verification)
     is_other_copy = record.role is Role.COPYING or record.process not in (0, verification.process)
@@ -313,12 +320,15 @@ def record_chunk(verification: Verification, chunk: Chunk, next_table: Table | N
         row_count=verification.row_count + chunk.row_count,
         results=(*others, _limit_keys(result)) if result else others,
     )
+    # Continue in this table unless it has ended, or its list of differing keys is full.
     if chunk.rest is not None and (result is None or lists_all_keys(result)):
         return replace(verification, cursor=chunk.rest)
     if result is None:
         return _move_to_table(
             replace(verification, equal_table_count=verification.equal_table_count + 1), next_table, now
         )
+    # The record must stay small. Differing and uncompared tables each have a limit on their results, and a lower limit
+    # on results with keys. The counts include all tables.
     alike_count = sum(other.differs is result.differs for other in others)
     stored_result = _limit_keys(result) if alike_count < _MAX_RESULTS_WITH_KEYS else replace(result, keys=())
     verification = replace(
@@ -340,12 +350,14 @@ def _limit_keys(result: TableResult) -> TableResult:
 
     No key is truncated, because repairing a row needs the whole key.
     """
+    # Keep the key that reaches the limit, so that `lists_all_keys` stays False for the result.
     while not lists_all_keys(shorter := replace(result, keys=result.keys[:-1])):
         result = shorter
     return result
 
 
 def _merge_results(earlier: TableResult | None, later: TableResult | None) -> TableResult | None:
+    """Return one result for two chunks of a table. A difference outranks the result "not compared"."""
     if earlier is None or later is None:
         return earlier or later
     if earlier.differs is not later.differs:
@@ -379,11 +391,13 @@ def _find_unresolved_tables(verification: Verification, *, is_complete: bool) ->
     `is_complete` is whether the comparison has run to its end. MEMORY tables do not count: they can never be compared,
     and no durability covers their rows.
     """
+    # Some results were dropped at the size limit, so their tables are unknown.
     if len(verification.results) < verification.different_table_count + verification.uncompared_table_count:
         return None
     listed = {result.table for result in verification.results if not result.transient_rows}
     if not verification.drift_located:
         return tuple(sorted(listed)) if is_complete and not verification.tables else None
+    # The suspected tables were known. Each stays suspected unless this verification has found it equal.
     tables = {result.table for result in verification.results if result.differs}
     for name in verification.drift_tables:
         database, _, table = name.partition(".")
@@ -406,9 +420,8 @@ def build_record_update(cluster: Cluster, verifications: Verifications) -> Recor
     assert cluster.record is not None
     stored, verifications = get_recorded_verifications(cluster), dict(verifications)
     notes: dict[str, MemberRecord] = {}
-    for member in sorted(
-        cluster.others, key=lambda member: len(_list_replication_chain(cluster, member))
-    ):  # Drift travels downwards.
+    # Sources come before their replicas, because a replica's drift is cleared only if its source passes on none.
+    for member in sorted(cluster.others, key=lambda member: len(_list_replication_chain(cluster, member))):
         record, verification = member.record, verifications.get(member.record.endpoint)
         if verification is None or verification == stored.get(verification.replica):
             continue

@@ -445,7 +445,7 @@ def _build_situation(run: Run, failures: Failures) -> Situation:
         excluded=failures.excluded,
         stuck=failures.stuck,
         passed_over=frozenset(failures.passed_over),
-        between=dead_intermediates,
+        dead_intermediates=dead_intermediates,
     )
 
 

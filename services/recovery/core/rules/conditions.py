@@ -2,6 +2,9 @@
 
 Each docstring states when its condition is true. `cluster/drift.py` explains data drift, `cluster/cluster.py` explains
 standbys, and `docs/concepts/roles.md` explains roles such as `claimed` and `rival`.
+
+A condition that asserts `member.reading` may be used only in a rule whose states imply that the member responds. A
+parameter named `primary` means that the condition is only for rules about the primary.
 """
 
 from __future__ import annotations
@@ -287,6 +290,10 @@ def source_lacks_binlogs(member: Member, _: DecisionInput) -> bool:
 
 
 def _get_source_role(member: Member, inputs: DecisionInput) -> Role | None:
+    """Return the role of a member's source; None if the member has no current reading, or the source is no member.
+
+    If several members have that address, one that discovery still finds is preferred.
+    """
     keys = member.sources
     sources = (source for source in inputs.cluster.members if source.key in keys)
     source = min(sources, key=lambda source: source.instance is None, default=None)

@@ -65,6 +65,7 @@ def decide(stored_inputs: DecisionInput) -> Decision:
             for old_member, new_member in pairs
             if new_member.record != old_member.record and new_member.key != inputs.open.failed
         ]
+    # `with_members` returns the same object if nothing has changed, so the identity means that no record has.
     is_empty = not (calls or decision.notes or decision.upstreams is not None) and inputs is stored_inputs
     decision.deadline = compute_degrade_deadline(inputs.cluster, inputs.primary.key)
     decision.is_settled = is_empty and _is_fully_in_service(inputs.cluster)
@@ -110,6 +111,7 @@ def _find_new_primary(inputs: DecisionInput, rows: set[Row]) -> Instance | None:
 
 
 def _apply_note_rules(inputs: DecisionInput, members: Iterable[Member], rows: set[Row]) -> DecisionInput:
+    """Return `inputs` with the first matching rule of `NOTES` applied to each of `members`; add its name to `rows`."""
     notes = {}
     for member in members:
         if (rule := NOTES.find_rule(member, inputs)) is not None:
@@ -134,6 +136,7 @@ def _generate_calls(inputs: DecisionInput) -> Iterator[Action | Wait]:
         return
     yield from request_upstream_repairs(inputs)
     repairs = list(_apply_table(REPAIRS, cluster.others, inputs))
+    # The only waits in `REPAIRS` advise a rebuild, so they are sorted with the rebuilds.
     copies = [call for call in repairs if isinstance(call, Wait) or call.kind is RecoveryKind.REBUILD]
     yield from (call for call in repairs if call not in copies)
     yield from sorted(copies, key=lambda call: get_rebuild_sort_key(cluster.snapshot, call.server))

@@ -124,7 +124,15 @@ def _suspends_needlessly(running: Recovery, inputs: DecisionInput) -> bool:
 
 
 def _is_more_urgent(action: Action, running: Recovery, inputs: DecisionInput) -> bool:
-    """Return whether an action should preempt the running procedure, because writes depend more on the action."""
+    """Return whether an action should preempt the running procedure, because writes depend more on the action.
+
+    Only a preemptible procedure gives way, and only to these actions:
+    - A failover.
+    - A degradation, unless the running rebuild has a degradation of its own.
+    - A rejoin that would unblock the primary's commits, if the rebuild of another server is running.
+    - A fence or a repair of the primary, unless an operator is changing the primary. A repair does not preempt a
+      switchover, and does not reopen a primary that the running procedure has suspended.
+    """
     primary = inputs.cluster.primary
     if not running.is_preemptible:
         return False
@@ -152,6 +160,7 @@ def _add_wait(action: Action, blocked: BlockedFinding | None, inputs: DecisionIn
     is_waiting = any(wait.blocked.instance == action.server for wait in decision.waits)
     if blocked is None or is_waiting or not finding.calls_for_recovery:
         return
+    # A follower also reports what would block the leader. In the mode `advise`, the reason includes the plan.
     on_leader, mode = blocked, inputs.policy_of(action.server).mode
     if blocked.blocker is BlockerKind.NOT_LEADER:
         on_leader = _find_blocker(action, inputs, despite="lease") or blocked
@@ -162,5 +171,6 @@ def _add_wait(action: Action, blocked: BlockedFinding | None, inputs: DecisionIn
 
 
 def _is_obsolete(finding: Finding, cluster: Cluster) -> bool:
+    """Return whether a finding mistakes a replaced server or a passive co-primary for the primary."""
     has_no_claim = finding.instance in cluster.replaced or keeps_primary(finding, cluster.snapshot, cluster.record)
     return has_no_claim and bool(why_superseded(finding, cluster.snapshot, cluster.record))

@@ -39,6 +39,7 @@ def _with_new_drift(inputs: DecisionInput) -> DecisionInput:
     # A primary that has used GTIDs again is replaced if a replica has the originals, so it must be confirmed first.
     stays = primary.is_comparable or primary.state is State.SAME_PROCESS
     from_primary = spread_primary_drift(primary.record) if stays else ()
+    # The primary's rows are the reference, so its drift moves to all other members, and is cleared on the primary.
     records = []
     for member in inputs.cluster.members:
         own_drift = drift_by_uuid[member.record.server_uuid]
@@ -86,7 +87,11 @@ def _with_reading(member: Member, drifts: Drifts) -> MemberRecord:
 
 
 def _find_drift_sources(member: Member, inputs: DecisionInput) -> Iterator[Member]:
-    """Yield the replication sources of a member from which wrong or missing rows may have spread to it."""
+    """Yield the replication sources of a member from which wrong or missing rows may have spread to it.
+
+    Every source other than the primary qualifies. The primary qualifies only if it has reused GTIDs, the member has
+    reconnected to it, and the member has none of the lost GTIDs that are still unused.
+    """
     last_reading = member.instance if member.state is State.SILENT else member.reading  # It may still replicate.
     for source in (
         source for source in inputs.cluster.members if last_reading is not None and source.key in last_reading.sources

@@ -58,12 +58,14 @@ class Table(Generic[Effect]):
             for row in rows:
                 yield from (*with_earlier(by_row[row].after), row)
 
+        # A depth-first walk puts each rule behind its `after` rules; `dict.fromkeys` keeps the first occurrence.
         self._by_precedence = [by_row[row] for row in dict.fromkeys(with_earlier(by_row))]
 
     def find_rule(self, member: Member, inputs: DecisionInput) -> Rule[Effect] | None:
         return next((rule for rule in self._by_precedence if rule.matches(member, inputs)), None)
 
 
+# Roles and states are tuples, so that a rule can combine them with `+`.
 PRIMARY, REPLICA, LEFT = (Role.PRIMARY,), (Role.REPLICA,), (Role.LEFT,)
 CLAIMED, RIVAL, DEPOSED, FENCED = (Role.CLAIMED,), (Role.RIVAL,), (Role.DEPOSED,), (Role.FENCED,)
 REPLICAS, CONTENDERS, UNUSABLE = REPLICA + LEFT, CLAIMED + RIVAL, (Role.DIVERGED, Role.COPYING)

@@ -132,6 +132,11 @@ def _find_need_of_copy(copy: RunningCopy, server: Instance, heads: Sequence[Gtid
 def _find_needs_of_discovered(
     cluster: Cluster, server: Instance, logs: Sequence[LogFile], gtids_before_files: Sequence[GtidSet | None]
 ) -> Iterator[Need]:
+    """Yield the needs of the other members, and of the discovered servers that may replicate from `server`.
+
+    A replica without GTIDs needs the files from its applied file position on. Any other server needs the files from its
+    first unapplied GTID on. A server that these files cannot help has no need.
+    """
     members = {member.key: member for member in cluster.members if member.record.server_uuid != server.server_uuid}
     for unread in (member for member in members.values() if member.instance is None):
         yield Need(unread.key, 0, "has an unknown position", _may_give_up(unread))
@@ -196,6 +201,8 @@ def _count_by_gtid(applied: GtidSet | None, gtids_before_files: Sequence[GtidSet
         return 0
     unneeded_gtids = union(applied, purged)
     return (
+        # The sets only grow, so a binary search finds the first one with a needed GTID. The file before that set is the
+        # first needed file.
         bisect_left(gtids_before_files, True, key=lambda gtids: gtids is None or bool(subtract(gtids, unneeded_gtids)))
         - 1
     )
@@ -227,6 +234,7 @@ def _is_stranded(cluster: Cluster, server: Instance, member: Member | None, purg
     """
     primary = cluster.primary.instance if cluster.primary is not None else None
     is_given_up = member is not None and member.record.is_given_up
+    # A responding server can be stranded only if it does not replicate, and an unreachable one only if it was given up.
     if primary is None or not (not server.replicating if server.reading.last_check_valid else is_given_up):
         return False
     # Purged errant transactions do not count: every other member lacks them.
@@ -235,6 +243,7 @@ def _is_stranded(cluster: Cluster, server: Instance, member: Member | None, purg
 
 
 def _may_give_up(member: Member) -> bool:
+    """Return whether a purge may give up a member: it is no primary, and is absent or a stopped replica."""
     is_stopped = member.reading is not None and not (member.replicates or member.reading.writable)
     return member.role not in (Role.PRIMARY, Role.CLAIMED) and (member.is_absent or is_stopped)
 
@@ -264,11 +273,16 @@ def compute_excess_bytes(policy: Policy, logs: Sequence[LogFile], disk: LogDisk 
 
 
 def _compute_size_excess(policy: Policy, logs: Sequence[LogFile]) -> int:
+    """Return the bytes to purge to reach three quarters of `max_log_size`; 0 while the logs are within that limit."""
     limit = policy.max_log_size
     return sum_sizes(logs) - limit * 3 // 4 if limit and sum_sizes(logs) > limit else 0
 
 
 def _compute_disk_excess(disk: LogDisk | None) -> int:
+    """Return the bytes to purge for disk space; 0 unless the expected free space is below `LOW_PERCENT`.
+
+    The purge should reach `_TARGET_PERCENT`, and add at least a quarter to the present free space.
+    """
     if disk is None:
         return 0
     expected_free = disk.free_bytes - max(disk.growth_bytes, disk.backlog_bytes)
@@ -281,7 +295,12 @@ def choose_purge(policy: Policy, logs: Sequence[LogFile], needs: Sequence[Need],
 
     If data fills the disk, a purge would lose the logs and gain little. So a purge for disk space must add a quarter to
     the free space, and a purge that gives up a member must double the free space.
+
+    A purge for `max_log_size` must free at least an eighth of that limit.
     """
+    # `cumulative_sizes[n]` is the size of the oldest n files. Of the files that the policy wants to purge
+    # (`wanted_count`), no server needs the first `safe_count`, and only servers that may be given up need the rest of
+    # the first `forced_count`.
     cumulative_sizes = [0, *accumulate(log.size_bytes for log in logs)]
     wanted_count = min(bisect_left(cumulative_sizes, compute_excess_bytes(policy, logs, disk)), count_old_logs(logs))
     safe_count = min([wanted_count, *(need.count for need in needs)])

@@ -65,7 +65,7 @@ def is_still_degraded(situation: Situation) -> bool:
 def why_not_in_sync(situation: Situation) -> str:
     """Return why a failed primary may have acknowledged writes that no replica has; empty if semi-sync may prove more.
 
-    `loss.py` calls this function. The dry run, the rewind and the automatic rebuild use that loss.
+    With a reason, `loss.py` does not use semi-sync to bound the loss of a failover.
     """
     cluster, primary = situation.cluster, situation.primary
     if (degrade_time := cluster.degrade_time) is not None:  # The last reading may still show the wait.
@@ -108,6 +108,8 @@ def _why_unreplicated(situation: Situation) -> str:
     if not all(key in others and others[key].reading.last_check_valid for key in cluster.acknowledgers - {primary.key}):
         return ""
     unreplicated_gtids = get_executed(situation.as_writer(primary))
+    # MySQL's executed set has only completed commits. MariaDB's position also has waiting ones, so there the file
+    # position of the last completed commit must show a gap first.
     if isinstance(unreplicated_gtids, MysqlGtidSet):
         unreplicated_gtids = unreplicated_gtids.only_uuids([primary.server_uuid])
     elif primary.semi_sync.committed_position is None or has_replicated_commits(situation):
@@ -135,11 +137,12 @@ def compute_stall_time(
     wait_start = semi_sync.wait_start_time + _PROBE_INTERVAL if semi_sync.wait_start_time else seen_time
     if semi_sync.lacks_replicas:
         return previous_result or min(seen_time, wait_start)
+    # Without two different readings of the semi-sync status, there is no new evidence.
     if previous_reading is None or semi_sync.read_time == previous_reading.semi_sync.read_time:
         return previous_result
-    if (
-        semi_sync.wait_start_time != previous_reading.semi_sync.wait_start_time
-    ):  # On MariaDB, a client can also kill its commit.
+    # The earlier wait has ended. On MariaDB, a client can also end it by killing its commit, so the stall continues if
+    # the count of unacknowledged commits has changed.
+    if semi_sync.wait_start_time != previous_reading.semi_sync.wait_start_time:
         return (
             previous_result
             if semi_sync.unacknowledged_count != previous_reading.semi_sync.unacknowledged_count
@@ -151,7 +154,8 @@ def compute_stall_time(
 def compute_degrade_deadline(cluster: Cluster, primary: InstanceKey) -> datetime | None:
     """Return when to turn semi-sync off on a primary that gets no acknowledgements, by the policy's `degrade_after`.
 
-    None if the primary does not lack acknowledgements, or the policy lets it wait forever.
+    None if the primary does not lack acknowledgements, or the policy lets it wait forever. A cluster that is already
+    recorded as degraded does not wait for `degrade_after` again.
     """
     since, delay = cluster.stall_times.get(primary), cluster.policy.degrade_after
     if since is None or delay is None or not cluster.policy.may_degrade:
@@ -160,7 +164,11 @@ def compute_degrade_deadline(cluster: Cluster, primary: InstanceKey) -> datetime
 
 
 def why_degrade(situation: Situation) -> str:
-    """Return why the primary should stop waiting for semi-sync acknowledgements now; empty if it should not."""
+    """Return why the primary should stop waiting for semi-sync acknowledgements now; empty if it should not.
+
+    There are two reasons: draining a semi-sync replica leaves too few others, or acknowledgements have been missing for
+    longer than `degrade_after`.
+    """
     primary, cluster, semi_sync = situation.primary, situation.cluster, situation.primary.semi_sync
     if not (may_degrade(situation) and semi_sync.source_enabled and cluster.is_in_place(primary)):
         return ""

@@ -107,6 +107,7 @@ def list_failover_warnings(situation: Situation) -> tuple[str, ...]:
         f"{server.key} runs MySQL {server.version}, with which semi-sync is tested only for a pair;"
         " before 5.7.23, semi-sync can stall for minutes (MySQL bug 89370)"
         for server in situation.servers
+        # An unknown version is the empty tuple.
         if () < server.version_numbers < (8, 0)
     )
     if not situation.policy.is_strict:
@@ -151,6 +152,12 @@ def choose_semi_sync(
     """Return the semi-sync settings that `server` should have while `primary` is the primary; None: change nothing.
 
     `direct` is whether `server` replicates directly from `primary`, or is about to.
+
+    - Without a durability policy, the stored state is restored.
+    - A replica acknowledges if it is direct and suitable, unless it is drained and enough others acknowledge.
+    - The primary does not wait under `async`, or under `semi-sync` while its only suitable replica is drained.
+    - Otherwise the primary waits. It keeps the present wait count as far as there are suitable replicas, and gets a
+      stored higher count back as far as replicas acknowledge.
     """
     durability = get_enforced_durability(situation)
     if durability is None:
@@ -222,6 +229,7 @@ def _choose_stored_semi_sync(
         return None
     if server.key == primary.key:
         return SetSemiSync(True, None, state.wait_count, state.timeout.ToTimedelta(), state.wait_point or None)
+    # Only a former acknowledger or the former primary acknowledges again, if it has the plugin.
     took_part = server.key in {*situation.cluster.acknowledgers, key_from_proto(state.primary)}
     if not direct or not took_part or server.semi_sync.replica_enabled is None:
         return None
@@ -352,8 +360,10 @@ def build_durability_state(situation: Situation, read_time: datetime, record_ver
     acknowledger_keys = {key for key, replica in replicas.items() if may_acknowledge(replica)}
     wait_count = (semi_sync.wait_for_replica_count or 1) if semi_sync.source_enabled else 0
     if durability is None:
+        # Without a policy, the state only mirrors what an operator has configured.
         if wait_count < state.wait_count and has_restarted_or_changed_role(situation, primary):
             return None  # Its wait is restored when it has enough replicas.
+        # An earlier participant stays listed if it is still a member, and cannot be read as a direct replica now.
         earlier_keys = {*cluster.acknowledgers, *([key_from_proto(state.primary)] if state.wait_count else ())}
         acknowledger_keys |= (earlier_keys - replicas.keys()) & {member.key for member in situation.servers}
     elif durability.is_strict:
@@ -361,6 +371,7 @@ def build_durability_state(situation: Situation, read_time: datetime, record_ver
             return None
         acknowledger_keys |= find_absent_acknowledgers(situation)
 
+    # Without a policy, the settings are stored only once the primary has received an acknowledgement.
     if durability is not None or semi_sync.acknowledgement_count:
         state.wait_count = (
             max(wait_count, _get_wait_count_to_restore(situation)) if durability and wait_count else wait_count
@@ -387,6 +398,7 @@ def build_durability_state(situation: Situation, read_time: datetime, record_ver
         primary.key
     }
     is_outdated = any(has_restarted_or_changed_role(situation, server) for server in (primary, *replicas.values()))
+    # The time advances only if needed, so that an unchanged state equals the stored one, and needs no write.
     if has_changed or is_outdated or is_provisional(state, situation):
         state.read_time.FromDatetime(read_time)
         state.record_version = record_version
@@ -424,6 +436,8 @@ def find_absent_acknowledgers(situation: Situation) -> set[InstanceKey]:
     """Return the recorded semi-sync replicas that are unreachable, unless they have evidently stopped acknowledging.
 
     The evidence is that reachable replicas account for all semi-synchronous connections of the primary.
+
+    Even then, a replica stays in the result until it has been unreachable for the policy's longest failure timeout.
     """
     primary, policy = situation.primary, situation.policy
     absent = situation.cluster.acknowledgers - {

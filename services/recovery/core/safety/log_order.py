@@ -41,6 +41,7 @@ def find_lowered_gtid(situation: Situation) -> str:
     if situation.primary.flavor is not Flavor.MARIADB:
         return ""
     received = _list_received_progress(situation)
+    # Each pair has a point in the primary's log, and the GTIDs at a later point.
     pairs = [
         (progress, later_progress.gtids)
         for progress, later_progress in permutations(received, 2)
@@ -79,6 +80,7 @@ def may_repeat_gtids(situation: Situation, successor: Instance) -> bool:
         *((progress.position, progress.gtids) for progress in received),
         (primary.binlog_position, primary.binlog_gtid_position),
     )
+    # Look for a later file position that has the same GTID position as the successor.
     return reached is not None and any(
         position and position.follows(reached.position) and set(gtids.split(",")) == set(reached.gtids.split(","))
         for position, gtids in known_positions

@@ -152,7 +152,11 @@ def _estimate_primary_loss(
     holdings: Mapping[InstanceKey, ReplicaTransactions],
     successor_gtids: GtidSet,
 ) -> Loss:
-    """Return which of the old primary's transactions a promotion of `successor` may lose, by the tightest proof."""
+    """Return which of the old primary's transactions a promotion of `successor` may lose, by the tightest proof.
+
+    The last reading gives the first estimate. An earlier reading of a MariaDB primary, and then the binary log that its
+    agent has read, replace that estimate if they prove a smaller loss.
+    """
     loss = _compute_loss(
         *_bound_by_fence_or_semi_sync(situation, holdings), situation, successor, holdings, successor_gtids
     )
@@ -186,6 +190,7 @@ def _estimate_primary_loss(
 
 
 def _rank_loss(loss: Loss) -> tuple[bool, int]:
+    """Return a sort key that puts a proven loss before an unknown one, and then the smaller loss first."""
     return loss.state is LossState.UNKNOWN, loss.transaction_count or 0
 
 
@@ -311,6 +316,7 @@ def _compute_loss(
     `holdings` has the GTIDs of each replica, and `logged_gtids` has the GTIDs in the old primary's binary log.
     """
     abandoned_gtids = find_abandoned(situation, replace(successor, executed_gtid_set=str(successor_gtids))).values()
+    # The old primary's own GTID set is left out below if its surplus is proven to be commits that still waited.
     is_bounded = acknowledged.state is AcknowledgedState.BOUNDED
     primary_gtids = (
         None
@@ -318,9 +324,9 @@ def _compute_loss(
         else get_executed(situation.as_writer(situation.primary))
     )
     if primary_gtids is not None and successor.writable and successor.setback is None:
-        primary_gtids = without_writer(
-            primary_gtids, successor
-        )  # A channel may have brought them since the successor was read.
+        # A channel may have brought the successor's own writes to the old primary since the successor was read.
+        primary_gtids = without_writer(primary_gtids, successor)
+    # The loss is every transaction of the old primary that is known from any source, and that the successor lacks.
     gtid_sets = (primary_gtids, logged_gtids, *(holding.replicated for holding in holdings.values()), *abandoned_gtids)
     lost_gtids = subtract(
         reduce(
@@ -389,6 +395,7 @@ def _bound_by_fence_or_semi_sync(
         _get_wait_count(primary),
         max(primary.semi_sync.clients or 0, known_count) - len(read_replicas),
     )
+    # If the unread replicas alone could have completed a commit, no read replica needs to have it.
     if unread_count >= wait_count:
         replicas = "a semi-sync replica" if unread_count == 1 else f"{unread_count} semi-sync replicas"
         verb = "is" if unread_count == 1 else "are"
@@ -464,6 +471,7 @@ def _find_acknowledgers(
         # A replica that had stopped receiving acknowledged nothing: another client may have taken its place.
         intact_replicas = [replica for replica in intact_replicas if replica.semi_sync.replica_status is not False]
     else:
+        # Recorded acknowledgers count too, except those that have kept running and are no direct replicas any more.
         moved_keys = {member.key for member in situation.servers if _has_kept_running(member, primary, situation.now)}
         moved_keys -= {replica.key for replica in replicas}
         possible_keys = {
@@ -518,6 +526,7 @@ def has_every_copy(situation: Situation, successor: Instance, loss: Loss) -> boo
 
 def is_unacknowledged(loss: Loss) -> bool:
     """Return whether it is proven that no client saw any of the transactions in a failover's `loss` committed."""
+    # A `Loss` does not name its flavor, so both parsers are tried.
     if loss.state is LossState.BOUNDED and loss.acknowledged.state is AcknowledgedState.BOUNDED:
         for kind in (MysqlGtidSet, MariadbGtidSet):
             with suppress(GtidFormatError):
@@ -577,7 +586,10 @@ def _has_all_it_acknowledged(replica: Instance, holding: ReplicaTransactions, fa
 
 
 def _has_kept_running(replica: Instance, failed: Instance, now: datetime) -> bool:
-    """Return whether a server responds, and has not restarted since the last good probe of the primary."""
+    """Return whether a server responds, and has not restarted since the last good probe of the primary.
+
+    The caller must know that `failed` was read at least once.
+    """
     if not replica.reading.last_check_valid:
         return False
     assert failed.reading.last_seen_time is not None
@@ -659,6 +671,8 @@ def measure_actual_loss(
         state, proof = LossState.BOUNDED, "the current primary lacks these transactions of the former one"
     else:
         state, proof = LossState.PROVEN_NONE, "the current primary has all transactions of the former one"
+    # An earlier classification saw more than this fence, such as commits that still waited. Keep it if it proves all
+    # extra transactions unacknowledged, or covers exactly these. Otherwise classify again.
     extra = recovery.extra
     if (
         extra is not None
@@ -725,6 +739,8 @@ def correct_loss(expected: Loss | None, actual: Loss) -> Loss:
     larger.
     """
     actual = actual.with_doubt_of(expected)
+    # If the failover named no lost GTIDs, a conclusive comparison replaces its estimate. If only the failover named
+    # some, its estimate stays. If both did, the sets are joined.
     if expected is None or (not expected.gtid_set and (actual.gtid_set or actual.state is LossState.PROVEN_NONE)):
         return actual
     if not actual.gtid_set:
@@ -756,6 +772,7 @@ def with_actual_loss(failover: Recovery, recoveries: Sequence[Recovery]) -> Reco
     repoint = failover.last_step(StepKind.REPOINT, failover.failed)
     has_returned = repoint is not None and repoint.state is StepState.DONE
     for later in recoveries[recoveries.index(failover) + 1 :]:
+        # Once the old primary has been promoted again, its transactions have nothing to do with this failover.
         if later.successor == failover.failed and later.epoch:
             break
         is_soon = later.start_time and failover.end_time and later.start_time - failover.end_time < timedelta(days=1)
@@ -916,11 +933,12 @@ def _why_bound_ends(
     if mysql and history.was_shut_down is None:
         return "its binary log does not show that it crashed, and a normal shutdown acknowledges waiting commits", False
     position_at_failover, position_at_fence = acknowledged.log_position, history.log_end
+    # Each start begins a new file, so a single start leaves the log exactly one file further.
     if (
         position_at_failover is None
         or position_at_fence is None
         or position_at_fence.files_after(position_at_failover) != 1
-    ):  # Each start begins a new file.
+    ):
         return "it may have started more than once, and have taken writes in between", False
     return "", False
 
@@ -930,6 +948,7 @@ def _join_gtid_sets(*gtid_sets: str) -> str:
 
 
 def _parse_like(example: GtidSet, text: str) -> GtidSet | None:
+    """Parse a GTID set in the flavor of `example`, or return None if the text is not of that flavor."""
     try:
         return type(example).parse(text)
     except GtidFormatError:

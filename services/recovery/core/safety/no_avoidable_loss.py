@@ -85,6 +85,7 @@ def why_abandons(situation: Situation, target: Instance, allowed_loss: Loss | No
         if missing_gtids := transactions or find_fetchable(situation, target, holder):
             return f"{holder} has {missing_gtids}, which {target.key} lacks"
     cluster = situation.cluster
+    # If the primary itself is reopened, it may have reused lost GTIDs, which hides them from the comparison above.
     for member in situation.direct_replicas if target.key == situation.failed else ():
         is_witness = member.reading.last_check_valid and cluster.is_comparable(member)
         if is_witness and (lost_gtids := find_lost_in_setback(cluster.record_at(target.key), target, member)):
@@ -178,9 +179,8 @@ def find_fetchable(situation: Situation, target: Instance, holder: InstanceKey) 
     donor, target_gtids = instance_of(situation.snapshot, holder), get_executed(target)
     if donor.sources != (situation.failed,) or not donor.reading.last_check_valid:
         return None
-    if target_gtids is None or not subtract_if_known(
-        get_executed(donor) or target_gtids, target_gtids
-    ):  # The usual case; the rest takes longer.
+    # Usually the holder has executed nothing more. Check that first, because the rest takes longer.
+    if target_gtids is None or not subtract_if_known(get_executed(donor) or target_gtids, target_gtids):
         return None
     was_candidate = any(step.state is not StepState.SKIPPED for step in situation.steps_on(donor, StepKind.PROMOTE))
     if was_candidate or _has_tried_to_catch_up(situation, target):
@@ -192,6 +192,7 @@ def find_fetchable(situation: Situation, target: Instance, holder: InstanceKey) 
 
 
 def _has_tried_to_catch_up(situation: Situation, candidate: Instance) -> bool:
+    """Return whether a candidate has already run a catch-up from another replica, with or without success."""
     return candidate.key in situation.passed_over or any(
         step.source != situation.failed and step.state.ended and step.state is not StepState.SKIPPED
         for step in situation.steps_on(candidate, StepKind.CATCH_UP)
@@ -236,6 +237,7 @@ def _find_recorded_on_holder(situation: Situation, target: Instance, holder: Ins
 
 
 def _find_missing_from_record(situation: Situation, server: Instance) -> GtidSet | None:
+    """Return the part of the primary's recorded position that `server` lacks; None if no position is recorded."""
     recorded_gtids = get_executed(
         replace(situation.primary, executed_gtid_set=situation.cluster.recorded_position(situation.failed))
     )
@@ -319,6 +321,9 @@ def _find_missing_on_mariadb(
         holder_newest = {
             origin: number for origin, number in written.items() if origin[1] == primary.server_id
         } | holder_newest
+    # Compare each writer's newest number. For a writer that the target does not know, the target's newest copied number
+    # in that domain stands in. A gap counts if the primary wrote it, or if the holder got it through the primary from a
+    # writer that is no member.
     for (domain, writer), last in holder_newest.items():
         in_domain = max((number for (other_domain, _), number in copied.items() if other_domain == domain), default=0)
         reached = target_newest.get((domain, writer), in_domain)

@@ -117,9 +117,8 @@ def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
     tail, kept_gtids = (try_parse_gtids(member.instance.flavor, text) for text in (gtid_set, search.gtid_set))
     if len(gtid_set) > _MAX_GTID_SET_LENGTH or not tail or kept_gtids is None or intersect(tail, kept_gtids):
         return "its agent has not named transactions that only it has"
-    if member.instance.flavor is Flavor.MYSQL and _may_have_any(
-        member.instance, gtid_set
-    ):  # MariaDB's GTID position also includes waiting commits.
+    # This check is for MySQL only, because MariaDB's GTID position also includes waiting commits.
+    if member.instance.flavor is Flavor.MYSQL and _may_have_any(member.instance, gtid_set):
         return f"it was seen to have committed some of {gtid_set}"
     if get_rewound_gtids(member.record) not in ("", gtid_set):
         return f"another rewind has been ordered, of {get_rewound_gtids(member.record)}"
@@ -130,6 +129,7 @@ def why_tail_stays(member: Member, cluster: Cluster, gtid_set: str) -> str:
 def why_may_have(member: Member, primary: InstanceKey, gtid_set: str) -> str:
     """Return why a member may have received part of `gtid_set`, which the primary lacks; empty if it has none."""
     last_reading = member.instance
+    # An old reading is enough only if it shows the member below the new primary, which cannot send these GTIDs.
     has_followed = last_reading is not None and member.role is Role.REPLICA and primary in last_reading.sources
     if last_reading is None or not (member.reading is not None or has_followed):
         return f"{member.key} does not respond, and may have received {gtid_set}"
@@ -137,6 +137,10 @@ def why_may_have(member: Member, primary: InstanceKey, gtid_set: str) -> str:
 
 
 def _may_have_any(server: Instance, gtid_set: str) -> bool:
+    """Return whether a server has executed or received any of `gtid_set`; True if a set cannot be parsed.
+
+    On MariaDB only GTIDs of the same domain and server ID count, because a new primary reuses the sequence numbers.
+    """
     tail, server_gtids = (
         try_parse_gtids(server.flavor, gtid_set),
         try_parse_gtids(server.flavor, _join_received_gtids(server)),

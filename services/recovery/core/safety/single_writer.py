@@ -90,6 +90,12 @@ def why_never_writable(server: Instance) -> str:
 
 
 def _why_it_may_write(member: Instance, situation: Situation) -> str:
+    """Return the evidence that a server may accept writes, or "" if there is none.
+
+    A responding server is judged by its probe. An unreachable server is a possible writer if it may have been promoted,
+    or if its last probe did not show `read_only`. The unreachable failed primary is a possible writer until it is
+    fenced.
+    """
     if member.reading.last_check_valid:
         if member.read_only is None:
             return "is not known to be read-only"
@@ -136,6 +142,7 @@ def _find_waiver(server: Instance, target: InstanceKey | None, situation: Situat
 
 
 def _find_waiver_for_failed(state: State, situation: Situation) -> Waiver | None:
+    """Return the exception for the failed primary itself, or None. `fence_required` rules out every exception."""
     match state:
         case _ if situation.policy.fence_required:
             return None
@@ -149,6 +156,10 @@ def _find_waiver_for_failed(state: State, situation: Situation) -> Waiver | None
 
 
 def _find_waiver_for_unreachable(server: Instance, role: Role | None, situation: Situation) -> Waiver | None:
+    """Return the exception for an unreachable server other than the failed primary, or None.
+
+    A server that may have been promoted, and has not been replaced since, needs a forced failover.
+    """
     if role not in (Role.CLAIMED, Role.RIVAL) and not _was_seen_as_primary(server, situation):
         return Waiver.SILENT_REPLICA
     if role is None or role in REPLACED:
@@ -157,6 +168,11 @@ def _find_waiver_for_unreachable(server: Instance, role: Role | None, situation:
 
 
 def _is_replaceable_candidate(candidate: Instance, target: InstanceKey | None, situation: Situation) -> bool:
+    """Return whether a failover may give up a candidate that it may have promoted, and whose process has ended.
+
+    That candidate may have taken writes, so the policy must put availability first. The old primary is never reopened
+    in its place.
+    """
     prefers_availability = (
         situation.policy.loss_rule is LossRule.AVAILABILITY_FIRST and not situation.policy.fence_required
     )

@@ -1,10 +1,14 @@
 """The options with which a server must start under the policy of its cluster. Pure.
 
-`build_required_options` is the one list for a server without `SET PERSIST`: MariaDB, and MySQL 5.7. `policy set`,
-`preflight --apply` and `add` all use it, whether an agent writes the lines or an operator does. The list is right for
-every role, so a promotion does not change it.
+Three functions build options, and each calls the next:
+- `build_required_options` is the whole list for a server without `SET PERSIST`: MariaDB, and MySQL 5.7. `policy set`,
+  `preflight --apply` and `add` use it, whether an agent writes the lines or an operator does.
+- `build_options_for_every_role` is the durability's part of that list, and all that `async` durability requires.
+- `build_durability_options` turns given semi-sync settings into options. MySQL 8 needs only these, because it has the
+  other values by default. A reconciliation persists them there, with the settings of the server's present role.
 
-MySQL 8 has the other values by default. It needs only `build_durability_options`, which a reconciliation persists.
+An option file is read at the next start, when the server may have another role. So the first two lists are safe in
+every role: the server never starts with source-side semi-sync. Their values can still depend on its present source.
 """
 
 from __future__ import annotations
@@ -62,12 +66,15 @@ def build_options_for_every_role(situation: Situation, server: Instance) -> dict
     semi_sync = choose_semi_sync(situation, primary, primary)
     if durability is None or semi_sync is None:
         return {}
+    # `is_wanted` is whether the server should acknowledge as a replica. The primary may be one at its next start.
     if server.key == primary.key:
         is_wanted = durability is not Durability.ASYNC
     else:  # A server that is being added has no source yet. A drain does not count, because it ends.
         is_wanted = (primary.key in server.sources or not server.sources) and should_acknowledge(
             situation, primary, server
         )
+    # Under a cross-site policy, a server must not acknowledge for a primary in its own site. Any other member in that
+    # site may be the primary by the next start.
     shares_site = sum(member.data_center == server.data_center for member in situation.servers) > 1
     is_local = durability is Durability.STRICT_CROSS_SITE and shares_site
     is_harmless = not (is_local or imports_asynchronously(situation.cluster))
@@ -86,6 +93,7 @@ def build_durability_options(situation: Situation, server: Instance, semi_sync: 
     options = semi_sync.variables(dialect) if has_plugins else {}
     if situation.policy.is_strict:  # A server that was down may have been replaced.
         options["read_only" if dialect.mariadb else "super_read_only"] = "ON"
+    # Only keep a short timeout that is already in use. Lowering it here could undercut the heartbeat period.
     if settings and settings.replica_net_timeout and settings.replica_net_timeout <= NET_TIMEOUT:
         options[dialect.net_timeout_variable] = f"{settings.replica_net_timeout.total_seconds():.0f}"
     return options
@@ -98,6 +106,7 @@ def find_unsaved_options(server: Instance, options: Mapping[str, str]) -> dict[s
 
 
 def _to_legacy_name(option: str) -> str:
+    """Return an option in the older `master` and `slave` spelling, so that both spellings compare as equal."""
     return option.replace("source", "master").replace("replica", "slave")
 
 
@@ -108,7 +117,13 @@ def get_writable_option_file(cluster: Cluster, server: Instance) -> OptionFile |
 
 
 def is_ended_by_restart(reason: str, instance: str, cluster: Cluster) -> bool:
-    """Return whether a cause of `FailoverReady` ends when the servers start with the option files of their agents."""
+    """Return whether a cause of the health condition `FailoverReady` ends once servers restart with new option files.
+
+    `reason` is the code of the cause, and `instance` is the address that it names. Two kinds of causes qualify:
+    - The server `instance` starts writable, and a new `read_only` is pending in its file.
+    - No failover is possible, a replica does not log replicated changes, and a new `log_slave_updates` is pending in
+      its file.
+    """
     files = ((server, file) for server in cluster.servers if (file := get_writable_option_file(cluster, server)))
     if reason == STARTS_WRITABLE:
         return any(str(server.key) == instance and file.is_pending_restart("read_only") for server, file in files)

@@ -25,6 +25,7 @@ from services.shared.topology.instance import Instance
 ANCHOR_LENGTH: Final = 8
 """The length of the *anchor*: the replica's last transactions, which the source must have logged consecutively."""
 _CLOCK_SKEW_US: Final = 60_000_000
+"""How far a search without a match continues past the anchor's oldest commit time, because clocks differ."""
 
 
 class Commit(NamedTuple):
@@ -92,6 +93,7 @@ def find_continuation(anchor: Sequence[Commit], source_log: Iterable[Commit], re
     anchor_ids = [(commit.time_us, commit.server_id) for commit in anchor]
     oldest_us, newest_us = min(commit.time_us for commit in anchor), 0
     window, positions, has_later_own_commit = deque[Commit](), list[BinlogPosition](), False
+    # Slide a window of the anchor's length backwards through the log; `window[0]` is its newest transaction.
     for commit in source_log:
         newest_us = max(newest_us, commit.time_us)
         window.append(commit)
@@ -102,6 +104,8 @@ def find_continuation(anchor: Sequence[Commit], source_log: Iterable[Commit], re
                 and [(logged.time_us, logged.server_id) for logged in window] == anchor_ids
             ):
                 positions.append(newest_in_window.end)
+            # Until the first match, each transaction that leaves the window is one that the replica would fetch. Its
+            # applier skips transactions with its own server ID.
             has_later_own_commit |= window.popleft().server_id == replica_server_id and not positions
         if max(commit.time_us, commit.logged_us) < oldest_us - (0 if positions else _CLOCK_SKEW_US):
             break

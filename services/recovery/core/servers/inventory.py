@@ -152,6 +152,7 @@ def _compare_table(table: Table, copy: Inventory, donor: Inventory) -> Differenc
 def with_parents(difference: Difference, referenced_by: Callable[[Table], Iterable[Table]]) -> Difference:
     """Return the difference with the tables that its table references, directly or indirectly, if the rows differ."""
     tables = [difference.table] if difference.if_newer & _ROW_EFFECTS else []
+    # The list grows during the loop, which makes this a breadth-first search.
     for table in tables:
         tables += set(referenced_by(table)).difference(tables)
     return replace(difference, parents=frozenset(tables[1:]))
@@ -166,6 +167,7 @@ def filter_unexplained(
         are_newer: True if only the copy has these changes, False if only the donor had them.
     """
     remaining, checked_changes = list(differences), set[TableChange]()
+    # `changes` may be read lazily from a binary log, so it is not touched if nothing needs explaining.
     for change in changes if remaining else ():
         if change not in checked_changes:
             checked_changes.add(change)

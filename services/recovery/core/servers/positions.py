@@ -211,6 +211,7 @@ def find_gtids_from_other_sources(
         source_gtid_sets: The known transactions of `source`, and of the servers that replicate only from it.
     """
     all_gtids = get_received(replica, source)
+    # The result is unknown without GTIDs to compare, and empty for a replica with a single source.
     if all_gtids is None or replica.flavor is None or len(replica.channels) < 2:
         return None if all_gtids is None or replica.flavor is None else make_empty_set(replica.flavor)
     source_gtids = union_all(
@@ -246,6 +247,7 @@ def estimate_lag_at_failure(instance: Instance, failed: Instance, source: Instan
     lag, channel, read_time = get_lag(instance, source), find_channel(instance, source), instance.reading.last_seen_time
     if lag is None or channel is None or read_time is None:
         return lag
+    # Both ages estimate the time since the last contact. The smaller one never understates the lag.
     ages = [channel.heartbeat_age, read_time - failed.reading.last_seen_time if failed.reading.last_seen_time else None]
     known_ages = [age for age in ages if age is not None]
     return max(lag - max(min(known_ages), timedelta()), timedelta()) if known_ages else None
@@ -254,6 +256,10 @@ def estimate_lag_at_failure(instance: Instance, failed: Instance, source: Instan
 @dataclass(frozen=True)
 class ReplicaTransactions:
     """The transactions of one replica of a failed primary.
+
+    For example, a replica has received p:1-100 from the primary and x:1-20 from a second source, and has written e:1
+    itself. `everything` has all three sets, `errant` is e:1, `foreign` is x:1-20, and `replicated` is p:1-100. On
+    MariaDB, `everything` may omit local writes; see `classify_transactions`.
 
     Attributes:
         everything: The executed and the received transactions, or None if they are unknown.
@@ -295,6 +301,8 @@ def classify_transactions(
         errant = union(errant, from_replicas.subtract(primary_gtids))
     state = replica.mariadb_gtid_state
     is_comparable = primary_gtids is not None and replica.key not in failed.sources
+    # MariaDB has one position for each domain, and a local write replaces it. If the replica has or may have such
+    # writes, `everything` is therefore only the replicated part, and does not include `errant`.
     if state and state.replica_position and is_comparable and find_own_transactions(replica, failed) != Same():
         replicated_gtids = (
             get_received(replace(replica, executed_gtid_set=state.replica_position), failed.key) or all_gtids
@@ -309,7 +317,11 @@ def classify_transactions(
 
 
 def get_unapplied(replica: Instance, source: InstanceKey) -> GtidSet | None:
-    """Return the transactions that a replica has received but not applied, or None if they are unknown."""
+    """Return the transactions that a replica has received but not applied, or None if they are unknown.
+
+    Normally that is the received set without the executed set. On a MariaDB replica with local writes, the relay log is
+    compared with the replicated transactions only.
+    """
     received_gtids, executed_gtids = get_received(replica, source), get_executed(replica)
     state, channel, own_server_ids = replica.mariadb_gtid_state, find_channel(replica, source), [replica.server_id]
     if (
@@ -395,6 +407,7 @@ def find_own_transactions(server: Instance, primary: Instance | None) -> Compari
     if isinstance(executed_gtids, MariadbGtidSet):
         comparison = compare(server, primary)
         if isinstance(comparison, Unknown) and (newest := written_as_replica(server, primary)):
+            # Only the newest local write of each domain is known. 0-2-101 becomes the range 0-2-101-101.
             ranges = (f"{gtid}-{gtid.rpartition('-')[2]}" for gtid in newest.split(","))
             return Has(MariadbGtidSet.parse(",".join(ranges)))
         return comparison

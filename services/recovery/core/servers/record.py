@@ -141,6 +141,8 @@ class MemberRecord:
         if server.flavor is not Flavor.MARIADB or server.server_uuid in ("", self.server_uuid):
             return False
         derived_uuid = mariadb_server_uuid(self.endpoint, server.server_id)
+        # The server is the member if the recorded UUID derives from this endpoint and its server ID, or if the record
+        # stores a server ID (not 0) and that ID matches.
         return derived_uuid == self.server_uuid or 0 != self.server_id == server.server_id
 
     def without_confirmed_process(self) -> MemberRecord:

@@ -204,6 +204,7 @@ def describe_changed_settings(before: ReplicationChannel, after: ReplicationChan
         old, new = before.settings, after.settings
         names = [field.name for field in fields(ChannelSettings)]
         pairs += [(name.replace("_", " "), getattr(old, name), getattr(new, name)) for name in names]
+    # Each entry is (name, before, after); None means that the value was not read.
     differing = [pair for pair in pairs if None not in pair and pair[1] != pair[2]]
     return tuple(f"{name}: {_format_setting(old)} -> {_format_setting(new)}" for name, old, new in differing)
 

@@ -103,6 +103,8 @@ def test_without_a_person_nobody_is_promoted_but_it_is_told_who_could_be() -> No
 
 def test_dead_replica_that_comes_back_in_the_middle_takes_no_part_any_more() -> None:
     back = replace(DEAD, reading=READ)
-    made = plan_failover(Situation(cluster_of(primary(), back, below("b")), P, NOW, between=frozenset({key("a")})))
+    made = plan_failover(
+        Situation(cluster_of(primary(), back, below("b")), P, NOW, dead_intermediates=frozenset({key("a")}))
+    )
     assert made.successor == key("b")
     assert "was dead when this recovery began" in entry(made, "a").reason

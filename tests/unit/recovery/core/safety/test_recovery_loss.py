@@ -100,7 +100,7 @@ def test_plan_for_a_living_primary_does_not_count_what_its_replicas_received_sin
     read_before = replica("a", 105, semi_sync=ACKER), replica("b", 103, semi_sync=ACKER)
     assert planned(busy, *read_before).loss.state is LossState.PROVEN_NONE
     assert loss(replace(busy, reading=UNREADABLE), *read_before).state is not LossState.PROVEN_NONE
-    begun = Situation(cluster_of(busy, *read_before), P, NOW, between=frozenset(), ended=frozenset([P]))
+    begun = Situation(cluster_of(busy, *read_before), P, NOW, dead_intermediates=frozenset(), ended=frozenset([P]))
     assert plan_failover(begun).loss.transaction_count == 15
 
 
