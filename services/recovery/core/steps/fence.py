@@ -176,8 +176,8 @@ def _stalled_lock_out_operations(instance: Instance) -> Operations:
 def may_have_ended_wait(step: Step) -> bool:
     """Return whether a step is a fence that switches semi-sync off, and lost its connection after a change.
 
-    A fence with `RefuseWriteTransactions` does not count. The lock-out of a stalled primary has that operation, and
-    leaves semi-sync unchanged. A MariaDB fence that ends the wait of an applier has it too.
+    A fence with `RefuseWriteTransactions` does not count: it refuses new writes and ends all sessions before it changes
+    semi-sync, so no client can commit without the wait.
     """
     if (step.kind, step.state) != (StepKind.FENCE, StepState.UNKNOWN) or step.end_time is None:
         return False

@@ -109,7 +109,7 @@ def _select_requested_gtids(context: ChangeContext, replica: Instance, errant_gt
     except GtidFormatError as error:
         raise Refused(ChangeRefusal.NOT_ERRANT, str(error)) from None
     if not chosen_gtids.issubset(errant_gtids):
-        raise Refused(ChangeRefusal.NOT_ERRANT, f"{replica.key} : {chosen_gtids - errant_gtids} is not errant")
+        raise Refused(ChangeRefusal.NOT_ERRANT, f"{replica.key}: {chosen_gtids - errant_gtids} is not errant")
     return chosen_gtids
 
 
