@@ -21,6 +21,7 @@ from services.shared.mysql.inspection import (
     EXEMPT,
     GRANTS,
     KEYLESS_TABLES,
+    LOCK_INSTRUMENT,
     LOG_FILTER_OPTIONS,
     LOG_FILTERS,
     ORIGINS,
@@ -171,7 +172,8 @@ def _variables(answers: QueryResults) -> dict[str, str] | None:
     variables = _pairs(answers.rows.get(VARIABLES), "Variable_name", "Value")
     columns = ((name.lower(), value) for row in answers.rows.get(LOG_FILTERS, ()) for name, value in row.items())
     filters = {name: str(value) for name, value in columns if name in LOG_FILTER_OPTIONS and value}
-    return variables and variables | filters
+    instrument = _pairs(answers.rows.get(LOCK_INSTRUMENT), "name", "value") or {}
+    return variables and variables | filters | instrument
 
 
 def _gaps(answers: QueryResults) -> dict[str, str]:

@@ -74,6 +74,7 @@ SELECTION: Final = {
         "test_strict_failover_of_a_pair_loses_nothing",
         "test_replica_that_is_behind_without_gtids_is_left_as_it_is",
         "test_promotion_ends_a_backup_without_the_instrument_for_metadata_locks",
+        "test_preflight_and_status_without_the_instrument_for_metadata_locks",
     ),
     "suite/test_suite_upgrades.py": ("test_upgrade_from_mysql_5_7_survives_a_crash_of_the_primary",),
 }

@@ -75,14 +75,15 @@ def release_read_lock(work: AnyWork, *, tables: bool = False) -> str:
     holders: list[int] = []
     for _ in polls(work.limits.freeze):
         if not (holders := work.session.lock_holders(tables=tables)):
-            return ""
+            is_hidden = work.session.dialect.may_hide_metadata_locks and work.session.is_locked()
+            return f"a session {held}" if is_hidden and not _kill_possible_holders(work, tables=False) else ""
         for holder in holders:
             work.session.kill(holder, work.guard)
     return f"session {holders[0]} {held}: primacy's account needs SYSTEM_USER to end it"
 
 
 def _release_on_mariadb(work: AnyWork, tables: bool) -> bool:
-    """Kill the sessions that may hold a lock, backup accounts first; return whether there is none any more.
+    """Kill the sessions that may hold a lock; return whether there is none any more.
 
     They get a moment before: `mariadb-backup` blocks commits only briefly, and `mariadb-dump` releases the lock when
     its transaction has begun.
@@ -91,8 +92,11 @@ def _release_on_mariadb(work: AnyWork, tables: bool) -> bool:
         return True
     if (keeper := work.session.lock_keeper()) is not None:
         work.session.kill(keeper, work.guard)
-    if _await_unlocked(work, tables):
-        return True
+    return _await_unlocked(work, tables) or _kill_possible_holders(work, tables)
+
+
+def _kill_possible_holders(work: AnyWork, tables: bool) -> bool:
+    """Kill the sessions of backup accounts, and all others if a lock remains; return whether none remains."""
     accounts = work.session.backup_users()
     for client in application_sessions(work):
         if client.user in accounts:

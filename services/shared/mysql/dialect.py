@@ -146,6 +146,11 @@ class Dialect:
         return self._since(8, 0)
 
     @property
+    def may_hide_metadata_locks(self) -> bool:
+        """Whether it is a MySQL server whose instrument for metadata locks is off by default."""
+        return not self.mariadb and not self._since(8, 0)
+
+    @property
     def may_refuse_gtid_mode(self) -> bool:
         """Whether a change of `gtid_mode` can fail under `super_read_only`, because it writes `mysql.gtid_executed`."""
         return not self.mariadb and not self._since(8, 0)

@@ -19,6 +19,8 @@ LOG_FILTERS: Final = "filters of the binary log"
 AUTH_PLUGINS: Final = "authentication plugins"
 EXEMPT: Final = "accounts exempt from read_only"
 KEYLESS_TABLES: Final = "tables without a key"
+LOCK_INSTRUMENT: Final = "wait/lock/metadata/sql/mdl"
+"""The instrument for metadata locks. A preflight lists it among the variables, as `ON` or `OFF`."""
 
 SELECT_KEYLESS_TABLES: Final = (
     "SELECT name FROM (SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) AS name, 0 AS has_key"  # noqa: S608
@@ -82,6 +84,11 @@ def queries(dialect: Dialect) -> Mapping[str, str]:
         asked[PERSISTED] = (
             "SELECT VARIABLE_NAME AS name, VARIABLE_VALUE AS value FROM performance_schema.persisted_variables"  # noqa: S608
             f" WHERE VARIABLE_NAME IN ({', '.join(map(literal, SETTABLE))})"
+        )
+    if dialect.may_hide_metadata_locks:
+        asked[LOCK_INSTRUMENT] = (
+            f"SELECT {literal(LOCK_INSTRUMENT)} AS name, IF(COUNT(*), 'ON', 'OFF') AS value"  # noqa: S608
+            f" FROM performance_schema.setup_instruments WHERE NAME = {literal(LOCK_INSTRUMENT)} AND ENABLED = 'YES'"
         )
     if dialect.mariadb:
         asked[EXEMPT] = (

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
+import json
 from functools import partial
 from pathlib import Path
 
-import pymysql
 import pytest
 
 from lab import Lab, LabInstance
@@ -13,9 +14,12 @@ from lab.eventually import eventually
 from lab.nodes.operator import named_shop, suite_of
 from lab.replication import fail_receiver, is_replicating, switch_gtid_off
 from lab.writer import Writer
+from tests.integration.suite.test_suite_advice import status_with
 from tests.support.recovery.lab_world import LabWorld, insert, rows
 
 pytestmark = pytest.mark.mysql
+
+_WAITING_FOR_READ_LOCK = "SELECT 1 FROM information_schema.processlist WHERE STATE = 'Waiting for global read lock'"
 
 
 async def _has_rows(server: LabInstance, *numbers: int) -> bool:
@@ -81,16 +85,47 @@ async def test_replica_that_is_behind_without_gtids_is_left_as_it_is(lab: Lab, t
         assert (await rows(p), await rows(behind)) == ([1, 2], [1])
 
 
-@pytest.mark.xfail(raises=pymysql.OperationalError, reason="by default, MySQL 5.7 does not show the global read lock")
-async def test_promotion_ends_a_backup_without_the_instrument_for_metadata_locks(lab: Lab) -> None:
+async def _hide_metadata_locks(server: LabInstance) -> None:
+    await server.execute("UPDATE performance_schema.setup_instruments SET ENABLED = 'NO' WHERE NAME LIKE '%/sql/mdl'")
+
+
+@pytest.mark.parametrize("applier_waits", [False, True])
+async def test_promotion_ends_a_backup_without_the_instrument_for_metadata_locks(lab: Lab, applier_waits: bool) -> None:
     p, r = fleet = await lab.deploy("p -> r", version="5.7")
-    await r.execute("UPDATE performance_schema.setup_instruments SET ENABLED = 'NO' WHERE NAME LIKE '%/sql/mdl'")
+    await _hide_metadata_locks(r)
     world = await LabWorld.of(fleet)
     try:
-        with r.connect() as backup:
+        with r.connect() as backup, r.connect(account=fleet.credentials.app) as application:
             backup.query("FLUSH TABLES WITH READ LOCK")
+            if applier_waits:
+                await insert(p, 1)
+                await eventually(partial(r.query, _WAITING_FOR_READ_LOCK), within=20)
             p.kill()
             assert (await world.recover()).state.succeeded
-            await r.execute("SET lock_wait_timeout = 2", "INSERT INTO app.writes (id) VALUES (1)")
+            application.query("SET lock_wait_timeout = 2")  # Its account cannot take the lock, so it stays connected.
+            application.query("INSERT INTO app.writes (id) VALUES (2)")
+            application.commit()
+        assert await rows(r) == ([1, 2] if applier_waits else [2])
     finally:
         world.executor.stop()
+
+
+async def test_preflight_and_status_without_the_instrument_for_metadata_locks(lab: Lab, tmp_path: Path) -> None:
+    p, _ = fleet = await lab.deploy("p -> r", version="5.7")
+    await _hide_metadata_locks(p)
+    async with suite_of(fleet, tmp_path) as suite:
+        operator = await named_shop(suite, fleet)
+        report = json.loads(await operator.run("preflight shop --output json", code=None))
+        (advice,) = (advice for advice in report["advice"] if advice["check"] == "lock-instrument")
+        assert advice["instance"] == p.endpoint
+        assert "performance_schema_instrument = 'wait/lock/metadata/sql/mdl=ON'" in advice["remedy"]
+        assert "lock-instrument" not in {check["check"] for check in report.get("undecided", ())}
+
+        with p.connect() as backup:
+            backup.query("FLUSH TABLES WITH READ LOCK")
+            writing = asyncio.ensure_future(p.execute("INSERT INTO app.writes (id) VALUES (1)", timeout_s=100))
+            await eventually(partial(p.query, _WAITING_FOR_READ_LOCK), within=20)
+
+            status = await status_with(operator, "writes FAIL", "global read lock")
+            assert "is healthy" not in status
+        await writing

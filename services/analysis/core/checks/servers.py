@@ -27,7 +27,7 @@ from services.analysis.core.checks.variables import (
     unlogged,
 )
 from services.shared.mysql.auth_plugins import NATIVE_PASSWORD, TO_CACHING_SHA2, missing_plugins, plugin_remedy
-from services.shared.mysql.inspection import AUTH_PLUGINS, EXEMPT, GRANTS, ORIGINS
+from services.shared.mysql.inspection import AUTH_PLUGINS, EXEMPT, GRANTS, LOCK_INSTRUMENT, ORIGINS
 from services.shared.mysql.privileges import (
     COMMAND_TASKS,
     READER_TASKS,
@@ -120,6 +120,17 @@ def _supported(subject: Subject) -> Verdict:
     return Fault(f"it runs {instance.version}, which is newer than tested", remedy="try a switchover")
 
 
+def _lock_instrument(subject: Subject) -> Verdict:
+    if not subject.dialect.may_hide_metadata_locks:
+        return None
+    if (variable := subject.variable(LOCK_INSTRUMENT)) is None:
+        return subject.unread(LOCK_INSTRUMENT)
+    if is_on(variable[1]):
+        return None
+    _, remedy = set_variable(subject.dialect, "performance_schema_instrument", f"'{LOCK_INSTRUMENT}=ON'", Setting.FILE)
+    return Fault("the performance schema does not show metadata locks", remedy=remedy)
+
+
 def errant_unknown(subject: Subject) -> Verdict:
     why = subject.instance.errant_gtid_unknown_reason
     return Undecided(why) if why and subject.is_replica else None
@@ -160,6 +171,12 @@ IDENTITY_RULES: Final = (
         Impact.RISK,
         "if it is promoted, servers with an older version cannot replicate from it",
         _versions,
+    ),
+    Problem(
+        "lock-instrument",
+        Impact.RISK,
+        "if a backup holds the global read lock, a promotion takes longer, and ends all sessions with RELOAD or SUPER",
+        _lock_instrument,
     ),
     Problem("site", Impact.RISK, "rules about sites do not apply to it", _site),
     Problem("version-unsupported", Impact.NOTE, "failovers are not tested with this series", _supported),

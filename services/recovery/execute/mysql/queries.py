@@ -32,6 +32,7 @@ from services.recovery.execute.mysql.tables import open_memory_tables
 from services.recovery.execute.session import (
     CLONE_PLUGIN,
     LOCK_WAIT_TIMEOUT,
+    READ_TIMEOUT,
     Ahead,
     ApplicationSession,
     Applier,
@@ -571,6 +572,12 @@ _LOCK_PROBE: Final = "SET STATEMENT lock_wait_timeout = 0 FOR SELECT 1 FROM {tab
 """MariaDB does not show which session holds a lock. This fails under `FLUSH TABLES WITH READ LOCK`, under a lock on
 the table and, if the table is not transactional, under `BACKUP STAGE BLOCK_COMMIT`."""
 _NOT_TRANSACTIONAL: Final = "mysql.help_topic"
+_WAITING_LOCK_PROBE: Final = (
+    "SET @lock_wait_timeout = @@SESSION.lock_wait_timeout, SESSION lock_wait_timeout = 1",
+    "SELECT 1 FROM mysql.help_topic LIMIT 0 FOR UPDATE",
+    "SET SESSION lock_wait_timeout = @lock_wait_timeout",
+)
+"""The probe for MySQL 5.7, whose minimum timeout is 1 s. It waits for the lock before `super_read_only` refuses it."""
 _TABLES_IN_USE: Final = "SHOW OPEN TABLES WHERE In_use > 0"
 _MAX_TABLES: Final = 100
 """A dump locks all tables of a database, so a part of those in use shows it."""
@@ -760,13 +767,21 @@ def _select_refusing(dialect: Dialect) -> str:
 
 def is_locked(session: SqlSession, *, tables: bool = False) -> bool:
     if not session.dialect.mariadb:
-        return bool(lock_holders(session, tables=tables))
+        if lock_holders(session, tables=tables):
+            return True
+        return session.dialect.may_hide_metadata_locks and _is_lock_wait_timeout(
+            session, _WAITING_LOCK_PROBE, 3 * READ_TIMEOUT
+        )
     probed = [_NOT_TRANSACTIONAL]
     for row in session.query(_TABLES_IN_USE)[0] if tables else ():
         with suppress(ValueError):
             probed.append(f"{identifier(str(row['Database']))}.{identifier(str(row['Table']))}")
+    return _is_lock_wait_timeout(session, [_LOCK_PROBE.format(table=table) for table in probed[:_MAX_TABLES]])
+
+
+def _is_lock_wait_timeout(session: SqlSession, probes: Sequence[str], within: timedelta = READ_TIMEOUT) -> bool:
     try:
-        session.query(*(_LOCK_PROBE.format(table=table) for table in probed[:_MAX_TABLES]))
+        session.query(*probes, within=within)
     except (PrivilegeMissing, StatementFailed) as error:
         return error.number == LOCK_WAIT_TIMEOUT
     return False

@@ -14,7 +14,7 @@ from services.analysis.core.checks.model import Account, ClusterReading, Impact,
 from services.analysis.core.checks.preflight import RULES, report
 from services.analysis.core.view import ClusterContext, ClusterView
 from services.shared.mysql.dialect import Dialect
-from services.shared.mysql.inspection import queries
+from services.shared.mysql.inspection import LOCK_INSTRUMENT, queries
 from services.shared.topology.channel import ChannelSettings, ReplicationChannel, ReplicationFilters, ThreadState
 from services.shared.topology.convert import key_from_proto
 from services.shared.topology.instance import Instance
@@ -808,3 +808,13 @@ def test_server_must_not_undo_the_policy_for_binary_logs(variables: dict[str, st
     report = report_of(ClusterReading(P, (own,), "repl", log_retention=timedelta(days=1)))
     codes = ("binlog-expiry", "binlog-without-expiry", "binlog-expiry-beside-policy", "relay-log-space-limit")
     assert [known for known in codes if said(report, known)] == ([code] if code else [])
+
+
+def test_instrument_for_metadata_locks_is_required_on_mysql_5_7() -> None:
+    def on_5_7(**values: str) -> Change:
+        return lambda before: variables(**values)(instance(version="5.7.44")(before))
+
+    off, on = ({LOCK_INSTRUMENT: value} for value in ("OFF", "ON"))
+    report = looked_at(MY, {P: on_5_7(**off), R1: on_5_7(**on), R2: on_5_7()})
+    assert said(report, "lock-instrument") == [("p", WARNING, ())]
+    assert [check.instance for check in report.undecided if check.check == "lock-instrument"] == [str(R2)]
