@@ -174,10 +174,12 @@ def _find_needs_of_undiscovered(cluster: Cluster, server: Instance) -> Iterator[
     readers = [other for other in cluster.snapshot.instances.values() if _find_channel(other, server.key)]
     # A replica without `report_host` is reported under the name or address of its connection, so its ID decides.
     reader_ids = {reader.server_id for reader in readers if reader.server_id}
-    explained = {report.key for report in server.replica_reports if report.server_id in reader_ids or report.log_reader}
-    unexplained = {report.key for report in server.replica_reports} - explained
+    known_reports = [report for report in server.replica_reports if report.server_id in reader_ids or report.log_reader]
+    # Several connections can have one address, which is explained only if all of them are.
+    unexplained = {report.key for report in server.replica_reports if report not in known_reports}
+    explained = {report.key for report in known_reports} - unexplained
     for key in server.reported_replicas:
-        if key not in {reader.key for reader in readers} and (key in unexplained or key not in explained):
+        if key not in {reader.key for reader in readers} and key not in explained:
             yield Need(key, 0, "replicates from it and is not discovered", may_give_up=True)
 
 

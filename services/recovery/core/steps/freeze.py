@@ -58,7 +58,7 @@ class FreezeCommand(Command):
 def freeze_steps(replicas: Sequence[Instance], failed: InstanceKey) -> tuple[Step, ...]:
     """Return the steps that stop reachable replicas from receiving, so that their positions no longer change.
 
-    If a replica was below a dead intermediate primary, its statements name that source. See `descendants_below`.
+    If a replica was below a dead intermediate primary, its statements name that source. See `find_descendants`.
     """
     return tuple(_freeze_step(replica, failed) for replica in replicas if replica.reading.last_check_valid)
 
