@@ -51,11 +51,14 @@ class Backups:
                 if has_restarted(before, server):
                     continue  # It has not replicated since its restart, so no backup tool will start it.
                 stop = stop if stop is not None and stop.end_time is None else _Stop(now)
-                reason = f"the SQL thread of {server.key} is stopped, as for a backup of up to {MAX_BACKUP_HOURS} hours"
+                reason = (
+                    f"the SQL thread of {server.key} is stopped; "
+                    f"primacy assumes a backup, for up to {MAX_BACKUP_HOURS} hours"
+                )
             elif stop is not None and server.replicating:
                 end_time = stop.end_time or now
                 stop = _Stop(stop.begin_time, end_time) if now - end_time < end_time - stop.begin_time else None
-                reason = f"{server.key} catches up after a stop of its SQL thread"
+                reason = f"{server.key} is catching up after its SQL thread was stopped"
             if stop is not None:
                 self._stops[server.key] = stop
                 if reason and not server.reading.has_failed and (stop.end_time or now) - stop.begin_time < _MAX_BACKUP:

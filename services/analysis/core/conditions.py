@@ -52,7 +52,7 @@ _NEVER_ACCEPTED: Final = frozenset(
 
 _NEXT_READING: Final = Advice.of(WaitUntil("primacy has probed it again")) | by_hand(
     "check the server, and the network to it"
-).when("this lasts")
+).when("this persists")
 
 
 class Gap(NamedTuple):
@@ -69,7 +69,7 @@ class Gap(NamedTuple):
 def _unread(servers: Iterable[Instance]) -> Iterator[Gap]:
     for server in servers:
         if not server.reading.last_check_valid:
-            yield Gap(server.key, "it has no recent reading")
+            yield Gap(server.key, "it has no recent successful probe")
 
 
 def _rejected(servers: Iterable[Instance], *statements: str) -> Iterator[Gap]:
@@ -95,7 +95,7 @@ def _uncompared(replica: Instance) -> Gap:
 def _exclusion(replica: Instance) -> str:
     """Return how an operator has accepted that a replica cannot be compared with a source; empty = not at all."""
     excluded = (named.key for named in replica.unread_endpoints if named.excluded and named.key in replica.sources)
-    return next((f"its source {source} is excluded from discovery" for source in excluded), "")
+    return next((f"its source {source} is excluded from monitoring" for source in excluded), "")
 
 
 def _monitored(view: ClusterView) -> Iterator[Gap]:
@@ -104,7 +104,7 @@ def _monitored(view: ClusterView) -> Iterator[Gap]:
     for replica, channel in view.following:
         excluded = any(named.excluded and named.key == channel.source for named in replica.unread_endpoints)
         if not excluded and channel.source not in view.context.progress.get(replica.key, Progress()).links:
-            yield Gap(replica.key, f"its source {channel.source} was never read")
+            yield Gap(replica.key, f"its source {channel.source} has never been probed successfully")
 
 
 def _writable(view: ClusterView) -> Iterator[Gap]:
@@ -115,7 +115,7 @@ def _writable(view: ClusterView) -> Iterator[Gap]:
 def _closed(view: ClusterView) -> Iterator[Gap]:
     for server in view.in_order():
         if server.reading.last_check_valid and (server.takes_writes or server.read_only is None):
-            yield Gap(server.key, "it may accept writes, although they are closed")
+            yield Gap(server.key, "it may accept writes, although an operator has disabled writes for the cluster")
 
 
 def _open(view: ClusterView) -> Iterator[Gap]:
@@ -217,7 +217,7 @@ def _durable(view: ClusterView) -> Iterator[Gap]:
     yield from _rejected(view.writers, "semi_sync", "status")
     for writer in view.writers:
         if writer.semi_sync.acknowledgement_count is None:
-            yield Gap(writer.key, "whether its commits wait for acknowledgements was not read")
+            yield Gap(writer.key, "primacy could not read whether its commits wait for semi-sync acknowledgements")
 
 
 _PROOFS: Final[Mapping[Claim, Callable[[ClusterView], Iterator[Gap]]]] = {
@@ -235,7 +235,7 @@ def _proven(claim: Claim, view: ClusterView) -> str:
         case Claim.MONITORED:
             return "every server of the cluster was probed recently"
         case Claim.WRITABLE if view.cluster.writes_closed:
-            return "writes are closed by an operator, and no server accepts any"
+            return "an operator has disabled writes, and no server accepts any"
         case Claim.WRITABLE:
             return f"writes are accepted only by {', '.join(str(writer.key) for writer in view.writers)}"
         case Claim.REPLICATING if len(view.instances) == 1:
@@ -243,18 +243,25 @@ def _proven(claim: Claim, view: ClusterView) -> str:
         case Claim.REPLICATING:
             return "every replica keeps up with its source"
         case Claim.CONSISTENT if any(server.allows_anonymous for server in view.in_order()):
-            return "no position went backwards; without GTIDs, transactions cannot be compared"
+            return "no binary log position went backwards; without GTIDs, transactions cannot be compared"
         case Claim.CONSISTENT if any(isinstance(view.only_on(server), Has) for server in view.in_order()):
-            return "the primary has every transaction that a client saw committed, and no position went backwards"
+            return (
+                "the primary has every transaction whose commit was confirmed to a client, "
+                "and no binary log position went backwards"
+            )
         case Claim.CONSISTENT:
-            return "no server has a transaction that the primary lacks, and no position went backwards"
+            return "no server has a transaction that the primary lacks, and no binary log position went backwards"
         case Claim.DURABLE if view.writers[0].group is not None:
-            return "commits need the majority of the group"
+            return "commits need the majority of the replication group"
         case Claim.DURABLE if view.context.durability is not None:
             return f"durability {value_text(view.context.durability)} is in force"
         case Claim.DURABLE:
             count = view.writers[0].semi_sync.acknowledgement_count
-            return f"commits wait for {count} of the replicas" if count else "replication is asynchronous, as before"
+            return (
+                f"commits wait for {count} of the replicas"
+                if count
+                else ("replication is asynchronous, as it was before")
+            )
 
 
 class Conditions:
@@ -287,7 +294,9 @@ class Conditions:
         """
         now, before = view.context.now, self.current
         ordered = sorted(findings, key=place_of)
-        silent = Gap(None, "discovery sends no readings", by_hand("check the discovery service of this node"))
+        silent = Gap(
+            None, "the discovery service sends no probe results", by_hand("check the discovery service of this node")
+        )
         alarms = {condition.type for condition in before if _is_critical(condition) and not condition.pending}
         self.alarm_time, conditions = None, []
         self._backups.update(view.in_order(), now)

@@ -29,16 +29,17 @@ _SENTENCES: Final[Mapping[FindingKind, str]] = {
         "{it} does not respond, {valid} of {n} replicas respond and none of them replicates"
     ),
     FindingKind.UNREACHABLE_PRIMARY_WITH_LAGGING_REPLICAS: (
-        "{it} does not respond to this node; {replicating} of {n} replicas still receive from it and all of them lag"
+        "{it} does not respond to this primacy node; "
+        "{replicating} of {n} replicas still receive from it and all of them lag"
     ),
     FindingKind.UNREACHABLE_PRIMARY: (
-        "{it} does not respond to this node, but {replicating} of {n} replicas receive from it"
+        "{it} does not respond to this primacy node, but {replicating} of {n} replicas receive from it"
     ),
     FindingKind.LOCKED_SEMI_SYNC_PRIMARY: (
         "commits on {it} wait for {wanted} semi-sync replicas, it has {clients}, and its binary log is not growing"
     ),
     FindingKind.LOCKED_SEMI_SYNC_PRIMARY_HYPOTHESIS: (
-        "commits on {it} wait for {wanted} semi-synchronous replicas and it has {clients}: it may be locked"
+        "commits on {it} may be blocked: they need {wanted} semi-sync replicas, and it has {clients}"
     ),
     FindingKind.PRIMARY_WITH_TOO_MANY_SEMI_SYNC_REPLICAS: (
         "{it} has {clients} semi-synchronous replicas, more than the {wanted} its commits wait for"
@@ -55,7 +56,7 @@ _SENTENCES: Final[Mapping[FindingKind, str]] = {
         "{it}, a co-primary, does not respond, {valid} of {n} replicas respond and none of them replicates"
     ),
     FindingKind.UNREACHABLE_CO_PRIMARY: (
-        "{it}, a co-primary, does not respond to this node, but {replicating} of {n} replicas receive from it"
+        "{it}, a co-primary, does not respond to this primacy node, but {replicating} of {n} replicas receive from it"
     ),
     FindingKind.ALL_CO_PRIMARY_REPLICAS_NOT_REPLICATING: (
         "{it}, a co-primary, responds, and none of its replicas replicates"
@@ -76,12 +77,12 @@ _SENTENCES: Final[Mapping[FindingKind, str]] = {
         "neither {it}, an intermediate primary, nor any of its replicas responds"
     ),
     FindingKind.UNREACHABLE_INTERMEDIATE_WITH_LAGGING_REPLICAS: (
-        "{it}, an intermediate primary, does not respond to this node;"
-        " {replicating} of {n} replicas receive from it, with lag"
+        "{it}, an intermediate primary, does not respond to this primacy node; "
+        "{replicating} of {n} replicas receive from it, with lag"
     ),
     FindingKind.UNREACHABLE_INTERMEDIATE: (
-        "{it}, an intermediate primary, does not respond to this node,"
-        " but {replicating} of {n} replicas receive from it"
+        "{it}, an intermediate primary, does not respond to this primacy node, "
+        "but {replicating} of {n} replicas receive from it"
     ),
     FindingKind.ALL_INTERMEDIATE_REPLICAS_FAILING_TO_CONNECT_OR_DEAD: (
         "{it}, an intermediate primary, responds; {valid} of its {n} replicas respond, and none can connect to it"
@@ -102,14 +103,14 @@ _SENTENCES: Final[Mapping[FindingKind, str]] = {
 }
 _WARNINGS: Final[Mapping[StructureWarning, str]] = {
     StructureWarning.NO_LOGGING_REPLICAS: "no replica writes replicated changes to its binary log",
-    StructureWarning.NO_FAILOVER_SUPPORT: ("not all replicas use GTIDs, so a failover may lose some of them"),
+    StructureWarning.NO_FAILOVER_SUPPORT: ("not all replicas use GTIDs, so a failover may leave some of them behind"),
     StructureWarning.STATEMENT_AND_MIXED_LOGGING_REPLICAS: "replicas log in the formats STATEMENT and MIXED",
     StructureWarning.STATEMENT_AND_ROW_LOGGING_REPLICAS: "replicas log in the formats STATEMENT and ROW",
     StructureWarning.MIXED_AND_ROW_LOGGING_REPLICAS: "replicas log in the formats MIXED and ROW",
     StructureWarning.MULTIPLE_MAJOR_VERSIONS_LOGGING_REPLICAS: (
         "replicas with a binary log have {versions} major versions"
     ),
-    StructureWarning.DIFFERENT_GTID_MODES: "GTID modes of it and its replicas differ",
+    StructureWarning.DIFFERENT_GTID_MODES: "its gtid_mode differs from that of its replicas",
     StructureWarning.ERRANT_GTID: "{errant_at} has transactions its source never had: {errant}",
     StructureWarning.READ_ONLY_PRIMARY: "it is read-only",
     StructureWarning.NOT_ENOUGH_SEMI_SYNC_REPLICAS: (
@@ -122,7 +123,7 @@ _MAX_SET: Final = 200
 _REPLACED: Final = "; another server has been promoted in its place"
 _NOT_PRIMARY: Final = "; another server is the primary"
 _NEVER_READ: Final = (
-    "; it was never read, so it is not known whether it is a primary: an operator must decide what to do"
+    "; primacy has never reached it, and does not know whether it is a primary: an operator must decide what to do"
 )
 
 
@@ -140,7 +141,9 @@ def describe(kind: FindingKind, warnings: Sequence[StructureWarning], instance_f
         sentence += _REPLACED if instance_facts.role in REPLACED else _NOT_PRIMARY
         sentence += ", but its replicas do not replicate from that server yet" if instance_facts.counts.replicas else ""
     if instance_facts.silent:
-        sentence += f"; {len(instance_facts.silent)} report that they replicate, but no longer receive anything"
+        sentence += (
+            f"; {len(instance_facts.silent)} of its replicas report that they replicate, but no longer receive anything"
+        )
     if instance_facts.rejected:
         sentence += f"; it is alive and rejects the logins of {len(instance_facts.rejected)} of its replicas"
     if not instance_facts.counts.valid:  # Orchestrator counts only replicas that respond as using GTIDs.
@@ -169,27 +172,33 @@ def _facts(instance_facts: InstanceFacts) -> dict[str, object]:
 
 
 _K: Final = FindingKind
-_CUT_OFF: Final = by_hand("restore the network path to it, if only this node cannot reach it")
-_PROVEN: Final = (
-    Advice.of(WaitUntil("the failure timeout has ended: it is replaced if no replica reaches it")) | _CUT_OFF
+_CUT_OFF: Final = by_hand(
+    "restore the network path to the server, if it is running and only this primacy node cannot reach it"
 )
-_RECONNECTED: Final = (
-    Advice.of(WaitUntil("recovery has restarted the IO threads of its replicas: if none reconnects, it counts as dead"))
+_PROVEN: Final = (
+    Advice.of(WaitUntil("the failure timeout expires; primacy then replaces the server if no replica can reach it"))
     | _CUT_OFF
 )
-_ANY_REPLICA: Final = by_hand("start one of its replicas, because no decision is possible without one") | _CUT_OFF
+_RECONNECTED: Final = (
+    Advice.of(
+        WaitUntil("primacy has restarted the IO threads of its replicas; if none reconnects, the server counts as dead")
+    )
+    | _CUT_OFF
+)
+_ANY_REPLICA: Final = by_hand("start one of its replicas; primacy needs a replica to confirm the failure") | _CUT_OFF
 _REPLICATION: Final = by_hand("repair each replica")
-_REPLICAS: Final = by_hand("start its replicas, or check their hosts and the network to them", "add new ones")
+_REPLICAS: Final = by_hand("start its replicas, or check their hosts and the network to them", "add new replicas")
 _SOURCE: Final = by_hand("start its source if it is down, else check the replication account and the network")
 _ADVICE: Final[Mapping[FindingKind, Advice]] = {
-    _K.NO_PROBLEM: by_hand("resolve the structure warnings by hand"),
+    _K.NO_PROBLEM: by_hand("correct the reported topology warnings by hand"),
     _K.DEAD_PRIMARY_AND_REPLICAS: _ANY_REPLICA,
     _K.UNREACHABLE_PRIMARY_WITH_LAGGING_REPLICAS: _RECONNECTED,
     _K.UNREACHABLE_PRIMARY: _PROVEN,
     _K.LOCKED_SEMI_SYNC_PRIMARY: ACKNOWLEDGING_REPLICA,
     _K.PRIMARY_WITH_TOO_MANY_SEMI_SYNC_REPLICAS: by_hand("give the surplus replicas the semi-synchronous priority 0"),
     _K.LOCKED_SEMI_SYNC_PRIMARY_HYPOTHESIS: (
-        Advice.of(WaitUntil("its binary log shows whether it is locked")) | by_hand("add a semi-synchronous replica")
+        Advice.of(WaitUntil("primacy can tell from the binary log position whether commits are blocked"))
+        | by_hand("add a semi-synchronous replica")
     ),
     _K.PRIMARY_SINGLE_REPLICA_NOT_REPLICATING: _REPLICATION,
     _K.PRIMARY_SINGLE_REPLICA_DEAD: _REPLICAS,
@@ -213,7 +222,7 @@ def advice_for(kind: FindingKind, subject: Finding | InstanceFacts) -> Advice:
         case FindingKind.DEAD_PRIMARY_WITHOUT_REPLICAS:
             return Advice.of(start)
         case FindingKind.PRIMARY_CANNOT_COMMIT:
-            replaced = WaitUntil("the stall timeout has ended: a primary with a working replica is then replaced")
+            replaced = WaitUntil("the stall timeout expires; primacy then fails over if there is a working replica")
             return Advice.of(FreeDisk(subject.instance)) | Advice.of(replaced)
         case _:
             return _ADVICE.get(kind, NO_ADVICE)

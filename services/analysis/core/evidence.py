@@ -68,7 +68,7 @@ def _reading(instance: Instance) -> str:
         return "it responds"
     if reading.outdated:
         return "its last probe succeeded, but the result is outdated: this node is late with its probes"
-    partly = ", after it had responded in part" if reading.partial_success else ""
+    partly = ", after the server had answered some of its queries" if reading.partial_success else ""
     if not reading.succeeded:
         return f"the last probe failed{partly}: {reading.error}" if reading.error else f"the last probe failed{partly}"
     return "a probe has been hanging for longer than the limit"

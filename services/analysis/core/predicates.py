@@ -36,7 +36,7 @@ def _role(c: InstanceFacts) -> str:
 
 
 def _group(c: InstanceFacts) -> str:
-    return "it is a member of a group" if c.group_member else "no group is known"
+    return "it is a member of a replication group" if c.group_member else "it is in no known replication group"
 
 
 def _answer(c: InstanceFacts) -> str:
@@ -95,7 +95,9 @@ def _gtid_modes(c: InstanceFacts) -> str:
 def _gtid_kinds(c: InstanceFacts) -> str:
     kinds = sorted(kind.value for kind in c.gtids.kinds)
     return (
-        f"every replica that responds uses {', '.join(kinds)}" if kinds else "the replicas that respond share no method"
+        f"every replica that responds uses {', '.join(kinds)}"
+        if kinds
+        else ("the responding replicas have no positioning method (such as GTID) in common")
     )
 
 
@@ -119,7 +121,7 @@ def _clients(c: InstanceFacts) -> str:
 def _standstill(c: InstanceFacts) -> str:
     limit = f"{c.limits.standstill.total_seconds():g} s"
     if c.standstill is None:
-        return f"the binary log position was not tracked before (limit {limit})"
+        return f"there is no earlier binary log position to compare with (limit {limit})"
     return f"the binary log position has been unchanged for {c.standstill.total_seconds():.1f} s (limit {limit})"
 
 
@@ -156,7 +158,7 @@ CANNOT_REACH_SOURCE: Final = Condition(
     "it cannot connect to its source",
     lambda c: c.cannot_reach_source,
     lambda c: (
-        "its applier runs and its receiver cannot connect" if c.cannot_reach_source else "it reports no such error"
+        "its SQL thread runs, and its IO thread cannot connect" if c.cannot_reach_source else "it reports no such error"
     ),
 )
 ANSWERS: Final = Condition("it responds", lambda c: c.answers, _answer)
@@ -178,15 +180,19 @@ SOME_VALID: Final = Condition(
 
 NONE_REPLICATING: Final = Condition("no replica replicates", lambda c: c.counts.replicating == 0, _replicating)
 ANY_REPLICATING: Final = Condition("a replica replicates", lambda c: c.counts.replicating > 0, _replicating)
-PRESUMED_DEAD: Final = Condition("no replica reaches it after the timeout", lambda c: not c.may_be_alive, _reaching)
-MAY_BE_ALIVE: Final = Condition("a replica reaches it, or the timeout runs", lambda c: c.may_be_alive, _reaching)
+PRESUMED_DEAD: Final = Condition(
+    "no replica reaches it, and the failure timeout has expired", lambda c: not c.may_be_alive, _reaching
+)
+MAY_BE_ALIVE: Final = Condition(
+    "a replica still reaches it, or the failure timeout has not expired", lambda c: c.may_be_alive, _reaching
+)
 ANY_FAILING_TO_CONNECT: Final = Condition(
     "a replica cannot connect to it",
     lambda c: c.counts.failing_to_connect > 0,
     _failing,
 )
 ALL_CONNECTING_FAIL: Final = Condition(
-    "every replica that responds cannot connect to it",
+    "none of the responding replicas can connect to it",
     lambda c: c.counts.failing_to_connect == c.counts.valid,
     lambda c: f"{c.counts.failing_to_connect} of {c.counts.valid} replicas that respond cannot connect",
 )
@@ -239,9 +245,9 @@ TOO_MANY_CLIENTS: Final = Condition(
     _clients_differ(lambda clients, wanted: clients > wanted),
     _clients,
 )
-STANDS_STILL: Final = Condition("its binary log is known to stand still", lambda c: c.stale_position, _standstill)
+STANDS_STILL: Final = Condition("its binary log has stopped growing", lambda c: c.stale_position, _standstill)
 NOT_PROVEN_STILL: Final = Condition(
-    "its binary log is not known to stand still", lambda c: not c.stale_position, _standstill
+    "there is no evidence that its binary log has stopped growing", lambda c: not c.stale_position, _standstill
 )
 ENFORCES_EXACT_SEMI_SYNC: Final = Condition(
     "enforce_exact_semi_sync_replicas is on",
@@ -257,7 +263,10 @@ RECOVERS_READ_ONLY: Final = Condition(
 READ_ONLY: Final = Condition(
     "it is read-only",
     lambda c: c.read_only is True and not c.writes_closed,
-    lambda c: f"read_only {_state(c.read_only)}" + (", as intended: writes are closed" if c.writes_closed else ""),
+    lambda c: (
+        f"read_only {_state(c.read_only)}"
+        + ((", as intended: an operator has disabled writes") if c.writes_closed else "")
+    ),
 )
 
 SEMI_SYNC_FALLEN_BACK: Final = Condition(

@@ -103,7 +103,7 @@ def limits_under(settings: Mapping[str, pb.Setting], own: AnalysisLimits) -> tup
     for name in sorted(name for name in settings if name.startswith(ANALYSIS)):
         field = _FIELDS.get(name.removeprefix(ANALYSIS))
         if field is None:
-            problems.append(f"{name}: analysis has no such setting; it has {', '.join(_FIELDS)}")
+            problems.append(f"{name}: the analysis service has no such setting; it has {', '.join(_FIELDS)}")
             continue
         try:
             changes[field] = KNOWN[name](settings[name].value)

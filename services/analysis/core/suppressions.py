@@ -39,7 +39,7 @@ def why_omitted(result: RuleResult) -> Iterator[Suppression]:
         yield _suppression("ignored_host", f"the filter {pattern!r} matches its host name", advice)
     # With replicas, a replaced primary stays a finding: they need a new source.
     if facts.replaced and result.kind is FindingKind.DEAD_PRIMARY_WITHOUT_REPLICAS:
-        yield _suppression("replaced", "another server is the published primary", NO_ADVICE)
+        yield _suppression("replaced", "primacy announces another server as the primary", NO_ADVICE)
 
 
 def why_skipped(result: RuleResult) -> Iterator[Suppression]:
@@ -66,7 +66,7 @@ def why_not_actionable(result: RuleResult) -> Iterator[Suppression]:
         yield _suppression("recovery", reason, advice_for(kind, facts))
     if not facts.read_before:
         advice = Advice.of(WaitUntil("a probe succeeds")) | by_hand("recover it by hand")
-        yield _suppression("never_read", "it was never read: its role is not known", advice)
+        yield _suppression("never_read", "primacy has never reached it, so its role is not known", advice)
 
 
 def _suppression(name: str, reason: str, advice: Advice) -> Suppression:

@@ -337,9 +337,13 @@ class ClusterView:
         """Return the transactions of a server without a source that the primary lacks, apart from imported ones."""
         primary = self.primary
         if primary is None or primary is server or self.sources[server.key] or not server.reading.last_check_valid:
-            return Unknown(f"{server.key} is not a detached server that responds beside a primary")
+            return Unknown(
+                f"not compared: {server.key} must respond, have no source, and be in a cluster with another primary"
+            )
         if server.group is not None and server.group.state is GroupMemberState.ONLINE:
-            return Unknown("a member of a group is ahead whenever it was read later")  # See `progress`.
+            return Unknown(
+                "replication group members cannot be compared: whichever is probed last appears to be ahead"
+            )  # See `progress`.
         match compare(server, primary):
             case Has(extra) if _may_have_written_since(primary, server, extra):
                 return Unknown(f"{primary.key} was read before {server.key}")

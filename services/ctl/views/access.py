@@ -26,7 +26,7 @@ def certificate_lines(certificates: Sequence[Certificate]) -> list[Line]:
         )
         for entry in certificates
     ]
-    return _table(("NAME", "ROLE", "KEY", "STATE", "ISSUED", "SIGNER"), rows, "The group has issued no certificate.")
+    return _table(("NAME", "ROLE", "KEY", "STATE", "ISSUED", "SIGNER"), rows, "primacy has issued no certificate.")
 
 
 def _state(certificate: Certificate) -> str:
@@ -37,7 +37,7 @@ def _state(certificate: Certificate) -> str:
         return "refused: the host got the MySQL passwords, but did not join"
     if certificate.HasField("expire_time"):
         return f"valid until {time_text(certificate.expire_time)}"
-    return "valid while it is a member, or joining"
+    return "valid while the node belongs to primacy's group, or is joining it"
 
 
 def token_lines(tokens: Sequence[pb.BearerToken]) -> list[Line]:
@@ -78,7 +78,7 @@ def _left(token: pb.JoinToken) -> str:
     if token.user:
         key = token.key_id[:SHOWN_DIGITS]
         return f" It was already redeemed: `primacy access certs revoke {key}` ends that certificate."
-    return " It was already redeemed: unless that host is a member, rotate the MySQL passwords."
+    return " It was already redeemed: unless that host has joined as a primacy node, rotate the MySQL passwords."
 
 
 def _invited(token: pb.JoinToken) -> str:

@@ -56,7 +56,7 @@ def _cells(record: pb.AuditRecord, cluster_names: Mapping[str, str]) -> Sequence
 def _claimed(record: pb.AuditRecord) -> str:
     """Return the name in the request if it differs from the caller's; `ann` and `ann@host` equal `unix:ann`."""
     known = ("", record.caller, record.caller.partition(":")[2])
-    return "" if record.claimed_name.partition("@")[0] in known else f" says {record.claimed_name}"
+    return "" if record.claimed_name.partition("@")[0] in known else f" claims to be {record.claimed_name}"
 
 
 def _result(record: pb.AuditRecord) -> Cell:

@@ -133,11 +133,13 @@ def planned_work_lines(cluster: health_pb2.ClusterHealth, now: datetime) -> list
         since = f" by {server.owner} for {age_text(server.begin_time, now)}: {server.reason}"
         lines.append(line(warn(f"{server.endpoint} is drained"), since))
     if work.roll.remaining:
-        lines.append(line(warn(f"roll by {work.roll.owner}"), f", left: {', '.join(work.roll.remaining)}"))
+        lines.append(line(warn(f"rolling restart by {work.roll.owner}"), f", left: {', '.join(work.roll.remaining)}"))
     if work.drill.problem:
-        lines.append(line(warn(f"drill of {time_text(work.drill.last_time)}"), f": {work.drill.problem}"))
+        lines.append(line(warn(f"switchover drill of {time_text(work.drill.last_time)}"), f": {work.drill.problem}"))
     if work.drill.HasField("next_time"):
-        lines.append(line(f"next drill: {time_text(work.drill.next_time)}", ", weekly" if work.drill.weekly else ""))
+        lines.append(
+            line(f"next switchover drill: {time_text(work.drill.next_time)}", ", weekly" if work.drill.weekly else "")
+        )
     return lines
 
 
@@ -149,7 +151,7 @@ def _remarks(member: ClusterMember, cluster: health_pb2.ClusterHealth, *, is_mon
     if member.drift and all(replica.endpoint != member.endpoint for replica in cluster.replicas):
         yield drift_text(map(drift_from_proto, member.drift), subject="").lstrip()
     if member.HasField("next_try_time"):
-        yield f"gets no automatic attempt before {time_text(member.next_try_time)}"
+        yield f"gets no automatic recovery attempt before {time_text(member.next_try_time)}"
 
 
 def _pause_lines(cluster: health_pb2.ClusterHealth) -> list[Line]:

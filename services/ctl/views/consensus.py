@@ -24,17 +24,19 @@ from services.ctl.text import (
 )
 
 BLOCKER_SENTENCES: Final[Mapping[str, str]] = {
-    "NO_QUORUM": "only a minority of the voters is in contact; start or reconnect members",
-    "NO_BACKEND": "it cannot use the shared backend, so it starts no recovery",
-    "STORE_STALLED": "writes to its store take too long; check its disk",
-    "STORE_FAILED": "its store failed or is full; check its disk; it then recovers automatically",
+    "NO_QUORUM": "only a minority of the voting nodes is in contact; start or reconnect nodes",
+    "NO_BACKEND": "it cannot use the shared backend database, so it starts no recovery",
+    "STORE_STALLED": "writes to its data store take too long; check its disk",
+    "STORE_FAILED": "its data store failed or is full; check its disk; it then recovers automatically",
     "NO_LEADER": "there is no leader, so no recovery can start",
-    "QUARANTINED": "its store may have lost data, so it neither votes nor acknowledges; replace it with a new member",
-    "CLOCK_DRIFT": "a clock drifts more than 1 %, so there is no leader lease; fix the clock",
-    "NOT_READY": "the recovery service on its node does not respond, or cannot read servers; see `primacy status`",
-    "CATCHING_UP": "it lags far behind; wait, or check its disk and network",
-    "VERSION": "the group uses a version that it does not support; upgrade it",
-    "REMOVED": "it was removed from the group; stop it, or add it as a new member",
+    "QUARANTINED": (
+        "its data store may have lost data, so it neither votes nor acknowledges; replace it with a new node"
+    ),
+    "CLOCK_DRIFT": "it cannot act as leader, because a node's clock drifts by more than 1 %; fix the clock",
+    "NOT_READY": "the recovery service on its node does not respond, or cannot probe servers; see `primacy status`",
+    "CATCHING_UP": "it lags far behind the leader node; wait, or check its disk and network",
+    "VERSION": "its primacy version is too old for the other nodes; upgrade it",
+    "REMOVED": "it was removed from the group of primacy nodes; stop it, or add it as a new node",
 }
 
 
@@ -124,7 +126,8 @@ def _problem_lines(group: pb.GetStatusResponse) -> list[Line]:
 
 def _hold_line(hold: pb.Hold) -> Line:
     return line(
-        f"hold: step {hold.step} of recovery {hold.recovery_id} may still run for up to {duration_text(hold.bound)}",
+        "on hold: "
+        f"step {hold.step} of recovery {hold.recovery_id} may still be running, for up to {duration_text(hold.bound)}",
         dim(f"  token {hold.fencing_token}"),
     )
 
@@ -164,7 +167,7 @@ def leads_line(leader: pb.Member, term: int, dry_run: bool) -> Line:
 
 def leadership_line(seen: pb.WatchLeaderResponse, now: datetime) -> Line:
     """Return one message of a watch as a line."""
-    leader: Cell = strong(seen.leader.name) if seen.HasField("leader") else bad("nobody")
+    leader: Cell = strong(seen.leader.name) if seen.HasField("leader") else bad("no node")
     names = ", ".join(_short(member) for member in seen.members)
     return line(
         dim(f"{now:%H:%M:%S.%f}"[:-3] + "Z "),

@@ -226,9 +226,9 @@ def _is_fresh(staleness: timedelta | None) -> bool:
 def staleness_lines(staleness: timedelta | None) -> list[Line]:
     """Return a warning if the evidence is old or of unknown age."""
     if staleness is None:
-        return [line(warn("the age of the evidence is unknown: check that discovery is running"))]
+        return [line(warn("the age of the probe results is unknown: check that the discovery service is running"))]
     if not _is_fresh(staleness):
-        return [line(warn(f"the newest evidence is {span_text(staleness)} old: check that discovery is running"))]
+        return [line(warn(f"the newest probe result is {span_text(staleness)} old: check the discovery service"))]
     return []
 
 
@@ -321,7 +321,9 @@ def conclusion_lines(
             lines += body
         else:
             is_shortened = True
-    more = "`primacy explain HOST:PORT` shows one server; " * is_shortened + "--full shows each reading, rule and gate"
+    more = "`primacy explain HOST:PORT` shows one server; " * is_shortened + (
+        "--full shows each probe result, detection rule and safety check"
+    )
     return wrapped([*lines, *(blockers_lines(None, now) if blocked is None else ()), line(dim(more))])
 
 
@@ -445,7 +447,7 @@ def _gates(gates: Sequence[recovery_pb2.GateState]) -> TreeLine:
     """Return every gate in order, with its state."""
     closed = ", ".join(gate.name for gate in gates if not gate.open)
     state = line("closed: ", warn(closed)) if closed else good("all open")
-    return tree_line(line("gates: ", state), map(_gate, gates))
+    return tree_line(line("safety checks (gates): ", state), map(_gate, gates))
 
 
 def _sentence(label: str, advice: Advice) -> list[Line]:

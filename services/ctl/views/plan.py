@@ -386,7 +386,9 @@ def fix_lines(plan: recovery_pb2.TopologyChange, report: analysis_pb2.PreflightR
     statements = " ".join(statement for step in plan.steps for statement in step.statements)
     prices = price_lines(statements.split())
     if any(fix.channel_timers for fix in fixes):
-        prices.append(line("timers: each replica reconnects once, and commits may wait for that"))
+        prices.append(
+            line("replication timers: each replica reconnects once to apply them, and commits may wait meanwhile")
+        )
     if any(fix.super_read_only for fix in fixes):
         prices.append(line("super_read_only: administrators can no longer write on a replica"))
     return [
@@ -416,7 +418,10 @@ def restart_lines(
             *section("price", price_lines(" ".join(texts).split())),
             line("Keep the lines that a file already has. Then restart the servers, one at a time:"),
             roll,
-            *([line("A roll needs a replica with a binary log, so first restart one by itself.")] * is_unprotected),
+            *(
+                [line("A rolling restart needs a replica with binary logging, so first restart one replica by hand.")]
+                * is_unprotected
+            ),
         ]
     in_files = (advice.instance for advice in report.advice if advice.in_option_file or advice.check == "no-log")
     names = ", ".join(map(endpoint_text, sorted({*report.restarts, *in_files})))

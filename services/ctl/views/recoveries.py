@@ -105,7 +105,9 @@ def summary_lines(recovery: pb.Recovery) -> list[Line]:
         "not done": unfinished_lines(recovery.steps),
     }
     acknowledged = _acknowledged(recovery) if recovery.HasField("acknowledgement") else []
-    return one_screen(head, lists, [*acknowledged, line(dim("--full shows the policy, each gate and each step"))])
+    return one_screen(
+        head, lists, [*acknowledged, line(dim("--full shows the policy, each safety check and each step"))]
+    )
 
 
 def recovery_lines(recovery: pb.Recovery, trace_url: str = "") -> list[Line]:
@@ -184,7 +186,7 @@ def _result_sentence(recovery: pb.Recovery) -> Line:
         case pb.Recovery.STATE_SUCCEEDED:
             return line(good(f"The {name} succeeded"), f": {result}.")
         case pb.Recovery.STATE_SUCCEEDED_WITH_LOSSES if _has_lost_router(recovery):
-            return line(bad(f"The {name} has ended, but a router does not follow"), f": {result}.")
+            return line(bad(f"The {name} has ended, but a router has not switched to the new primary"), f": {result}.")
         case pb.Recovery.STATE_SUCCEEDED_WITH_LOSSES:
             return line(warn(f"The {name} succeeded, but not on all servers"), f": {result}.")
         case pb.Recovery.STATE_OTHER_PROMOTED:
@@ -255,7 +257,7 @@ def _facts(recovery: pb.Recovery) -> list[Line]:
     ]
     when = [
         f"fencing token {recovery.fencing_token}",
-        f"epoch {recovery.epoch}" if recovery.epoch else "not published",
+        f"epoch {recovery.epoch}" if recovery.epoch else "no new primary announced",
         f"started {started}",
         f"took {_took(recovery)}" if recovery.HasField("end_time") else "",
     ]
@@ -273,7 +275,14 @@ def _write_block_line(recovery: pb.Recovery) -> list[Line]:
         outage = duration_text(recovery.outage)
         lines.append(line(strong("outage"), f" {outage} in which applications could not commit"))
     if recovery.outage_open:
-        lines.append(line(strong("outage"), " ", bad("not over"), " at the end; `primacy status` shows the present"))
+        lines.append(
+            line(
+                strong("outage"),
+                " ",
+                bad("not over"),
+                " when the recovery ended; `primacy status` shows the current state",
+            )
+        )
     if recovery.HasField("write_block"):
         lines.append(line(strong("write block"), f" {duration_text(recovery.write_block)} without a writable primary"))
     return lines
@@ -310,7 +319,7 @@ _SUMMARIES: Final = {
     pb.RECOVERY_KIND_DEAD_GROUP_MEMBER: _MOVED,
     pb.RECOVERY_KIND_RECONNECT: "reconnect the replicas of {failed}",
     pb.RECOVERY_KIND_UPSTREAM: "update the upstream channels of {failed}",
-    pb.RECOVERY_KIND_STANDBY: "re-point {failed} within its standby or cluster",
+    pb.RECOVERY_KIND_STANDBY: "re-point {failed} to a source in its own standby or cluster",
     pb.RECOVERY_KIND_STOPPED_REPLICA: "start replication on {failed}",
     pb.RECOVERY_KIND_DEGRADE: "let {failed} commit without a replica",
     pb.RECOVERY_KIND_RECONCILE: "configure semi-sync on {failed} and its replicas",

@@ -67,8 +67,10 @@ def _sentences(item: Any, named: str) -> tuple[str, str]:
             server, tag = endpoint_text(item.instance), f"{item.name}={item.value}" if item.value else item.name
             return f"{server} now has the tag {tag}", f"{server} no longer has the tag {tag}"
         case registry_pb2.ServerKey():
-            subject = f"The key of {endpoint_text(item.instance)}"
-            return f"{subject} is pinned", f"{subject} is no longer pinned; the next login pins its current key"
+            subject = f"The public key of {endpoint_text(item.instance)}"
+            return f"{subject} is pinned", (
+                f"{subject} is no longer pinned; the next login saves the server's current key"
+            )
         case registry_pb2.KnownAgent():
             subject = f"The agent of {endpoint_text(item.instance)}"
             return f"{subject} is known", f"{subject} is forgotten"
@@ -138,7 +140,7 @@ _KINDS: Final[Mapping[str, tuple[Callable[[Any], Cells], str]]] = {
     "InstancePromotionRule": (_rule, "there are no promotion rules: all instances are neutral"),
     "InstanceSite": (_site, "no sites are set"),
     "Tag": (_tag, "there are no tags"),
-    "ServerKey": (_server_key, "no keys are pinned"),
+    "ServerKey": (_server_key, "no server public keys are pinned"),
     "Pool": (_pool, "there are no pools"),
     "ClusterName": (_cluster_name, "no cluster has a name"),
     "Setting": (_setting, "there are no settings: the defaults apply"),

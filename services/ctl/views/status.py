@@ -233,8 +233,13 @@ def _agent_cells(report: health_pb2.AgentReport) -> tuple[Cell, Cell]:
 
 
 def _agent_problems(report: health_pb2.AgentReport) -> list[str]:
-    refusal = [f"refuses the leader: {report.leader_refusal}"] if report.leader_refusal else []
-    return [*refusal, *["waits for its disk"] * report.stalled, *["port closed"] * report.gate_closed, *report.problems]
+    refusal = [f"rejects requests from primacy's leader node: {report.leader_refusal}"] if report.leader_refusal else []
+    return [
+        *refusal,
+        *["mysqld waits for its disk"] * report.stalled,
+        *[("blocks application connections")] * report.gate_closed,
+        *report.problems,
+    ]
 
 
 @dataclass(frozen=True, slots=True)
@@ -278,7 +283,7 @@ def unlisted_nodes_lines(nodes: Sequence[NodeStatus]) -> list[Line]:
     member_count = max((len(node.group.members) for node in nodes if node.group is not None), default=0)
     if member_count <= len(nodes):
         return []
-    return [line(warn(f"the group has {member_count} nodes"), ": to see all, name them in --nodes or PRIMACY_NODES")]
+    return [line(warn(f"primacy has {member_count} nodes"), ": to see all, name them in --nodes or PRIMACY_NODES")]
 
 
 def _cells(status: NodeStatus) -> Sequence[Cell]:
@@ -347,7 +352,7 @@ def _behind_lines(nodes: Sequence[NodeStatus]) -> list[Line]:
     return [
         line(
             warn(f"{node.node} is behind"),
-            f": it reads replicas every {duration_text(probes.poll)} instead of {duration_text(probes.poll_setting)}",
+            f": it probes replicas every {duration_text(probes.poll)} instead of {duration_text(probes.poll_setting)}",
         )
         for node in nodes
         if (probes := node.probes) and probes.poll.ToTimedelta() > _BEHIND * probes.poll_setting.ToTimedelta()

@@ -408,7 +408,7 @@ def cleared_lines(counts: Mapping[str, object]) -> list[Line]:
 def primaries_lines(primaries: Sequence[primary_pb2.Primary]) -> list[Line]:
     """Return one line per cluster, aligned."""
     if not primaries:
-        return [line("the directory is empty: no primary was published yet")]
+        return [line("primacy has not announced a primary for any cluster yet")]
     return columns([_primary_cells(primary) for primary in primaries])
 
 

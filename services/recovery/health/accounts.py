@@ -113,7 +113,7 @@ def find_account_problems(
             for replica in (replica for replica, user in channels if user == name):
                 yield from _find_tls_problems(replica, name, sources, users)
             clients = {replica.key for replica, user in channels if user == name}
-            copy = f"copy it from {source.key} (SHOW CREATE USER, SHOW GRANTS), with sql_log_bin = 0"
+            copy = f"copy the account from {source.key} (SHOW CREATE USER, SHOW GRANTS), with sql_log_bin = 0"
             for candidate, _ in channels:
                 # A candidate needs the account only if another replica would log in to it with that account.
                 if candidate.key not in users or clients == {candidate.key} or not _may_become_source(candidate):
@@ -123,7 +123,9 @@ def find_account_problems(
                 if not digests:
                     yield _report_unusable_account(name, candidate.key, copy)
                 elif expected and None not in digests | expected and digests.isdisjoint(expected):
-                    evidence = f"replication account {name} has another password on {candidate.key} than on its source"
+                    evidence = (
+                        f"replication account {name} has a different password on {candidate.key} than on its source"
+                    )
                     yield report_not_ready("replication-password-differs", evidence, copy, candidate.key)
 
 
@@ -167,7 +169,8 @@ def _report_refused_rejoin(name: str, primary: Instance, successor: InstanceKey)
     account = f"{literal(name)}@{literal((primary.address or primary.key).host)}"
     return report_not_ready(
         "rejoin-login-refused",
-        f"after a failover, {primary.key} could not rejoin: on {successor}, the account {name} admits only replicas",
+        f"after a failover, {primary.key} could not rejoin: "
+        f"on {successor}, the account {name} allows logins only from the replicas' hosts",
         f"on {primary.key}, with the password of {name}: `CREATE USER {account} IDENTIFIED BY 'PASSWORD'`, then"
         f" `GRANT REPLICATION SLAVE ON *.* TO {account}`",
         primary.key,
@@ -189,8 +192,9 @@ def _find_tls_problems(
             option = "MASTER_SSL" if replica.flavor is Flavor.MARIADB else "SOURCE_SSL"
             yield report_not_ready(
                 "replication-tls-required",
-                f"{source} admits {user_name} only with TLS, which the channel of {replica.key} does not use",
-                f"on {replica.key}: stop replication, give the channel {option} = 1, and start it again",
+                f"{source} admits {user_name} only with TLS, "
+                f"but the replication channel of {replica.key} does not use TLS",
+                f"on {replica.key}: stop replication, set {option} = 1, and start it again",
                 replica.key,
             )
             return
@@ -226,7 +230,8 @@ def _report_changed_password(user: str, source: InstanceKey, *, needs_key: bool)
     change = "store the current password" + (f", {ENCRYPT_PASSWORD}" if needs_key else " in the channel")
     return report_not_ready(
         "replication-password-changed",
-        f"the password of {user} was set after a replica connected to {source}; its channel may still have the old one",
+        f"the password of {user} was set after a replica connected to {source}; "
+        "that replica may still have the old one",
         f"on one replica at a time: stop replication, {change}, start it again, and check that it connects",
         source,
     )

@@ -31,7 +31,7 @@ def find_agent_problems(reports: Reports, primary: InstanceKey, candidate: Insta
     primary_report = reports.get(primary, AgentReport(silent=True))
     if primary_report.gate_closed and primary_report.running and not primary_report.silent:
         yield _report_unreachable(
-            "gate-closed", f"the agent of {primary} refuses the connections of applications", primary
+            "gate-closed", f"the agent of {primary} blocks application connections to MySQL", primary
         )
     yield from _find_misplaced_addresses(reports, primary)
     yield from find_immovable_addresses(reports, primary, candidate)
@@ -42,7 +42,7 @@ def find_unwatched_servers(reports: Reports, members: Sequence[Instance]) -> Ite
     for member in members:
         report = reports.get(member.key)
         if report and report.leader_refusal and not report.silent:
-            evidence = f"the agent of {member.key} refuses the leader: {report.leader_refusal}"
+            evidence = f"the agent of {member.key} rejects requests from primacy's leader node: {report.leader_refusal}"
             advice = f"run `primacy access invite --agent {member.key.host}`, and the printed command on that host"
             yield report_not_ready("agent-refuses-leader", evidence, advice, member.key)
         elif report and report.problems and not (report.silent or report.running) and member.reading.last_check_valid:
@@ -56,10 +56,12 @@ def _find_misplaced_addresses(reports: Reports, primary: InstanceKey) -> Iterato
         holders = [key for key, report in reports.items() if report.virtual_ips.get(address) and not report.silent]
         if stray := [key for key in holders if key != primary]:
             yield _report_unreachable(
-                "virtual-ip-misplaced", f"{stray[0]} has {address}, and is not the primary", stray[0]
+                "virtual-ip-misplaced", f"{stray[0]} holds the virtual IP {address}, but is not the primary", stray[0]
             )
         elif not reports.get(primary, AgentReport()).virtual_ips.get(address) and _has_recent_report(reports):
-            yield _report_unreachable("virtual-ip-missing", f"{primary} does not have {address}", primary)
+            yield _report_unreachable(
+                "virtual-ip-missing", f"the primary {primary} does not hold the virtual IP {address}", primary
+            )
 
 
 def find_immovable_addresses(reports: Reports, *servers: InstanceKey | None) -> Iterator[Condition]:
@@ -68,7 +70,10 @@ def find_immovable_addresses(reports: Reports, *servers: InstanceKey | None) -> 
         for server in filter(None, servers):
             report = reports.get(server, AgentReport())
             if report.silent or address not in report.virtual_ips or any(address in text for text in report.problems):
-                evidence = f"{address} would not move: {server} has no responding agent that can manage it"
+                evidence = (
+                    f"the virtual IP {address} would not move in a failover: "
+                    f"{server} has no responding agent that can manage it"
+                )
                 yield report_not_ready("virtual-ip-unmanaged", evidence, _advise_agent_check(server), server)
 
 
@@ -102,18 +107,20 @@ def summarize_agents(reports: Reports, primary: InstanceKey, members: Sequence[I
     primary_report = reports.get(primary)
     is_unwatched = any(cause.instance == str(primary) for cause in find_unwatched_servers(reports, members))
     if primary_report is None or primary_report.silent or not primary_report.process or is_unwatched:
-        return f"{primary} has no working agent, so a failover runs without one" if reports else ""
-    fence = "while its host is up, they can fence the primary"
+        return f"{primary} has no working agent, so a failover gets no help from its host" if reports else ""
+    fence = "while the primary's host is up, agents can fence the primary"
     replicas = [member for member in members if primary in member.sources]
     if not policy.rescue_timeout or not replicas:
         return fence
     if any(member.key == primary and member.settings and member.settings.binlog_encryption for member in members):
-        return f"{fence}, but cannot rescue its log, which is encrypted"
+        return f"{fence}, but cannot fetch its binary log after a crash, because the log is encrypted"
     reasons = ((replica.key, _why_no_rescue(replica, primary, reports)) for replica in replicas)
     refusals = [f"{key} {reason}" for key, reason in reasons if reason]
     if len(refusals) == len(replicas):
-        return f"{fence}, but cannot rescue its log: {refusals[0]}"
-    return f"{fence} and rescue its log" + (f", but not to every replica: {refusals[0]}" if refusals else "")
+        return f"{fence}, but cannot fetch its binary log after a crash: {refusals[0]}"
+    return (f"{fence} and fetch its binary log after a crash") + (
+        f", but not for every replica: {refusals[0]}" if refusals else ""
+    )
 
 
 def _why_no_rescue(replica: Instance, primary: InstanceKey, reports: Reports) -> str:
@@ -122,9 +129,12 @@ def _why_no_rescue(replica: Instance, primary: InstanceKey, reports: Reports) ->
     if reason := why_cannot_fetch(replica, primary):
         return reason
     if get_tls_profile_for_agent(replica) and not primary_report.has_rescue_certificate:
-        return f"verifies its source; set rescue_cert_file and rescue_key_file in agent.toml on {primary.host}"
+        return (
+            "checks its source's TLS certificate; "
+            f"set rescue_cert_file and rescue_key_file in agent.toml on {primary.host}"
+        )
     if replica_report.rescue_blocked and not replica_report.silent:
-        return f"does not reach port {primary_report.rescue_port} of {primary.host}; open it in the firewall"
+        return f"cannot reach port {primary_report.rescue_port} of {primary.host}; open it in the firewall"
     return ""
 
 
@@ -143,5 +153,5 @@ def why_no_copy(
     may_be_rebuilt = policy.rebuild_automatically or (policy.rebuild_unacknowledged and not rewinds)
     if not may_be_rebuilt or primary.flavor is None or uses_clone_plugin(dialect_of(primary), policy):
         return ""
-    agents = " or agents that allow copies" if may_use_agents(primary, policy) else ""
-    return f"{primary.key} may need a copy after a crash; configure a `rebuild` hook{agents}"
+    agents = " or allow the agents to copy data" if may_use_agents(primary, policy) else ""
+    return f"{primary.key} may need a rebuild from another server after a crash; configure a `rebuild` hook{agents}"

@@ -55,7 +55,9 @@ def find_disk_problems(
         yield report_not_ready("disk-nearly-full", evidence, advice, key)
     elif usage is not None and policy.max_log_size and stuck_bytes > policy.max_log_size:
         sizes = f"{size_text(usage.total_bytes)}, more than {size_text(policy.max_log_size)}"
-        advice = _advise_purge(key, usage) | by_hand("let the server that needs them catch up, or raise max-log-size")
+        advice = _advise_purge(key, usage) | by_hand(
+            "let the server that needs these logs catch up, or raise max-log-size"
+        )
         yield report_not_ready(
             "binary-logs-too-large", f"the binary logs of {key} take {sizes}{_describe_kept_logs(usage)}", advice, key
         )
@@ -74,7 +76,9 @@ def _advise_purge(server: InstanceKey, usage: LogUsage) -> Advice:
     """Return the command that purges safely, unless it would free little or is known to fail."""
     if usage.is_purged or usage.obstacle or 4 * usage.purgeable_bytes <= usage.kept_bytes:
         return NO_ADVICE
-    return Advice.of(advised.purge_logs(server).that(f"frees {size_text(usage.purgeable_bytes)} that no member needs"))
+    return Advice.of(
+        advised.purge_logs(server).that(f"frees {size_text(usage.purgeable_bytes)} of binary logs that no server needs")
+    )
 
 
 def find_given_up_members(cluster: Cluster) -> Iterator[Condition]:

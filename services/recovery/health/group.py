@@ -38,19 +38,25 @@ _report_not_monitored: Final = partial(build_problem, Condition.TYPE_MONITORED)
 _report_not_serving: Final = partial(build_problem, Condition.TYPE_SERVICES)
 
 _QUORUM: Final = by_hand("start or reconnect a majority of the nodes")
-_BACKEND: Final = by_hand("make the shared backend reachable and writable; if it has lost commits, create a new group")
+_BACKEND: Final = by_hand(
+    "make the shared backend database reachable and writable; "
+    "if it has lost commits, set up a new group of primacy nodes"
+)
 _MEMBER_BLOCKERS: Final = {
-    "NO_QUORUM": ("has no contact with a majority of the voters", "check its network"),
-    "NO_BACKEND": ("cannot use the shared backend", "see `primacy node status` on that node"),
-    "NO_LEADER": ("knows no leader", "check its network"),
-    "STORE_STALLED": ("takes too long to write to its store", "check its disk"),
-    "STORE_FAILED": ("has a store that has failed or is full", "check its disk"),
-    "QUARANTINED": ("may have lost data, and does not vote", "replace it with a new member"),
-    "CLOCK_DRIFT": ("has no leader lease, because a clock drifts", "fix the clock"),
-    "NOT_READY": ("has no working recovery service", "see the log of recovery on that node"),
-    "CATCHING_UP": ("lags far behind", "wait, or check its disk and network"),
-    "VERSION": ("does not support the version of the group", "upgrade it"),
-    "REMOVED": ("was removed from the group", "stop it, or add it as a new member"),
+    "NO_QUORUM": ("has no contact with a majority of the voting nodes", "check its network"),
+    "NO_BACKEND": ("cannot use the shared backend database", "see `primacy node status` on that node"),
+    "NO_LEADER": ("knows no leader node", "check its network"),
+    "STORE_STALLED": ("takes too long to write to its data store", "check its disk"),
+    "STORE_FAILED": ("has a data store that has failed or is full", "check its disk"),
+    "QUARANTINED": ("may have lost data, and does not vote", "replace it with a new node"),
+    "CLOCK_DRIFT": ("cannot act as leader, because a node's clock drifts", "fix the clock"),
+    "NOT_READY": (
+        ("reports that the recovery service is not working"),
+        "see the log of the recovery service on that node",
+    ),
+    "CATCHING_UP": ("lags far behind the leader node", "wait, or check its disk and network"),
+    "VERSION": ("runs a primacy version that is too old for the other nodes", "upgrade it"),
+    "REMOVED": ("was removed from the group of primacy nodes", "stop it, or add it as a new node"),
 }
 
 
@@ -141,7 +147,9 @@ def restrict_advice_without_quorum(advice: Advice, restore: Advice) -> Advice:
 
 
 def report_service_down(node: str, service: str) -> Condition:
-    return _report_not_serving("service-down", f"{service} on {node} is not serving", "start it, or see its log")
+    return _report_not_serving(
+        "service-down", f"the {service} service on {node} is not serving", "start it, or see its log"
+    )
 
 
 def why_blind(node: str, services_down: Collection[str], staleness: timedelta | None) -> Condition | None:
@@ -151,13 +159,17 @@ def why_blind(node: str, services_down: Collection[str], staleness: timedelta | 
             return report_service_down(node, service)
     if staleness is not None and staleness <= STALE_AFTER:
         return None
-    evidence = f"{node} has no recent reading of any server"
-    return _report_not_monitored("no-readings", evidence, "see the log of discovery on that node", unknown=True)
+    evidence = f"{node} has not probed any MySQL server recently"
+    return _report_not_monitored(
+        "no-readings", evidence, "see the log of the discovery service on that node", unknown=True
+    )
 
 
 def report_overload(node: str) -> Condition:
-    evidence = f"{node} cannot read all servers in time"
-    return _report_not_monitored("old-readings", evidence, "give discovery more CPU, or raise its poll interval")
+    evidence = f"{node} cannot probe all MySQL servers in time"
+    return _report_not_monitored(
+        "old-readings", evidence, "give the discovery service more CPU, or raise its poll interval"
+    )
 
 
 def report_disk_nearly_full(node: str, directory: str, free_bytes: int) -> Condition:
@@ -183,9 +195,11 @@ def report_disk_read_only(node: str, directory: str) -> Condition:
 
 
 def report_failing_store(node: str) -> Condition:
-    advice = by_hand(f"check the disk of {node}; the log of discovery has the error")
-    advice |= by_hand("stop the node, delete discovery.db*, and start it").when("that cache is damaged")
-    return _report_not_serving("store-failing", f"discovery on {node} cannot write to its store", advice)
+    advice = by_hand(f"check the disk of {node}; the log of the discovery service has the error")
+    advice |= by_hand("stop the node, delete discovery.db*, and start it").when("that cache file is damaged")
+    return _report_not_serving(
+        "store-failing", f"the discovery service on {node} cannot write to its cache file", advice
+    )
 
 
 def report_unreadable_file(node: str, file: str) -> Condition:
@@ -203,7 +217,9 @@ def find_member_problems(node: str, status: consensus_pb2.GetStatusResponse) -> 
     for blocker in status.blockers:
         name = names.get(blocker, "BLOCKED")
         evidence, advice = _MEMBER_BLOCKERS.get(name, ("is blocked", "see its log"))
-        yield _report_not_serving(f"member-{name.lower().replace('_', '-')}", f"consensus on {node} {evidence}", advice)
+        yield _report_not_serving(
+            f"member-{name.lower().replace('_', '-')}", f"the consensus service on {node} {evidence}", advice
+        )
 
 
 def find_certificate_problems(
@@ -244,9 +260,9 @@ def assess_group(
         *_find_silent_nodes(view),
         *_find_node_differences(view.reports),
     ]
-    led = "through the shared backend" if view.has_shared_backend else "a majority of the voters"
+    led = "through the shared backend" if view.has_shared_backend else "a majority of the voting nodes"
     proofs = {
-        Condition.TYPE_MONITORED: "every responding node reads its servers in time",
+        Condition.TYPE_MONITORED: "every responding node probes its MySQL servers in time",
         Condition.TYPE_FAILOVER_READY: "automatic recoveries are neither switched off nor paused",
         Condition.TYPE_QUORUM: f"{leader} leads {led}",
         Condition.TYPE_SERVICES: f"all services are serving on {', '.join(report.node for report in view.reports)}",
@@ -267,7 +283,10 @@ def _find_quorum_problem(view: GroupView, leader: str) -> Condition | None:
         return None
     evidence = f"{view.local.node} sees no leader with a quorum of primacy's nodes; failovers need one"
     if status.backend_problem:
-        evidence = f"{view.local.node} cannot use the shared backend, and starts no failover: {status.backend_problem}"
+        evidence = (
+            f"{view.local.node} cannot use the shared backend database, and starts no failover: "
+            f"{status.backend_problem}"
+        )
     return build_problem(Condition.TYPE_QUORUM, NO_QUORUM, evidence, advise_quorum(view), critical=True)
 
 
@@ -303,9 +322,9 @@ def _find_automation_problems(
         evidence = f"automatic recoveries are paused until {moment(paused_until)}, because too many have run recently"
         yield report_not_ready("brake", evidence, CIRCUIT_BREAKER_RESET)
     if not any(report.holds_lease for report in view.reports):
-        evidence = "no recovery can start until a node holds the leader's lease"
+        evidence = "no recovery can start until a primacy node is confirmed as leader"
         yield report_not_ready(
-            "no-lease", evidence, f"see the logs of recovery and consensus on {leader}", unknown=True
+            "no-lease", evidence, f"see the logs of the recovery and consensus services on {leader}", unknown=True
         )
 
 
@@ -314,14 +333,14 @@ def _find_silent_nodes(view: GroupView) -> Iterator[Condition]:
     if names := ", ".join(sorted(name for name, report in view.peers.items() if report is None)):
         why = (
             NODE_DOWN,
-            f"recovery on {names} does not respond",
-            "start the node, or check the network and the recovery endpoint of its member",
+            f"the recovery service on {names} does not respond",
+            "start the node, or check the network and the recovery service address registered for that node",
         )
         if view.cut_off_sites:
             sites = format_names(view.cut_off_sites)
             evidence = (
-                f"site {sites} is cut off or down, and the other sites route to the primary: its servers, "
-                f"recovery on {names}, and the router {format_names(view.cut_off_routers)} do not respond"
+                f"site {sites} is cut off or down: its servers, the primacy nodes {names} and the router "
+                f"{format_names(view.cut_off_routers)} do not respond; the other sites route to the primary"
             )
             why = NODE_DOWN, evidence, f"check the network and the power of {sites}"
         yield _report_not_serving(*why)
@@ -333,8 +352,8 @@ def _find_node_differences(reports: Sequence[NodeReport]) -> Iterator[Condition]
     for first, second in combinations(reports, 2):
         comparable = first.applied_index == second.applied_index and first.state_digest and second.state_digest
         if comparable and first.state_digest != second.state_digest:
-            evidence = f"{first.node} and {second.node} have applied the same log entries, but their states differ"
-            advice = "keep copies of both stores, and replace the member that differs from the majority"
+            evidence = f"{first.node} and {second.node} have applied the same Raft log entries, but their states differ"
+            advice = "back up the data stores of both nodes, and replace the node that differs from the majority"
             yield _report_not_serving("states-differ", evidence, advice, critical=True)
         if first.version != second.version:
             evidence = f"{first.node} runs version {first.version}, {second.node} runs {second.version}"

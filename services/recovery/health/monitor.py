@@ -110,7 +110,7 @@ _DRY_RUN_INTERVAL_S, _DRY_RUN_INTERVAL_S_PER_SERVER = 5.0, 0.18
 """The minimum interval between dry runs while only positions change: for a small fleet, and for a large one."""
 _FAILOVER: Final = RecoveryKind.DEAD_PRIMARY
 _MAX_UNREAD: Final = 120
-_NO_DRY_RUN: Final = Advice.of(WaitUntil("primacy has checked its advice in a dry run"))
+_NO_DRY_RUN: Final = Advice.of(WaitUntil("primacy has worked out what to advise"))
 
 
 class _Interval(float, enum.Enum):
@@ -279,7 +279,7 @@ class HealthMonitor:
             server = self._state.snapshot.at(problem.server)
             cluster_id = given_cluster_id or (server.cluster_id if server is not None else "")
             if cluster_id not in self.clusters:
-                advice.append(problem.manual or Advice.of(WaitUntil("primacy has read its cluster")))
+                advice.append(problem.manual or Advice.of(WaitUntil("primacy has probed the server's cluster")))
             elif self._state.is_failing_over(self._now()):
                 advice.append(problem.manual or Advice.of(WaitUntil("the recovery that has just begun has ended")))
             else:
@@ -690,7 +690,7 @@ class HealthMonitor:
         except Exception as error:  # The data of one cluster must not end the verdict on the others.
             log.exception("recovery.no_dry_run", extra={"cluster": cluster_id})
             evidence = f"the dry run of a failover ended with an internal error: {type(error).__name__}"
-            return DryRun(None, report_not_ready("rehearsal-failed", evidence, "see the log of recovery"))
+            return DryRun(None, report_not_ready("rehearsal-failed", evidence, "see the log of the recovery service"))
 
 
 def _choose_interval(health: pb.ClusterHealth) -> _Interval:

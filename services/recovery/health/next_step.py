@@ -61,8 +61,8 @@ def _list_missing_steps(
         for server in servers:
             if str(server.key) not in health.agents:
                 yield by_hand(
-                    f"give {server.key} an agent, for its settings and its rejoin after a crash:"
-                    f" `primacy access invite --agent {server.key.host}`"
+                    f"install an agent for {server.key}, so that primacy can write its option file and rejoin it "
+                    f"after a crash: `primacy access invite --agent {server.key.host}`"
                 )
     if situation.policy.durability is None:
         yield from _list_durability_steps(situation, cluster_name)
@@ -70,7 +70,8 @@ def _list_missing_steps(
         yield advise_rolling_restart(cluster_name)
     if installation.voter_count is not None and installation.voter_count < 3:
         yield by_hand(
-            "add nodes until there are three, so that failovers survive the loss of one: `primacy access invite`"
+            "add primacy nodes until there are three, so that failovers still work if one node is lost: "
+            "`primacy access invite`"
         )
     if not installation.is_routed:
         yield by_hand(

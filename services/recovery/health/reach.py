@@ -84,10 +84,10 @@ def was_probed_since(
 def report_cut_off(node: str, cut_off: CutOff, records: Mapping[str, ClusterRecord]) -> Condition:
     names = sorted(record.alias for cluster_id in cut_off.cluster_ids if (record := records.get(cluster_id)))
     of_clusters = f" of {format_names(names)}" if names else ""
-    evidence = f"{node} cannot read any server{of_clusters}, although {cut_off.peer} can, so it does not lead"
+    evidence = f"{node} cannot be leader: it cannot probe any server{of_clusters}, although {cut_off.peer} can"
     advice = (
-        f"see the log of discovery on {node}, and check its firewall, DNS and password; if it should only vote, run"
-        f" `primacy node update {node} --preference 0`"
+        f"see the log of the discovery service on {node}, and check its firewall, DNS and password; "
+        f"if it should only vote, run `primacy node update {node} --preference 0`"
     )
     return build_problem(Condition.TYPE_MONITORED, NODE_CUT_OFF, evidence, advice)
 

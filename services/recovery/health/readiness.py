@@ -56,7 +56,7 @@ RECOVERY_BLOCKED: Final = "recovery-blocked"
 _NO_DRY_RUN: Final = report_not_ready(
     "not-rehearsed",
     "failover readiness has not been checked since the cluster or its policy changed",
-    Advice.of(WaitUntil("primacy has checked it again")),
+    Advice.of(WaitUntil("primacy has checked failover readiness again")),
     unknown=True,
 )
 _NOT_PUBLISHED: Final = report_not_ready(
@@ -71,12 +71,13 @@ _EXPECTED_BLOCKERS: Final = frozenset({
 _REASONS: Final = {
     WeaknessKind.REFUSED: (
         "failover-refused",
-        "correct that on {server}; `primacy preflight {primary}` has the statements",
+        "correct that on {server}; `primacy preflight {primary}` prints the statements",
     ),
     WeaknessKind.COMMITS_WAIT: ("commits-would-wait", "add a semi-sync replica, or set the policy's `--degrade-after`"),
     WeaknessKind.REPLICA_LOST: (
         "replica-would-be-lost",
-        "correct that on the replica, or accept it with a downtime; `primacy preflight {primary}` has the statements",
+        "correct that on the replica, or silence this warning with a downtime; "
+        "`primacy preflight {primary}` prints the statements",
     ),
 }
 """The reason and the advice for each weakness that breaks a promise."""
@@ -166,7 +167,7 @@ def _check_hung_primary(situation: Situation, side_effects: SideEffects) -> Cond
     if silence.successor is not None:
         return None
     evidence = f"a primary that hangs or is cut off would not be replaced, because {why_refused(silence)}"
-    advice = "set the durability to strict, require fencing by a hook, or relax loss_rule"
+    advice = "set the policy's durability to strict, require a fencing hook, or change loss_rule to allow data loss"
     return report_not_ready("silent-primary-refused", evidence, advice, situation.failed)
 
 
@@ -211,7 +212,7 @@ def assess_failover_readiness(
         problems = list(_find_group_problems(members))
     elif len(members) == 1:
         problems = [report_not_ready("no-replica", f"{members[0].key} has no replica", "add a replica", members[0].key)]
-        accepted = accepted or "it is a lone server"
+        accepted = accepted or "it is a standalone server"
     elif cluster.record is None or primary is None:
         problems.append(_NOT_PUBLISHED)
     elif dry_run is None or dry_run.plan is None or dry_run.refusal is not None:
@@ -221,7 +222,7 @@ def assess_failover_readiness(
         problems += _find_lost_replicas(dry_run.plan, members)
         problems += check_for_ready_replica(cluster, primary)
         lost = ", ".join(map(str, dry_run.plan.lost_replicas))
-        proof = f"a dry run promotes {dry_run.plan.successor}" + (
+        proof = f"a simulated failover promotes {dry_run.plan.successor}" + (
             f"; {lost} could not replicate from it" if lost else ""
         )
     problems += find_server_problems(cluster, primary) if primary is not None else ()
@@ -258,7 +259,7 @@ def find_overdue_drains(work: PlannedWork, now: datetime) -> Iterator[Condition]
 def _why_failover_is_off(primary: Instance | None, policy: Policy) -> str:
     """Return how an operator has excluded a primary from automatic failovers, or "" if it is not excluded."""
     if policy.mode is not Mode.ACT:
-        return f"the mode is {policy.mode.value}"
+        return f"the policy's mode is {policy.mode.value}"
     if primary is not None and primary.downtime is not None:
         return f"downtime by {primary.downtime.owner}"
     return ""
@@ -269,7 +270,10 @@ def _find_group_problems(members: Sequence[Instance]) -> Iterator[Condition]:
     groups = [server.group for server in members if server.group is not None and not server.reading.has_failed]
     online = sum(group.state is GroupMemberState.ONLINE for group in groups)
     if online < 3:
-        evidence = f"its group needs three online members to keep a majority after a failure, and has {online}"
+        evidence = (
+            f"its Galera cluster or replication group has {online} online members, "
+            "and needs three to keep a majority after a failure"
+        )
         yield report_not_ready("group-without-spare", evidence, "start or add a member")
 
 
@@ -285,7 +289,7 @@ def find_gate_problems(blocked: Iterable[BlockedFinding], gates: Iterable[Closed
 
 def find_rebuild_hook_problems(check_failure: str) -> Iterator[Condition]:
     if check_failure:
-        advice = "correct what the check reports; it runs again each minute"
+        advice = "correct what the hook's check reports; the check runs again each minute"
         yield report_not_ready("hook-check-failed", f"a rebuild would fail: {check_failure}", advice)
 
 
@@ -307,9 +311,9 @@ def find_login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[s
     for report in reversed(reports):
         if not (unchecked_ids := set(cluster_ids).difference(report.checked_cluster_ids)):
             continue
-        evidence = f"{report.node} has not checked recovery's account in this cluster yet"
+        evidence = f"{report.node} has not yet checked the MySQL account that it needs for failovers in this cluster"
         advice = Advice.of(WaitUntil(f"{report.node} has checked the account"))
-        advice |= by_hand("check that it knows the cluster").when("it persists")
+        advice |= by_hand("check that this node monitors the cluster").when("this persists")
         unchecked = report_not_ready("login-unchecked", evidence, advice, unknown=True)
         problems |= dict.fromkeys(unchecked_ids, unchecked)
     for report in reversed(reports):
@@ -320,7 +324,7 @@ def find_login_problems(reports: Sequence[NodeReport], cluster_ids: Collection[s
 def report_writable_start(server: InstanceKey) -> Condition:
     evidence = f"{server} starts writable, so after a restart it may acknowledge commits without a replica"
     advice = by_hand(
-        f"give it `read_only = ON` and the other options of the policy with `primacy preflight {server} --apply`",
+        f"set `read_only = ON` and the other options of the policy with `primacy preflight {server} --apply`",
     ).then(*advise_rolling_restart(str(server)).steps)
     return report_not_ready(STARTS_WRITABLE, evidence, advice, server)
 
@@ -341,32 +345,42 @@ def report_failed_login(
     node: str, server: InstanceKey, error: str, file: Path | None, number: int | None = None
 ) -> Condition:
     """Return the problem of a failed login. `number` is the MySQL error number, if there is one."""
-    advice = f"check the password in {file or 'mysql.password_file'} on {node}, and recovery's account on {server}"
+    advice = (
+        f"check the password in {file or 'mysql.password_file'} on {node}, and primacy's recovery account on {server}"
+    )
     if number is not None:
         advice = own_login_remedy(number, server) or advice
-    return report_not_ready("login-failed", f"recovery on {node} cannot log in to {server}: {error}", advice, server)
+    return report_not_ready(
+        "login-failed", f"the recovery service on {node} cannot log in to {server}: {error}", advice, server
+    )
 
 
 def report_wrong_password(node: str, server: InstanceKey, user: str, file: Path) -> Condition:
-    evidence = f"the account {user} on {server} has another password than {file} on {node}"
+    evidence = f"the account {user} on {server} has a different password from the one in {file} on {node}"
     return report_not_ready(
-        "password-wrong", evidence, f"put the current password of {user} into its file on {node}", server
+        "password-wrong", evidence, f"put the current password of {user} into the password file on {node}", server
     )
 
 
 def report_changed_key(node: str, server: InstanceKey) -> Condition:
-    evidence = f"recovery on {node} does not send its password to {server}, whose key is not the pinned one"
+    evidence = (
+        f"{node} does not send the MySQL password to {server}, "
+        "because the server's public key differs from the one saved earlier"
+    )
     advice = Advice.of(advised.delete_server_key(server), when="the server was rebuilt or got a new key")
     return report_not_ready("key-changed", evidence, advice, server)
 
 
 def report_missing_privileges(server: InstanceKey, privileges: Sequence[str], grants: tuple[str, ...]) -> Condition:
-    evidence = f"recovery's account lacks {', '.join(privileges)} on {server}"
+    evidence = f"primacy's recovery account lacks {', '.join(privileges)} on {server}"
     return report_not_ready("privileges-missing", evidence, Advice.of(RunSql(server, grants)), server)
 
 
 def report_events_would_stop(primary: Instance, cluster_name: str, event: str, grant: str) -> Condition:
-    evidence = f"scheduled events such as {event} would not run on a new primary: recovery may not enable them"
+    evidence = (
+        f"scheduled events such as {event} would not run on a new primary: "
+        "primacy's account lacks the privilege to enable them"
+    )
     by_operator = advised.set_policy(Scope(primary.cluster_id), cluster_name, move_events=False)
     advice = Advice.of(RunSql(primary.key, (grant,))) | Advice.of(by_operator, when="you enable them yourself")
     return report_not_ready("events-would-stop", evidence, advice, primary.key)
@@ -374,23 +388,26 @@ def report_events_would_stop(primary: Instance, cluster_name: str, event: str, g
 
 def report_stopped_events(primary: Instance, events: Sequence[EnableEvent]) -> Condition:
     first, more = events[0], and_more(len(events) - 1)
-    evidence = f"scheduled events are still disabled on {primary.key} as on a replica: {first.database}.{first.name}"
+    evidence = (
+        f"scheduled events do not run on the primary {primary.key}, because they are still SLAVESIDE_DISABLED: "
+        f"{first.database}.{first.name}"
+    )
     enable = RunSql(primary.key, render_sql(events[:_MAX_EVENTS], dialect_of(primary)))
-    advice = Advice.of(enable, when="they are meant to run")
-    advice |= by_hand("disable or drop it on the primary").when("one is not meant to run")
+    advice = Advice.of(enable, when="these events are meant to run")
+    advice |= by_hand("disable or drop that event on the primary").when("an event is not meant to run")
     return report_not_ready("events-stopped", evidence + more, advice, primary.key)
 
 
 def report_unusable_upstream_password(node: str, problem: str, advice: str) -> Condition:
-    evidence = f"an import might not continue on a new primary: on {node}, {problem}"
+    evidence = f"replication from an external source might not resume on a new primary: on {node}, {problem}"
     return report_not_ready("upstream-password", evidence, f"on {node}, {advice}")
 
 
 def report_missing_replication_account(node: str, server: InstanceKey) -> Condition:
     return report_not_ready(
         "no-replication-account",
-        f"{server} has no stored replication account (START REPLICA USER=…), and recovery on {node} knows none:"
-        " it could not connect to a new primary",
+        f"{server} could not connect to a new primary: "
+        f"its replication account was given only with START REPLICA USER=…, and none is configured on {node}",
         "set mysql.replication_user and its password file, or store the account in the channel",
         server,
     )

@@ -27,7 +27,9 @@ _FOLLOWING, _FAILING = RouterReport.STATE_FOLLOWING, RouterReport.STATE_FAILING
 _SILENT, _UNMATCHED = RouterReport.STATE_SILENT, RouterReport.STATE_UNMATCHED
 _BY_CLARITY: Final = (_FAILING, _UNMATCHED, RouterReport.STATE_REFUSED, RouterReport.STATE_NOT_UPDATED, _SILENT)
 """Router states, from the most to the least informative."""
-_CHECK_SETTINGS: Final = "check its address and account in the settings of recovery, or remove it there"
+_CHECK_SETTINGS: Final = (
+    "check the router's address and account in the recovery service's configuration, or remove that entry"
+)
 _UNINFORMED: Final = ", so it would not learn of a new primary"
 _KINDS: Final = {
     RouterReport.KIND_HAPROXY: "HAProxy",
@@ -52,8 +54,8 @@ def report_failing(router: str, error: str, kind: RouterReport.Kind.ValueType) -
 def report_chooses_writers(proxy: str, statements: str) -> Condition:
     """Return the problem of a ProxySQL whose monitor manages primacy's hostgroups. `statements` correct that."""
     evidence = (
-        f"{proxy} has a hostgroup of primacy in mysql_replication_hostgroups, so its monitor undoes changes, and "
-        "makes any online reader with read_only = 0 a second writer"
+        f"{proxy} lists one of primacy's hostgroups in mysql_replication_hostgroups, so ProxySQL's monitor undoes "
+        "primacy's changes, and turns any online reader with read_only = 0 into a second writer"
     )
     return _report_not_ready(
         "router-chooses-writers", evidence, f"run `{statements}` on its admin interface, one by one"
@@ -147,7 +149,9 @@ def find_misrouted(reports: Iterable[RouterReport], primary: InstanceKey) -> Ite
             yield _report_problem(failures[0], "", critical=True)
         elif outdated := [report for report in not_following if not _routes_to(report, primary)]:
             report = _pick_clearest(outdated)
-            yield _report_problem(report, f"; it last had the former primary {report.primary}", critical=True)
+            yield _report_problem(
+                report, f"; at its last report it routed to the former primary {report.primary}", critical=True
+            )
         elif (report := _pick_clearest(router_reports)).state == _UNMATCHED:
             yield _report_problem(report, "")
         # Several nodes may report the same warning.
@@ -178,7 +182,7 @@ def _report_problem(
     advice: Advice | str
     match report.state:
         case RouterReport.STATE_REFUSED:
-            reason, evidence = "router-refused", f"the credential of the router {name} is refused"
+            reason, evidence = "router-refused", f"primacy refuses the credential of the router {name}"
             advice = (
                 "invite it again with `primacy access invite --router NAME`, or put a new token into its --token-file"
             )
@@ -186,14 +190,20 @@ def _report_problem(
             reason, evidence = ROUTER_FAILING, f"the router {name} {report.error}"
             advice = f"{ALLOW_ROUTER}; if names have changed, generate its configuration again"
             if report.kind == RouterReport.KIND_PROXYSQL:
-                advice = "check that connection from its host, and its rows with `primacy router proxysql`"
+                advice = (
+                    "check that connection from the ProxySQL host, "
+                    "and check its mysql_servers rows with `primacy router proxysql`"
+                )
         case RouterReport.STATE_UNMATCHED:
             reason, evidence = "router-unmatched", f"the router {name} {report.error}"
-            advice = "add that address to recovery.proxysql_addresses, or delete its row if it is no member"
+            advice = (
+                "add that address to recovery.proxysql_addresses, "
+                "or delete its row in ProxySQL if that server is not in the cluster"
+            )
         case _ if report.error:
             reason, evidence, advice = "router-not-updated", f"primacy cannot update {report.error}", _CHECK_SETTINGS
         case _:
-            reason, evidence = "router-silent", f"the router {name} has stopped following the nodes"
+            reason, evidence = "router-silent", f"the router {name} no longer fetches routing updates from primacy"
             forget = Advice.of(advised.forget_router(name), when="it is permanently gone")
             advice = by_hand("start HAProxy there, or see its log") | forget
     return _report_not_ready(reason, evidence + consequence, advice, server, critical=critical)

@@ -98,7 +98,7 @@ _ORDER: Final = (
     Condition.TYPE_FAILOVER_READY,
 )
 """The order of equally severe problems: by their effect on applications."""
-_WAIT: Final = by_hand("wait a few seconds, because this has just begun and may end by itself")
+_WAIT: Final = by_hand("wait a few seconds, because the problem has just begun and may end by itself")
 
 
 @dataclass(frozen=True, slots=True)

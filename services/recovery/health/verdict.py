@@ -30,7 +30,9 @@ _MAX_FURTHER_CAUSES: Final = 10
 DATA_CENTER_LOST: Final = "data-center-lost"
 NODE_DOWN: Final = "node-down"
 _WITHOUT_FAILOVER: Final = frozenset({"policy", "downtime", "no-replica", "failover-refused"})
-_FIRST_REPORT: Final = Advice.of(WaitUntil("analysis has reported")) | by_hand("see its log").when("it persists")
+_FIRST_REPORT: Final = Advice.of(WaitUntil("the analysis service has reported")) | by_hand(
+    "see the log of the analysis service"
+).when("this persists")
 ANALYSIS_CONDITION_TYPES: Final = (
     Condition.TYPE_MONITORED,
     Condition.TYPE_WRITABLE,
@@ -162,7 +164,7 @@ def complete_analysis_conditions(
     """
     by_type = {condition.type: condition for condition in reported if blindness is None}
     why = (
-        ("not-analysed", "analysis has not reported on this cluster", _FIRST_REPORT)
+        ("not-analysed", "the analysis service has not reported on this cluster", _FIRST_REPORT)
         if blindness is None
         else (blindness.reason, blindness.evidence, advice_from_proto(blindness.advice))
     )

@@ -83,8 +83,8 @@ def _relay_log_limit(subject: Subject) -> Verdict:
     if subject.server.variables.get("relay_log_space_limit") != "0":
         return None
     remedy = (
-        "set it to about a tenth of the disk in the option file, then restart the server; a replica at that limit"
-        " acknowledges no commit until it has applied some"
+        "set it to about a tenth of the disk size in the option file, then restart the server; "
+        "at that limit, a replica sends no semi-sync acknowledgements until it has applied part of its relay log"
     )
     return Fault("relay_log_space_limit = 0", remedy=remedy)
 
@@ -112,8 +112,8 @@ BINARY_LOG_RULES: Final = (
     Problem(
         "binlog-storage-engine",
         Impact.RISK,
-        "a binary log inside InnoDB rules out semi-sync and so every durability but async, the agent's rescue, rewind"
-        " and copy, and the export of errant transactions",
+        "with the binary log stored in InnoDB, semi-sync is unavailable, so the durability can only be async; "
+        "agents cannot fetch or truncate the log or copy the server, and errant transactions cannot be exported",
         _log_engine,
     ),
     Problem(
@@ -143,7 +143,7 @@ BINARY_LOG_RULES: Final = (
     Problem(
         "binlog-row-image",
         Impact.NOTE,
-        "an export of its errant transactions cannot check them for conflicts",
+        "when its errant transactions are exported, primacy cannot check them for conflicts with the primary's rows",
         Wanted(("binlog_row_image",), among("FULL"), "FULL"),
     ),
     Problem(
@@ -167,7 +167,8 @@ BINARY_LOG_RULES: Final = (
     Problem(
         "binlog-expiry",
         Impact.RISK,
-        "a server that is down for longer needs a rebuild, because the binary logs that it needs are purged",
+        "a server that is down for longer than the expiry time needs a rebuild, "
+        "because the binary logs that it needs are purged",
         _kept_for(lambda seconds: seconds == 0 or seconds >= _DAY_S, "less than a day"),
     ),
     Problem(
@@ -179,13 +180,14 @@ BINARY_LOG_RULES: Final = (
     Problem(
         "binlog-expiry-beside-policy",
         Impact.RISK,
-        "the server purges binary logs that the policy would keep for an absent member, which must then be rebuilt",
+        "the server purges binary logs that the policy would keep for a server that is down, "
+        "which then needs a rebuild",
         _purges_by_itself,
     ),
     Problem(
         "relay-log-space-limit",
         Impact.NOTE,
-        "a replica that returns fetches its whole backlog at once, and no purge keeps that from filling its disk",
+        "a replica that was down downloads its whole backlog at once, and its relay logs can fill the disk",
         _relay_log_limit,
     ),
 )
@@ -236,8 +238,8 @@ def _plugins(subject: Subject) -> Verdict:
         return None
     names = [subject.dialect.semi_sync_words[number] for number in missing]
     installs = (f"INSTALL PLUGIN rpl_semi_sync_{name} SONAME 'semisync_{name}.so'" for name in names)
-    missing_sides = " and of the ".join(sides[number] for number in missing)
-    return Fault(f"not installed: the side of the {missing_sides}", unlocked(subject, *installs))
+    missing_sides = " and ".join(sides[number] for number in missing)
+    return Fault(f"semi-sync plugin not installed: {missing_sides}", unlocked(subject, *installs))
 
 
 def _enough_replicas(subject: Subject) -> Verdict:
@@ -248,7 +250,7 @@ def _enough_replicas(subject: Subject) -> Verdict:
     if wanted is None:
         return Undecided("the number of acknowledgements that commits wait for was not read")
     able = [replica for replica in subject.replicas if replica.semi_sync.replica_enabled]
-    fix: tuple[tuple[str, ...], str] = ((), "enable it on another replica, or add one")
+    fix: tuple[tuple[str, ...], str] = ((), "enable semi-sync on another replica, or add a semi-sync replica")
     enough = max(len(able) - 1, 1)  # One of them is promoted in a failover.
     if not subject.dialect.mariadb and wanted > enough:
         fix = set_variable(subject.dialect, _name(subject, "source_wait_for_replica_count"), str(enough))
@@ -270,14 +272,19 @@ def _timeout(subject: Subject) -> Verdict:
     if not state.source_enabled:
         return None
     if state.timeout is None:
-        return Undecided("its timeout was not read")
+        return Undecided("its semi-sync timeout could not be read")
     if state.timeout >= LONG_ENOUGH:
         return None
     statements, remedy = set_variable(
         subject.dialect, _name(subject, "source_timeout"), str(int(LONG_ENOUGH.total_seconds() * 1000))
     )
     severity = Impact.RISK if state.timeout < _SHORTEST else None
-    return Fault(f"commits wait for {state.timeout.total_seconds():g} s at most", statements, remedy, severity)
+    return Fault(
+        f"commits wait for a semi-sync replica for {state.timeout.total_seconds():g} s at most",
+        statements,
+        remedy,
+        severity,
+    )
 
 
 def _wait_point(subject: Subject) -> Verdict:
@@ -285,7 +292,7 @@ def _wait_point(subject: Subject) -> Verdict:
     if not state.source_enabled:
         return None
     if not state.wait_point:
-        return Undecided("where commits wait was not read")
+        return Undecided("its semi-sync wait point could not be read")
     if state.wait_point.upper() == "AFTER_SYNC":
         return None
     name = _name(subject, "source_wait_point")

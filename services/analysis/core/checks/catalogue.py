@@ -51,13 +51,17 @@ _CHECKED: Final[Mapping[FindingKind, Problem]] = {
     _N.SEVERAL_PRIMARIES: replace(_DAMAGE, contradicts=Claim.WRITABLE, check=outages.several_primaries).breaks(
         "primacy cannot tell which server to replace"
     ),
-    _N.UNPUBLISHED_WRITER: replace(_OUTAGE, check=outages.unpublished_writers).breaks("it would be a second writer"),
+    _N.UNPUBLISHED_WRITER: replace(_OUTAGE, check=outages.unpublished_writers).breaks(
+        "after a failover, it would be a second writer"
+    ),
     _N.SERVER_DOWN: replace(_UNREAD, check=outages.down),
     _N.PROBER_REFUSED: replace(_WARNING, contradicts=Claim.MONITORED, check=outages.refused),
     _N.SERVER_UNMONITORED: replace(_UNREAD, check=outages.unmonitored).breaks(
         "a failover would not re-point that server"
     ),
-    _N.GROUP_MEMBER_NOT_ONLINE: replace(_BEHIND, check=outages.not_online).risks("it cannot be elected"),
+    _N.GROUP_MEMBER_NOT_ONLINE: replace(_BEHIND, check=outages.not_online).risks(
+        "the group cannot elect it as primary"
+    ),
     _N.GREY_FAILURE: replace(_WARNING, check=outages.impaired),
     _N.REPLICA_BROKEN: replace(_STOPPED, alarm_delay=timedelta(seconds=2), check=outages.broken),
     _N.REPLICA_NOT_RECEIVING: replace(_STOPPED, check=outages.not_receiving, statements=channels.start),
@@ -73,7 +77,7 @@ _CHECKED: Final[Mapping[FindingKind, Problem]] = {
         _WARNING, contradicts=Claim.CONSISTENT, check=losses.errant_transactions, judge=servers.errant_unknown
     ).breaks("it cannot be promoted, and may be unable to replicate from a new primary"),
     _N.DATA_DRIFT: replace(_WARNING, contradicts=Claim.CONSISTENT, check=losses.data_drift).breaks(
-        "it is promoted last, and its rows then become those of the cluster"
+        "it is promoted only as a last resort; its differing rows would then become the cluster's data"
     ),
     _N.UNACKNOWLEDGED_TRANSACTIONS: replace(
         _WARNING, contradicts=Claim.REPLICATING, check=losses.unacknowledged_transactions
@@ -83,7 +87,9 @@ _CHECKED: Final[Mapping[FindingKind, Problem]] = {
     _N.DURABILITY_REDUCED: replace(_WARNING, contradicts=Claim.DURABLE, check=outages.less_durable).risks(
         "transactions that it commits now may be lost in a failover"
     ),
-    _N.GTID_INCOMPLETE: replace(_BEHIND, check=weaknesses.gtid_incomplete).risks("a failover may lose replicas"),
+    _N.GTID_INCOMPLETE: replace(_BEHIND, check=weaknesses.gtid_incomplete).risks(
+        "a failover may leave replicas behind"
+    ),
     _N.SEVERAL_WRITABLE: replace(
         _RESTART, contradicts=Claim.WRITABLE, check=weaknesses.several_writable, statements=servers.set_read_only
     ).breaks("a write to it becomes an errant transaction, which prevents its promotion or is lost"),

@@ -98,7 +98,10 @@ def _net_timeout_and_heartbeat(subject: Subject) -> Verdict:
     statements, remedy = set_variable(subject.dialect, name, "10")
     problem = f"{name} = {value} s, and heartbeats come every {max(periods).total_seconds():g} s"
     return Fault(
-        problem, statements, "; ".join(filter(None, ("then the timers of the channel", remedy))), variables={name: "10"}
+        problem,
+        statements,
+        "; ".join(filter(None, (("then set the channel's heartbeat period and retry timers"), remedy))),
+        variables={name: "10"},
     )
 
 
@@ -132,7 +135,10 @@ def _left_over(subject: Subject) -> Verdict:
     if not left:
         return None
     drops = (subject.dialect.stop_replica, subject.dialect.reset_replica_all)
-    words = "; ".join(f"{_named(channel)}it is the primary, and has a channel to {channel.source}" for channel in left)
+    words = "; ".join(
+        (f"{_named(channel)}it is the primary, and still has a replication channel to {channel.source}")
+        for channel in left
+    )
     return Fault(words, tuple(str(drop(channel.name)) for channel in left for drop in drops))
 
 
@@ -165,9 +171,9 @@ def _source_by_name(subject: Subject) -> Verdict:
     if not replicas:
         return None
     return Fault(
-        f"its host name is in the channel of {', '.join(replicas)}",
+        f"replicas connect to it by host name: {', '.join(replicas)}",
         remedy="on each database host, which this check cannot see: `echo 'options timeout:1' >> /etc/resolv.conf`"
-        " shortens that to 4 to 8 s; or list all servers in /etc/hosts, if their addresses never change",
+        " shortens the wait to 4 to 8 s; or list all servers in /etc/hosts, if their addresses never change",
     )
 
 
@@ -178,7 +184,8 @@ def _reverse_lookups(subject: Subject) -> Verdict:
         return None
     return Fault(
         "skip_name_resolve = OFF",
-        remedy="unless an account has a host name, skip_name_resolve = ON in the option file, then restart the server",
+        remedy="if no account is defined by host name, "
+        "set skip_name_resolve = ON in the option file, then restart the server",
     )
 
 
@@ -217,7 +224,7 @@ CHANNEL_RULES: Final = (
     Problem(
         "net-timeout",
         Impact.RISK,
-        "it needs this long to notice a hung source and reconnect",
+        "it notices a hung source and reconnects only after this timeout",
         Wanted(
             ("replica_net_timeout", "slave_net_timeout"),
             is_number(lambda value: 0 < value <= 60),
@@ -270,7 +277,7 @@ def _event_scheduler(subject: Subject) -> Verdict:
     value = there.upper()
     how = Setting.FILE if "DISABLED" in (here.upper(), value) else Setting.DYNAMIC
     statements, remedy = set_variable(subject.dialect, "event_scheduler", value, how)
-    return Fault(f"event_scheduler = {here}, at the primary {there}", statements, remedy)
+    return Fault(f"event_scheduler = {here}, but {there} on the primary", statements, remedy)
 
 
 def _keyless_tables(subject: Subject) -> Verdict:
@@ -278,7 +285,7 @@ def _keyless_tables(subject: Subject) -> Verdict:
         return subject.unread(KEYLESS_TABLES)
     if not (tables := subject.server.keyless_tables):
         return None
-    return Fault(f"no primary or unique key in {', '.join(tables)}", remedy="add a primary key to each large one")
+    return Fault(f"no primary or unique key in {', '.join(tables)}", remedy="add a primary key to each large table")
 
 
 APPLIER_RULES: Final = (
@@ -291,7 +298,7 @@ APPLIER_RULES: Final = (
     Problem(
         "offline-mode",
         Impact.NOTE,
-        "it accepts no connections from applications; a promotion ends that",
+        "it refuses application connections; primacy switches offline_mode off if it promotes this server",
         Wanted(("offline_mode",), is_off, "OFF"),
     ),
     Problem(
@@ -303,8 +310,8 @@ APPLIER_RULES: Final = (
     Problem(
         "preserve-commit-order",
         Impact.RISK,
-        "its appliers commit in another order: applications can read states that never existed, and after a crash"
-        " transactions in between may be missing",
+        "its parallel workers commit out of order: "
+        "applications can read states that never existed on the primary, and a crash can leave gaps",
         Wanted(
             ("replica_preserve_commit_order", "slave_preserve_commit_order"),
             is_on,

@@ -172,7 +172,7 @@ def set_back_primaries(view: ClusterView) -> Iterator[Seen]:
         setback = server.setback and server.setback.whole
         if setback is None or (setback.of_replica and not setback.reused):
             continue
-        text = "its binary log position went backwards, as after a restore"
+        text = "its binary log position went backwards, for example through a restore"
         text += f" (it lost {_shown(setback.gtid_set)})" if setback.gtid_set else ""
         may_differ = setback.reused or not setback.gtid_set
         text += ", so its replicas may have different data" if may_differ else ""
@@ -197,7 +197,10 @@ def unacknowledged_transactions(view: ClusterView) -> Iterator[Seen]:
         if not harmless or server.takes_writes or server.setback is not None:
             continue
         if isinstance(extra := view.only_on(server), Has) and is_within(extra.transactions, harmless):
-            text = f"it needs a rebuild, because it has {_counted(extra.transactions)} that no client saw committed"
+            text = (
+                "it needs a rebuild: "
+                f"it has {_counted(extra.transactions)} whose commit was never confirmed to a client"
+            )
             yield Seen(server.key, text, gtid_set=str(extra.transactions))
 
 
@@ -218,9 +221,12 @@ def errant_transactions(view: ClusterView) -> Iterator[Seen]:
             yield Seen(instance.key, f"it has errant transactions: {_shown(errant)}", gtid_set=errant)
         elif not errant and instance.key not in reported and (newest := _overtaken_write(instance, view)):
             reset = by_hand(
-                "stop its replication, run RESET MASTER there (which breaks its own replicas), and start it"
+                "stop its replication, run RESET MASTER there (which breaks its own replicas), "
+                "and start replication again"
             )
-            advice = reset.when(f"those under server id {instance.server_id} in its binary log have changed no data")
+            advice = reset.when(
+                f"the transactions with server_id {instance.server_id} in its binary log changed no data"
+            )
             yield Seen(instance.key, f"it has errant transactions, the newest of which is {newest}", advice)
         elif instance.role is Role.DIVERGED and instance.sources and not _is_explained_by_setback(instance, view):
             text = "it has diverged: its data may differ from the primary's, even if the GTIDs match"

@@ -67,14 +67,14 @@ _SMALLEST_GROUP: Final = 3
 ACKNOWLEDGING_REPLICA: Final = by_hand("start or repair a semi-sync replica")
 
 OURS: Final = {
-    FailureKind.ACCESS_DENIED: ("it refuses the account of primacy", "correct the account or its password"),
+    FailureKind.ACCESS_DENIED: ("it refuses primacy's monitoring account", "correct the account or its password"),
     FailureKind.PRIVILEGE_MISSING: (
-        "the account of primacy lacks privileges",
+        "primacy's monitoring account lacks privileges",
         "grant the privileges listed in docs/reference/accounts.md",
     ),
     FailureKind.SATURATED: ("it accepts no further connections", "raise max_connections, or end idle sessions"),
     FailureKind.NOT_MYSQL: ("the process on that port is not a MySQL server", "correct the endpoint"),
-    FailureKind.NAME_NOT_RESOLVED: ("its name has no address", "correct its name or the DNS configuration"),
+    FailureKind.NAME_NOT_RESOLVED: ("its host name does not resolve", "correct its name or the DNS configuration"),
 }
 """Probe failures that do not show whether the server is dead, with cause and work."""
 
@@ -84,7 +84,7 @@ _USELESS: Final = frozenset({FailureKind.REFUSED, FailureKind.NOT_UNDERSTOOD})
 
 
 def _make_readable(server: InstanceKey) -> ByHand:
-    return ByHand(f"correct that error on {server}, so that primacy can read it", server)
+    return ByHand(f"correct that error on {server}, so that primacy can probe it", server)
 
 
 def _answer(instance: Instance, name: str = "it") -> str:
@@ -165,12 +165,12 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, Advice]:
     if first.commit_wait is not None and _commits_wait(first, view):
         return why_commits_wait(first.key, first.commit_wait, view.context.now)
     if first.is_outside_group:
-        return f"{first.key} runs outside its group", _return_to_group(first)
+        return f"{first.key} is running, but has not joined its replication group", _return_to_group(first)
     if first.sources and (first.role is Role.PRIMARY or not all(view.sources.values())):
         state = "is read-only, and is" if first.read_only else "is"
         return f"the primary {first.key} {state} configured as a replica of {first.sources[0]}", NO_ADVICE
     if first.sources:
-        return f"every server of the cluster is a replica, also {first.key}", NO_ADVICE
+        return f"every server of the cluster is a replica, including {first.key}", NO_ADVICE
     if first.setback is not None:
         return f"{first.key} is read-only, and its binary log position went backwards", NO_ADVICE
     may_lack = first is not view.primary or any(_may_have_more(server, first) for server in view.in_order())
@@ -193,9 +193,9 @@ def _without_majority(member: Instance, group: GroupState) -> tuple[str, Advice]
         else "set group_replication_force_members to its group_replication_local_address"
     )
     return (
-        f"{member.key} has no contact with the majority of its group, so it cannot commit",
+        f"{member.key} has no contact with the majority of its replication group, so it cannot commit",
         by_hand("start the other members, or repair the network between them")
-        | by_hand(f"{last_resort} there").when("they are lost for good"),
+        | by_hand(f"{last_resort} there").when("the other members are permanently lost"),
     )
 
 
@@ -222,7 +222,7 @@ def unpublished_writers(view: ClusterView) -> Iterator[Seen]:
             continue
         published = f"the primary is {primary.key}"
         if not server.writable:
-            revoke = ByHand("revoke the privilege that exempts their accounts from read_only")
+            revoke = ByHand("revoke the privilege that exempts the clients' accounts from read_only")
             advice = Advice.of(StopClients(server.key), revoke)
             yield Seen(server.key, f"it is read-only, but clients write to it; {published}", advice)
         elif primary.leads:
@@ -258,7 +258,9 @@ def refused(view: ClusterView) -> Iterator[Seen]:
             description = f"{reason[0]}: {instance.reading.error}" if instance.reading.error else reason[0]
             is_denied = instance.reading.failure_kind is FailureKind.ACCESS_DENIED and instance.reading.error_number
             remedy = (is_denied and own_login_remedy(instance.reading.error_number, instance.key)) or reason[1]
-            yield Seen(instance.key, description, by_hand(f"{remedy}; until then a live server may be treated as dead"))
+            yield Seen(
+                instance.key, description, by_hand(f"{remedy}; until then primacy may treat a running server as dead")
+            )
 
 
 def unmonitored(view: ClusterView) -> Iterator[Seen]:
@@ -281,12 +283,12 @@ def unmonitored(view: ClusterView) -> Iterator[Seen]:
             if len(members) > sum(other.group is not None for other in view.in_order()):
                 missing += [key for key in members if key in unread]
         if missing:
-            why = unread[missing[0]].reason if missing[0] in unread else "another server is known at that endpoint"
+            why = unread[missing[0]].reason if missing[0] in unread else "that address belongs to another known server"
             first = [_make_readable(missing[0])] if why and missing[0] in unread else []
             yield Seen(
                 server.key,
-                f"it replicates to {names_of(missing)}, which primacy has not read and a failover would leave behind"
-                + (f" ({why})" if why else ""),
+                "it has replicas that primacy does not monitor, and that a failover would leave behind: "
+                f"{names_of(missing)}" + (f" ({why})" if why else ""),
                 _advice_for_unread(missing[0], *first),
             )
 
@@ -298,9 +300,9 @@ def discovery_of(server: InstanceKey) -> Request:
 
 def _advice_for_unread(server: InstanceKey, *first: ByHand) -> Advice:
     return (
-        Advice.of(*first, discovery_of(server), when="it is your server")
-        | by_hand("correct its report_host").when("that address does not reach it")
-        | by_hand("add it to discovery.ignore_replicas").when("it is a tool")
+        Advice.of(*first, discovery_of(server), when="that replica belongs to the cluster")
+        | by_hand("correct its report_host").when("the reported address is wrong")
+        | by_hand("add it to discovery.ignore_replicas").when("it is a tool that reads the binary log")
     )
 
 
@@ -311,12 +313,14 @@ def not_online(view: ClusterView) -> Iterator[Seen]:
             continue
         if member.is_outside_group:
             writes = ", and accepts writes that the group does not get" if member.takes_writes else ""
-            yield Seen(member.key, f"{member.key} runs outside its group{writes}", _return_to_group(member))
+            yield Seen(
+                member.key, f"{member.key} is running outside its replication group{writes}", _return_to_group(member)
+            )
         elif group.state not in (GroupMemberState.ONLINE, GroupMemberState.UNKNOWN):
             advice = by_hand("read its error log, and let it join the group again")
             if group.state is GroupMemberState.RECOVERING:
                 advice = Advice.of(WaitUntil("it has recovered")) | advice
-            yield Seen(member.key, f"its state in the group is {group.state.value}", advice)
+            yield Seen(member.key, f"its state in the replication group is {group.state.value}", advice)
 
 
 def _return_to_group(member: Instance) -> Advice:
@@ -397,7 +401,10 @@ def _skips_its_own(replica: Instance, channel: ReplicationChannel, view: Cluster
     if primary is None or (primary.sources and replica.takes_writes) or channel is not replica.channels[0]:
         return
     if replica.replicating and replica.server_uuid != primary.server_uuid and (own := lost_own(replica, primary)):
-        description = f"it has lost its own transactions {own}, and replication skips them"
+        description = (
+            f"it has lost transactions that it originally wrote ({own}); "
+            "replication skips them, because they have its own server_id"
+        )
         yield Seen(replica.key, description, channel=channel.name)
 
 
@@ -410,8 +417,8 @@ def _lacks_unlogged(replica: Instance, channel: ReplicationChannel, view: Cluste
         and (lacks := never_sent(replica, source))
     ):
         description = (
-            f"it lacks {lacks}, which {source.key} has in no binary log, as after the import of a dump with GTIDs;"
-            " its next connection will be refused"
+            f"it lacks {lacks}, which are not in the binary logs of {source.key} (typical after importing a dump with "
+            "GTIDs); its next connection will be refused"
         )
         yield Seen(replica.key, description, channel=channel.name)
 
@@ -517,7 +524,11 @@ def unprotected(view: ClusterView) -> Iterator[Seen]:
             online = sum(member.state is GroupMemberState.ONLINE for member in primary.group.members)
             if primary.group.members and online < _SMALLEST_GROUP:
                 description = f"if it fails now, its group has no majority: {online} members are online"
-                yield Seen(primary.key, description, by_hand("start or add members: a group needs three to lose one"))
+                yield Seen(
+                    primary.key,
+                    description,
+                    by_hand("start or add members: a group needs three members to survive the loss of one"),
+                )
             continue
         replicas = view.replicas_of(primary.key)
         by_gtid = any_by_gtid(replicas)
@@ -528,7 +539,9 @@ def unprotected(view: ClusterView) -> Iterator[Seen]:
         if is_exposed and view.context.judged.get(primary.key) not in _SAY_UNPROTECTED:
             details = "; ".join(f"{key}: {readiness.reasons[0].text}" for key, readiness in assessed[:3])
             why = details or "no server replicates from it"
-            advice = by_hand(f"repair or add a replica; `primacy preflight {primary.key}` shows what each one lacks")
+            advice = by_hand(
+                f"repair or add a replica; `primacy preflight {primary.key}` shows what each replica lacks"
+            )
             yield Seen(primary.key, f"if it fails now, no server can take over: {why}", advice)
 
 

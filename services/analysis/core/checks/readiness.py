@@ -81,17 +81,28 @@ READINESS_RULES: Final = (
         "a replica skips events with its own server id, and a source treats two replicas with the same id as one",
         _change_id,
     ),
-    _listing(FailedCheck.NO_LOG, "no server could fetch from it what it has replicated", _enable_log),
+    _listing(
+        FailedCheck.NO_LOG,
+        "if it is promoted, other servers cannot fetch the transactions that it replicated, "
+        "because they are not in its binary log",
+        _enable_log,
+    ),
     _listing(
         FailedCheck.NO_GTID,
-        "a failover loses it, unless it is promoted or at exactly the position of the new primary",
+        "after a failover it cannot be re-pointed, "
+        "unless it is at exactly the new primary's position or is promoted itself",
         _enable_gtids,
     ),
     _listing(FailedCheck.PURGED, "it cannot catch up", "rebuild it, unless its relay log has these transactions"),
     _listing(
         Lack.REPLICATION_ACCOUNT,
         "if this server is promoted, the others cannot connect to it as replicas",
-        "give it that account as the primary has it, with its plugin and REPLICATION SLAVE; use sql_log_bin = 0",
+        "create that account as on the primary (same authentication plugin, REPLICATION SLAVE), with sql_log_bin = 0",
     ),
-    Problem("not-ready", Impact.BREAKS, "as the primary, it would not serve applications as before", _shortfalls),
+    Problem(
+        "not-ready",
+        Impact.BREAKS,
+        "if it is promoted, applications may not work as they do on the current primary",
+        _shortfalls,
+    ),
 )

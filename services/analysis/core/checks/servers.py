@@ -116,8 +116,14 @@ def _supported(subject: Subject) -> Verdict:
     if series := " or ".join(
         f"{major}.{minor}" for major, minor in supported if (major, minor) > instance.version_numbers
     ):
-        return Fault(f"it runs {instance.version}", remedy=f"upgrade to {series}; until then, try a switchover")
-    return Fault(f"it runs {instance.version}, which is newer than tested", remedy="try a switchover")
+        return Fault(
+            f"it runs {instance.version}",
+            remedy=f"upgrade to {series}; until then, test this version with a switchover",
+        )
+    return Fault(
+        f"it runs {instance.version}, which is newer than the versions that primacy is tested with",
+        remedy="test this version with a switchover",
+    )
 
 
 def _lock_instrument(subject: Subject) -> Verdict:
@@ -139,7 +145,7 @@ def errant_unknown(subject: Subject) -> Verdict:
 def _alone(subject: Subject) -> Verdict:
     """A single server may be intended, so it has no finding."""
     alone = subject.is_primary and len(subject.cluster.servers) == 1
-    return Fault("no server that could be read replicates from it", remedy="add a replica") if alone else None
+    return Fault("it has no replica that primacy can probe", remedy="add a replica") if alone else None
 
 
 def _site(subject: Subject) -> Verdict:
@@ -163,7 +169,7 @@ IDENTITY_RULES: Final = (
     Problem(
         "read-only-at-start",
         Impact.RISK,
-        "if it restarts after a failover, it accepts writes until primacy fences it, and they are lost",
+        "if it restarts after a failover, it accepts writes until primacy fences it, and those writes are lost",
         _read_only_at_start,
     ),
     Problem(
@@ -178,12 +184,12 @@ IDENTITY_RULES: Final = (
         "if a backup holds the global read lock, a promotion takes longer, and ends all sessions with RELOAD or SUPER",
         _lock_instrument,
     ),
-    Problem("site", Impact.RISK, "rules about sites do not apply to it", _site),
-    Problem("version-unsupported", Impact.NOTE, "failovers are not tested with this series", _supported),
+    Problem("site", Impact.RISK, "the policy's site rules do not apply to it", _site),
+    Problem("version-unsupported", Impact.NOTE, "failovers are not tested with this release series", _supported),
     Problem(
         "report-host",
         Impact.NOTE,
-        "it is located by the address of its connection, not by its name, which fails with network address translation",
+        "primacy finds it by the IP address that it connects from, not by host name; this fails behind NAT",
         Wanted(("report_host",), bool, "<its name>", Setting.FILE, lambda subject: subject.is_replica),
     ),
 )
@@ -256,7 +262,7 @@ def _ungranted(
         and above.grants is not None
         and missing_privileges(above.grants, tasks, subject.dialect)
     ):
-        return Fault(problem, (), "the statement for the primary is replicated and solves it here, too")
+        return Fault(problem, (), "run the fix on the primary; it replicates to this server")
     return Fault(problem, unlogged(subject, *grants))
 
 
@@ -269,7 +275,10 @@ def _auth_plugins(subject: Subject) -> Verdict:
     if not (missing := missing_plugins(own, primary.auth_plugins)):
         return None
     return Fault(
-        "; ".join(f"{plugin.name} is not active, and is the plugin of {plugin.named_accounts}" for plugin in missing),
+        "; ".join(
+            (f"the authentication plugin {plugin.name} is not active, but is used by {plugin.named_accounts}")
+            for plugin in missing
+        ),
         remedy="; ".join(plugin_remedy(plugin.name, subject.instance.version_numbers) for plugin in missing),
     )
 
@@ -283,7 +292,7 @@ def _native_passwords(subject: Subject) -> Verdict:
     for plugin in subject.server.auth_plugins:
         if plugin.name == NATIVE_PASSWORD and plugin.active:
             return Fault(
-                f"{NATIVE_PASSWORD} is the plugin of {plugin.named_accounts}",
+                f"{NATIVE_PASSWORD} is used by {plugin.named_accounts}",
                 remedy=f"before an upgrade, {TO_CACHING_SHA2}",
             )
     return None
@@ -296,7 +305,7 @@ def _rejoin_account(subject: Subject) -> Verdict:
     if len(subject.replicas) > 1 and not subject.dialect.mariadb:
         return None
     return Fault(
-        "recoveries have no replication account for this server after another one was promoted",
+        "primacy has no replication account with which this server could rejoin after a failover",
         remedy="set mysql.replication_user and its password file on every node",
     )
 
@@ -336,8 +345,8 @@ def _unfenced_events(subject: Subject) -> Verdict:
     first, more = events[0], and_more(len(events) - 1)
     return Fault(
         f"read_only does not apply to the event {first.database}.{first.name} of {first.definer}{more}",
-        remedy=f"on the primary, give each a definer without {exempting_privilege(subject.dialect)}:"
-        " ALTER DEFINER = account EVENT name ENABLE",
+        remedy=f"on the primary, give each event a definer without {exempting_privilege(subject.dialect)}: "
+        "ALTER DEFINER = account EVENT name ENABLE",
     )
 
 
@@ -345,7 +354,7 @@ ACCOUNT_RULES: Final = (
     Problem(
         "unfenced-events",
         Impact.RISK,
-        "they write to a primary that returns from a crash, which then needs a rebuild",
+        "these events can write to a former primary when it restarts after a crash; it then needs a rebuild",
         _unfenced_events,
     ),
     Problem(
@@ -363,38 +372,41 @@ ACCOUNT_RULES: Final = (
     Problem(
         "probe-grants",
         Impact.RISK,
-        "data that probes cannot read is missing when a failure is analysed, or the server cannot be read at all",
+        "primacy's monitoring account cannot read everything: "
+        "failures are analysed with incomplete data, or the server cannot be monitored at all",
         _grants(_of_probes, READER_TASKS),
     ),
     Problem(
         "schema-grants",
         Impact.NOTE,
-        "triggers and the queries of views are not compared, so a replica that lacks a trigger counts as ready;"
-        " the grant is optional, because TRIGGER also permits dropping them",
+        "primacy cannot compare triggers and view definitions, so it does not notice a replica that lacks a trigger; "
+        "the grant is optional, because TRIGGER also allows dropping triggers",
         _optional_grants(_of_probes, [Task.COMPARE_SCHEMA]),
     ),
     Problem(
         "command-grants",
         Impact.NOTE,
-        "without them, primacy cannot install the semi-sync plugins, purge binary logs, or clone a server",
+        "without these privileges, primacy cannot install the semi-sync plugins, purge binary logs, or clone a server",
         _command_grants,
     ),
     Problem(
         "binlog-admin-grant",
         Impact.NOTE,
-        "a candidate applies a backlog more slowly, and a replica with MEMORY tables needs a rebuild after a roll",
+        "without this grant, the replica to be promoted catches up more slowly, "
+        "and a replica with MEMORY tables needs a rebuild after a rolling restart",
         _optional_grants(_of_recoveries, [Task.RELAX_FLUSHING, Task.OPEN_MEMORY_TABLES]),
     ),
     Problem(
         "gtid-tag-grant",
         Impact.RISK,
-        "errant transactions with tagged GTIDs cannot be injected",
+        "primacy cannot inject empty transactions for errant GTIDs that have a tag",
         _tag_grant,
     ),
     Problem(
         "auth-plugin",
         Impact.RISK,
-        "if this server is promoted, these accounts cannot log in; it is not ready if one of them is in use",
+        "if this server is promoted, these accounts cannot log in; "
+        "if any of them is in use, the server does not count as ready for promotion",
         _auth_plugins,
     ),
     Problem(
@@ -406,7 +418,7 @@ ACCOUNT_RULES: Final = (
     Problem(
         "rejoin-account",
         Impact.RISK,
-        "a former primary without an account cannot replicate from the new one",
+        "a former primary without a replication account cannot replicate from the new primary",
         _rejoin_account,
     ),
 )

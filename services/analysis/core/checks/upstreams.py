@@ -37,7 +37,7 @@ def _without_server(view: ClusterView) -> Iterator[Seen]:
 
 def _why_no_record(view: ClusterView) -> str:
     """Return what a cluster needs to store an upstream; a forgotten primary returns without a record."""
-    return "" if view.cluster.epoch else "give it a replica, and wait until `primacy cluster primaries` lists it"
+    return "" if view.cluster.epoch else "add a replica, and wait until `primacy cluster primaries` lists the cluster"
 
 
 def not_accepted(view: ClusterView) -> Iterator[Seen]:
@@ -52,27 +52,38 @@ def not_accepted(view: ClusterView) -> Iterator[Seen]:
                 if state is UpstreamState.FOUND:
                     yield _left_behind(server, channel)
             elif state is UpstreamState.REMOVED:
-                yield _about(server, channel, "was removed, but still exists")
+                yield _about(
+                    server, channel, "was removed from primacy's configuration, but still exists on the server"
+                )
             elif refusal := _why_no_record(view) or why_immovable(channel, server, list(view.in_order())):
                 yield _about(server, channel, "would not move to a new primary", by_hand(refusal))
             elif upstream is None or state is UpstreamState.FOUND:
                 yield _about(server, channel, "would not move to a new primary")
             elif upstream.channel.source not in (channel.source, channel.endpoint):
-                yield _about(server, channel, f"would have the source {upstream.channel.source} on a new primary")
-            elif changed := changed_options(channel, upstream.channel):
-                problem = f"differs in its {' and '.join(changed)} from what a new primary would get"
-                restore = by_hand("set the accepted ones, also in the option file").when(
-                    "a restart or a promotion has changed the filters"
+                yield _about(
+                    server,
+                    channel,
+                    f"would replicate from {upstream.channel.source} after a failover, not from its current source",
                 )
+            elif changed := changed_options(channel, upstream.channel):
+                problem = (
+                    f"differs in its {' and '.join(changed)} from the channel that primacy would create on a new "
+                    "primary"
+                )
+                restore = by_hand(
+                    "restore the replication filters that primacy has on record, also in the option file"
+                ).when("a restart or a promotion has changed the filters")
                 yield _about(server, channel, problem, restore if "filters" in changed else NO_ADVICE)
 
 
 def _without_binary_log(primary: Instance, channel: ReplicationChannel) -> Seen:
     problem = (
-        "cannot continue: its source has purged the next transactions, or has lost imported ones"
-        f" (error {channel.io_errno}: {channel.io_error})"
+        "cannot continue: its source has purged the next transactions, "
+        f"or has lost transactions that it had already sent (error {channel.io_errno}: {channel.io_error})"
     )
-    return _about(primary, channel, problem, by_hand("start the channel by SQL from a server that has them"))
+    return _about(
+        primary, channel, problem, by_hand("point the channel by hand at a server that still has those transactions")
+    )
 
 
 def not_running(view: ClusterView) -> Iterator[Seen]:

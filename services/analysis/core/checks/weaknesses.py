@@ -39,7 +39,7 @@ def seen_twice(view: ClusterView) -> Iterator[Seen]:
             by_uuid[instance.server_uuid].append(instance.key)
     for uuid, keys in by_uuid.items():
         for key in keys[1:]:
-            advice = by_hand(NEW_UUID.format(server="the copy"))
+            advice = by_hand(NEW_UUID.format(server="the cloned server"))
             yield Seen(key, f"{keys[0]} has the same server UUID: {uuid}", advice)
 
 
@@ -68,7 +68,9 @@ def gtid_incomplete(view: ClusterView) -> Iterator[Seen]:
     if has_begun and lacks:
         # The downtime of one server must not accept the state of the others.
         key = min(lacks, key=lambda key: (view.instances[key].downtime is not None, key))
-        description = f"the change to GTIDs is not complete, so a failover may lose replicas: {key} {lacks[key]}"
+        description = (
+            f"the change to GTIDs is not complete, so a failover may leave replicas behind: {key} {lacks[key]}"
+        )
         yield Seen(key, description)
 
 
@@ -76,7 +78,9 @@ def partial_partition(view: ClusterView) -> Iterator[Seen]:
     for instance in view.in_order():
         fed = view.feeds(instance.key) if instance.reading.has_failed and instance.reading.last_seen_time else ()
         if fed:
-            description = f"it does not respond to this node, but these servers still receive from it: {names_of(fed)}"
+            description = (
+                f"it does not respond to this primacy node, but these servers still receive from it: {names_of(fed)}"
+            )
             advice = by_hand(
                 f"check the network to it; `primacy explain {instance.key} --full` shows what other nodes find"
             )
@@ -86,17 +90,23 @@ def partial_partition(view: ClusterView) -> Iterator[Seen]:
 def observers_disagree(view: ClusterView) -> Iterator[Seen]:
     for key, observers in sorted(view.context.disagreements.items()):
         description = "; ".join(f"{observer.node} finds {code_for(observer.code)}" for observer in observers)
-        advice = by_hand("check the network between these nodes and it; until then, no node starts a recovery alone")
+        advice = by_hand(
+            "check the network between these nodes and the server; "
+            "until then, one node's view is not enough to start a recovery"
+        )
         yield Seen(key, description, advice)
 
 
 def address_changed(view: ClusterView) -> Iterator[Seen]:
     for server in view.in_order():
         if server.moved:
-            text = f"it responds at {names_of(server.other_endpoints)} now, and no longer here"
+            text = f"it now responds at {names_of(server.other_endpoints)}, and no longer at its former address"
             yield Seen(server.key, text, by_hand("check that clients and replicas use an endpoint that works"))
         elif server.resolves_elsewhere:
-            text = f"its name now resolves to {', '.join(server.addresses)}, but its connection uses another address"
+            text = (
+                f"its name now resolves to {', '.join(server.addresses)}, "
+                "but primacy's open connection uses another address"
+            )
             yield Seen(server.key, text, by_hand("correct the DNS record, unless the server is about to move"))
 
 

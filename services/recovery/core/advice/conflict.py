@@ -84,4 +84,4 @@ def advise_conflict(problem: Problem, replica: Instance, inputs: DecisionInput) 
     if not (rebuild and start):
         return rebuild
     stopgap = by_hand(stopped_thread_remedy(replica.key, channel)).then(*start.steps)
-    return rebuild | stopgap.when("it must replicate before it can be rebuilt")
+    return rebuild | stopgap.when("you need it to replicate again before you can rebuild it")

@@ -40,14 +40,18 @@ def advise_errant_transactions(problem: Problem, server: Instance, inputs: Decis
         return Advice.of(WaitUntil("the status shows the injected empty transactions"))
     injection = NO_ADVICE
     if problem.errant is ErrantContent.NO_DATA and can_inject_on_primary(inputs.cluster):
-        request = advised.inject_errant(server.key).that("injects empty transactions for them on the primary")
+        request = advised.inject_errant(server.key).that(
+            "injects empty transactions for the errant GTIDs on the primary"
+        )
         injection = dry_runs.prepend_mode_change(inputs, inputs.primary.key, Advice.of(request))
     if has_only_harmless_errant(server, problem.errant):
-        return injection or Advice.of(WaitUntil("the primary completes commits, so that they can be injected"))
+        return injection or Advice.of(
+            WaitUntil("the primary can commit again, so that empty transactions can be injected")
+        )
     export = advised.export_errant(server.key).that("shows its errant transactions")
     rebuild = rejoin.advise_rebuild(inputs, server.key).after(export)
     return (
-        injection.when("its errant transactions, which change no data, do not hide skipped ones")
+        injection.when("it has not skipped any of the primary's transactions (its errant transactions change no data)")
         | rebuild
         | problem.manual
     )
@@ -87,11 +91,11 @@ def explain_needed_rebuild(inputs: DecisionInput, member: Member) -> tuple[str, 
     if member.other_server is not None:
         return f"{member.key} is a former primary, and has come back without its data", advice
     if member.role is Role.COPYING:
-        return f"a copy to {member.key} was not completed", advice
+        return f"copying data to {member.key} did not finish", advice
     if member.record.has_unacknowledged_surplus:
-        return f"{member.key} has transactions that no client saw committed", advice | _advise_automatic_rebuilds(
-            inputs, member
-        )
+        return (
+            f"{member.key} has extra transactions whose commit was never confirmed to a client"
+        ), advice | _advise_automatic_rebuilds(inputs, member)
     if member.record.drift:
         return drift_text(member.record.drift, member.key), advice
     if member.instance is not None and member.instance.allows_anonymous:
@@ -174,4 +178,4 @@ def _build_verify_request(cluster: Cluster, member: Member) -> Request:
     last = verification.get_recorded_verifications(cluster).get(member.record.endpoint)
     has_failed = last is not None and last.tables and last.problem  # One of them may be dropped or ignored by now.
     request = advised.verify(member.key, () if has_failed else verification.find_drift_tables(cluster, member) or ())
-    return request.that("compares its rows with the primary, and clears the drift if they match")
+    return request.that("compares its rows with the primary's, and clears the warning about its data if they match")

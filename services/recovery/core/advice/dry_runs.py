@@ -84,7 +84,7 @@ def advise_degradation(inputs: DecisionInput) -> Advice:
         return gate or Advice.of(WaitUntil("primacy lets commits continue without a replica"))
     request = build_policy_request(inputs, degrade_after=RECOMMENDED_DEGRADE_AFTER)
     effect = "lets commits continue while no replica is in sync"
-    return Advice.of(request.that(effect, gives_up="the second copy of those writes", cost=Cost.PROTECTION))
+    return Advice.of(request.that(effect, gives_up="having those writes on a second server", cost=Cost.PROTECTION))
 
 
 def get_current_durability(inputs: DecisionInput) -> Durability:
@@ -189,12 +189,12 @@ def advise_restoring_writes(inputs: DecisionInput, primary: InstanceKey) -> Advi
                 "ends the co-primary pair", gives_up=CHANNEL_AND_CREDENTIALS, cost=Cost.TIME
             )
             separation = Advice.of(reset, WaitUntil("primacy has made it writable") if is_automatic else request)
-            return by_hand(f"switch read_only off on {primary} by SQL") | prepend_mode_change(
+            return by_hand(f"switch read_only off on {primary} by hand") | prepend_mode_change(
                 inputs, primary, separation
             )
         if server.sources and not why_change_refused(replace(inputs, cluster=without_channels), opening):
             return prepend_mode_change(
-                inputs, primary, by_hand(f"remove the channel of {primary} by SQL").then(request)
+                inputs, primary, by_hand(f"remove the replication channel of {primary} by hand").then(request)
             )
     elif _reopens_automatically(inputs, primary):  # That recovery would refuse the request.
         return Advice.of(WaitUntil("primacy has made it writable"))
@@ -238,7 +238,7 @@ def advise_switchover(inputs: DecisionInput, primary: InstanceKey) -> Advice:
     if inputs.dry_run(RecoveryKind.SWITCHOVER, primary).successor is None:
         return NO_ADVICE
     return prepend_mode_change(
-        inputs, primary, Advice.of(advised.switchover(primary).that("replaces it while it still responds"))
+        inputs, primary, Advice.of(advised.switchover(primary).that("replaces the primary while it still responds"))
     )
 
 

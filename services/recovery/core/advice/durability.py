@@ -93,7 +93,7 @@ def advise_unattainable_durability(situation: Situation) -> Advice:
     """Advise the change that a cluster needs before it can have the durability of its policy."""
     primary = situation.primary
     if primary.group is not None:
-        return by_hand("remove the durability from its policy")
+        return by_hand("remove the durability setting from the cluster's policy")
     if primary.co_primary:
         return by_hand(f"make the co-primary of {primary.key} an ordinary replica")
     if any(replica.replicating and uses_file_position(replica, primary.key) for replica in situation.direct_replicas):

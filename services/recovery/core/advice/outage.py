@@ -33,12 +33,12 @@ def advise_default(problem: Problem, server: Instance, inputs: DecisionInput) ->
     """Advise on a problem that has no row in `ADVISERS`: wait for its recovery, or start that by hand."""
     if problem.manual:
         return problem.manual
-    advice, recover = Advice.of(WaitUntil("primacy has started its recovery")), advised.recover(server.key)
+    advice, recover = Advice.of(WaitUntil("primacy has started to recover it")), advised.recover(server.key)
     is_silent_primary = is_primary(server, inputs) and not server.reading.last_check_valid
     if is_silent_primary and inputs.dry_run(RecoveryKind.DEAD_PRIMARY, server.key).successor is None:
         return advise_primary_restart(inputs, server.key) | advice  # The failover would be refused.
     for finding in (finding for finding in inputs.findings if finding.instance == server.key):
-        advice |= dry_runs.advise_recovery(inputs, finding, recover.that("starts it now"))
+        advice |= dry_runs.advise_recovery(inputs, finding, recover.that("starts the recovery now"))
     return advice
 
 
@@ -100,7 +100,9 @@ def explain_no_complete_replica(inputs: DecisionInput, candidates: Sequence[Memb
     )
     failure = "has lost transactions in a restart" if inputs.primary.has_restarted else "has failed"
     reason = f"{primary} {failure}, and no reachable replica has all of its data"
-    return reason, advise_restarting_data_holder(inputs, primary) | adoption.when("they are permanently gone")
+    return reason, advise_restarting_data_holder(inputs, primary) | adoption.when(
+        "the servers with the missing data are permanently gone"
+    )
 
 
 def advise_restarting_data_holder(inputs: DecisionInput, primary: InstanceKey) -> Advice:
@@ -138,7 +140,8 @@ def explain_unreachable_replicas(primary: Member, replicas: Sequence[Member]) ->
         reason = f"{primary.key} has lost transactions in a restart, and {names} may have them"
     else:
         reason = (
-            f"{primary.key} may have lost writes that {names} received: it restarted, and does not flush each commit"
+            f"{primary.key} restarted and does not flush each commit to disk, "
+            f"so it may have lost writes that {names} received"
         )
     return reason, start | forget
 
@@ -149,6 +152,9 @@ def explain_foreign_source(primary: Member) -> tuple[str, Advice]:
     The advice is manual, because no command treats the server as this cluster's primary while it has that channel.
     """
     key, source = primary.key, primary.sources[0]
-    reason = f"{key} has restarted as a replica of {source}, in another cluster, and may have applied its transactions"
+    reason = (
+        f"{key} has restarted as a replica of {source}, in another cluster, "
+        "and may have applied that cluster's transactions"
+    )
     check = ByHand(f"check the data of {key}, which may be out of date or have rows of that cluster")
-    return reason, Advice.of(check, ByHand(f"remove the channel of {key} by SQL", key))
+    return reason, Advice.of(check, ByHand(f"remove the replication channel of {key} by hand", key))

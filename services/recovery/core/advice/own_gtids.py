@@ -52,7 +52,9 @@ def advise_discarding_gtids(replica: Instance, inputs: DecisionInput) -> Advice:
     return Advice.of(
         advised.export_errant(replica.key).that("shows and saves its errant transactions"),
         RunSql(replica.key, statements, "delete its binary logs and its errant GTIDs"),
-        advised.verify(replica.key).that("compares its rows with the primary, and clears the drift if they match"),
+        advised.verify(replica.key).that(
+            "compares its rows with the primary's, and clears the warning about its data if they match"
+        ),
         when=f"{replica.key} ran only statements that change no data, such as FLUSH PRIVILEGES",
     )
 

@@ -62,7 +62,7 @@ def explain_refusal(inputs: DecisionInput, action: Action, plan: Plan) -> Closed
         advice = (
             dry_runs.advise_restoring_writes(inputs, action.server)
             if reopens
-            else by_hand("enable it in the policy", "recover by hand")
+            else by_hand("enable this kind of recovery in the policy", "recover by hand")
         )
         return Closed(BlockerKind.POLICY, reason, advice)
     if action.kind is not None and action.kind.attaches:
@@ -75,7 +75,9 @@ def explain_refusal(inputs: DecisionInput, action: Action, plan: Plan) -> Closed
     start = outage.advise_primary_restart(inputs, action.server) if plan.kind.counts_as_promotion else NO_ADVICE
     advice = _advise_failed_applier(inputs, plan) | start | _advise_no_candidate(action.server)
     if any(candidate.refusal is Refusal.MULTI_SOURCE for candidate in plan.candidates):
-        advice |= dry_runs.advise_failover(inputs, action.server).when("its replication from other sources may stop")
+        advice |= dry_runs.advise_failover(inputs, action.server).when(
+            "you accept that replication from its other sources may stop"
+        )
     return Closed(BlockerKind.NO_PROMOTION_CANDIDATE, reason, advice)
 
 
@@ -102,7 +104,10 @@ def advise_failed_attempt(inputs: DecisionInput, action: Action, blocked: Blocke
     if (
         action.row is Row.FAILOVER_BY_SQL and attempt.requested_successor != action.target
     ):  # That attempt met a second writer.
-        return Advice.of(WaitUntil(f"the next attempt has adopted {action.target}", blocked.until_time)) | alternatives
+        return (
+            Advice.of(WaitUntil(f"the next attempt has accepted {action.target} as the primary", blocked.until_time))
+            | alternatives
+        )
     # The dry run may pass only because it assumes that a rescue succeeds.
     return _advise_former_primaries_ahead(inputs, action) | blocked.advice
 
@@ -126,7 +131,7 @@ def drop_refused_bypass(inputs: DecisionInput, action: Action, advice: Advice) -
 def advise_refused_dry_run(situation: Situation, plan: Plan) -> Advice:
     """Advise on a working primary whose failover would be refused."""
     if _has_only_standbys(plan):
-        return by_hand("start or add a replica outside the standby")
+        return by_hand("start or add a replica that is not part of a standby cluster")
     if not _why_loss_refused(plan):
         return _advise_no_candidate(situation.failed)
     if situation.cluster.is_degraded:
@@ -135,9 +140,11 @@ def advise_refused_dry_run(situation: Situation, plan: Plan) -> Advice:
         return advice
     if situation.policy.is_strict or situation.primary.semi_sync.source_enabled:
         if any(server.reading.has_failed for server in situation.servers):
-            return by_hand("start the replicas that are down; one that has just started counts after a few seconds")
-        return by_hand("wait a few seconds if a replica has just started; otherwise check that all are monitored")
-    return by_hand("set the durability to strict, or relax loss_rule")
+            return by_hand("start the replicas that are down; primacy counts a replica a few seconds after its start")
+        return by_hand(
+            "wait a few seconds if a replica has just started; otherwise check that all replicas are monitored"
+        )
+    return by_hand("set the policy's durability to strict, or change loss_rule to allow data loss")
 
 
 def _advise_drifted_candidates(cluster: Cluster, plan: Plan) -> Advice:
@@ -165,7 +172,7 @@ def why_refused(plan: Plan) -> str:
 def describe_planned_recovery(plan: Plan | None) -> str:
     """Return the planned recovery as a clause for the blocker of the mode `advise`."""
     if plan is None:
-        return "and no recovery exists for it"
+        return "and primacy has no recovery for it"
     if plan.successor is None:
         return f"the recovery is also impossible at the moment: {plan.refusal_reason}"
     return f"planned: {plan.kind.value} to {plan.successor}, loss {plan.loss.state.value}"
@@ -239,7 +246,7 @@ def _advise_promoting_stopped_replica(inputs: DecisionInput, action: Action, pla
     for key in stopped:
         request = advised.failover_to(action.server, key)
         promotion = request.that(
-            "applies its relay log, and promotes it", gives_up=f"the operator's stop of replication on {key}"
+            "applies its relay log, and promotes it", gives_up=f"the replication stop that an operator set on {key}"
         )
         requested = inputs.dry_run(RecoveryKind.FORCED_TAKEOVER, action.server, key)
         if requested.successor == key:
@@ -263,12 +270,16 @@ def _advise_only_standby_left(inputs: DecisionInput, action: Action, plan: Plan)
     if not (promotion := _advise_standby_promotion(inputs, action.server, successor)):
         return returns
     first, others = Advice(returns.options[:1]), Advice(returns.options[1:])
-    return first.when("its servers can return soon") | promotion | others.when("only some of them can return")
+    return (
+        first.when("the primary and its replicas can return soon")
+        | promotion
+        | others.when("only some of those servers can return")
+    )
 
 
 def _advise_standby_promotion(inputs: DecisionInput, failed: InstanceKey, successor: Member) -> Advice:
     standby, kind = successor.record.subcluster, RecoveryKind.FORCED_FAILOVER
-    request = advised.failover(failed, standby).that("promotes the standby, and states the loss")
+    request = advised.failover(failed, standby).that("promotes the standby, and reports which transactions are lost")
     if inputs.dry_run(kind, failed, successor.key).successor is not None:
         return Advice.of(request)
     # `--accept-loss` neither waives a fence, nor lets commits complete without a replica. The policy decides those.
@@ -322,6 +333,6 @@ def _advise_failed_applier(inputs: DecisionInput, plan: Plan) -> Advice:
 
 def _advise_no_candidate(primary: InstanceKey) -> Advice:
     return by_hand(
-        f"repair or add a replica, or change the policy;"
-        f" `primacy failover {primary} --if-failed --plan` shows each replica"
+        "repair or add a replica, or change the policy; "
+        f"`primacy failover {primary} --if-failed --plan` shows why each replica is refused"
     )

@@ -68,8 +68,10 @@ def advise_rejoin_or_rebuild(inputs: DecisionInput, key: InstanceKey) -> Advice:
         why_data_differs(server, primary, inputs.situation(key)) if inputs.cluster.is_in_place(primary) else None
     )
     if difference is not None and difference[0] is PlanRefusal.SUCCESSOR_LAGGING:
-        imported = Advice.of(WaitUntil(f"{primary.key} has imported as much"), advised.rejoin(key))
-        return imported | advise_rebuild(inputs, key).when("the import has ended")
+        imported = Advice.of(
+            WaitUntil(f"{primary.key} has caught up with it on the external source's transactions"), advised.rejoin(key)
+        )
+        return imported | advise_rebuild(inputs, key).when("replication from the external source has ended")
     record = inputs.cluster.record_at(key)
     if difference is not None or (record is not None and record.needs_rebuild):
         return advise_rebuild(inputs, key)
@@ -106,7 +108,11 @@ def advise_rebuild(inputs: DecisionInput, key: InstanceKey) -> Advice:
     if acceptance := advise_accepting_upstream(inputs, server):
         return acceptance
     primary, role = instance_of(inputs.cluster.snapshot, inputs.primary.key), inputs.cluster.role_of(key)
-    effect = "copies it again" if role is Role.COPYING else "exports any errant transactions, and replaces its data"
+    effect = (
+        ("copies the data to it again")
+        if role is Role.COPYING
+        else "exports any errant transactions, and replaces its data"
+    )
     advice = Advice.of(advised.rebuild(key).that(effect))
     may_lose_rows = needs_backup(server, inputs.cluster) or (role is not Role.COPYING and server.setback is not None)
     if may_lose_rows:
@@ -126,7 +132,9 @@ def advise_rebuild(inputs: DecisionInput, key: InstanceKey) -> Advice:
     is_by_hook = plan.refusal is PlanRefusal.NO_DONOR and _can_only_hook_copy(inputs, server, primary)
     if is_by_hook:
         advice = advice.after(
-            dry_runs.build_policy_request(inputs, rebuild_by_hook=True).that("copies across versions")
+            dry_runs.build_policy_request(inputs, rebuild_by_hook=True).that(
+                "lets the rebuild hook copy data between different server versions"
+            )
         )
     steps = _list_preparations(inputs, server, primary, plan, is_explained=is_delayed_by_commits or is_by_hook)
     if steps is None:
@@ -167,7 +175,10 @@ def _is_written_after_copy(server: Instance, inputs: DecisionInput) -> bool:
 def _advise_manual_restore(server: Instance) -> Advice:
     """Advise a restore by hand for a server that primacy cannot compare with a primary."""
     cause = "without gtid_mode = ON it cannot be compared" if server.allows_anonymous else "the primary is not known"
-    restore = f"save any data that only it has, restore a backup of the primary there and attach it by hand ({cause})"
+    restore = (
+        "save any data that only this server has, "
+        f"restore a backup of the primary on it, and start replication by hand ({cause})"
+    )
     return Advice.of(ByHand(restore, cost=Cost.TIME)) | Advice.of(advised.forget(server.key))
 
 
@@ -191,7 +202,7 @@ def _list_preparations(
         if plan.kind is RecoveryKind.REBUILD and _lacks_hook(inputs, server):
             if (obstacle := why_no_agent_copy(server, primary, inputs.situation(server.key))) is None:
                 return None
-            steps += [ByHand(f"enable the copy: {obstacle}")] if obstacle and not _is_down(server) else []
+            steps += [ByHand(f"let the agents copy the data: {obstacle}")] if obstacle and not _is_down(server) else []
         is_serving = inputs.cluster.is_serving(primary)
         is_transient = not (is_serving or _is_in_use(server, plan))
         if not (steps or is_explained or is_transient):
@@ -222,13 +233,15 @@ def _advise_manual_alternative(inputs: DecisionInput, server: Instance, primary:
         return by_hand(f"give {key} the version and the settings that a replica of {primary.key} needs")
     if plan.kind is RecoveryKind.REJOIN:
         return NO_ADVICE
-    restore = ByHand(f"restore a backup of {primary.key} on {key}, and start its replication by SQL", cost=Cost.TIME)
+    restore = ByHand(f"restore a backup of {primary.key} on {key}, and start its replication by hand", cost=Cost.TIME)
     wait = [] if inputs.cluster.is_serving(primary) else [WORKING_PRIMARY]
     advice = Advice.of(*_list_start_steps(server), *wait, back_up(key), restore)
     if not _lacks_hook(inputs, server) or why_no_agent_copy(server, primary, inputs.situation(key)) is not None:
         return advice
-    agents = " or agents that allow copies" if may_use_agents(server, inputs.cluster.policy) else ""
-    setup = ByHand(f"configure a `rebuild` hook{agents}, with which primacy can copy it", cost=Cost.TIME)
+    agents = " or allow the agents to copy data" if may_use_agents(server, inputs.cluster.policy) else ""
+    setup = ByHand(
+        f"configure a `rebuild` hook{agents}, so that primacy can rebuild it from another server", cost=Cost.TIME
+    )
     return advice | Advice.of(setup)
 
 

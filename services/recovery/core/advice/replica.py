@@ -37,7 +37,7 @@ def advise_down_server(problem: Problem, server: Instance, _: DecisionInput) -> 
 
 
 def advise_group_member(problem: Problem, server: Instance, _: DecisionInput) -> Advice:
-    forgetting = dry_runs.advise_forget(server.key, "it has left the group for good")
+    forgetting = dry_runs.advise_forget(server.key, "it has left the replication group permanently")
     return problem.manual | (forgetting if server.is_outside_group else NO_ADVICE)
 
 
@@ -55,7 +55,7 @@ def advise_stopped_channel(problem: Problem, replica: Instance, inputs: Decision
     if channel.replicating:  # It lacks transactions that it skips, or that its source cannot send.
         return rejoin.advise_rejoin_or_rebuild(inputs, replica.key)
     if reason := why_not_start(channel, replica, inputs):
-        return by_hand(f"do not start it: {reason}")
+        return by_hand(f"do not start replication: {reason}")
     if source is not None and source.shares_uuid and source.server_uuid == replica.server_uuid:
         return by_hand(NEW_UUID.format(server=replica.key))
     if source is not None and _is_useless_source(source, replica, channel, inputs):
@@ -76,7 +76,9 @@ def advise_stopped_channel(problem: Problem, replica: Instance, inputs: Decision
         return by_hand(separate).then(*start.steps)
     remedy = by_hand(stopped_thread_remedy(replica.key, channel)).then(*start.steps)
     if channel.sql_errno in MISSING_DATA:
-        rebuild = rejoin.advise_rebuild(inputs, replica.key).when("those rows are gone, as those of a temporary table")
+        rebuild = rejoin.advise_rebuild(inputs, replica.key).when(
+            "the missing rows cannot be restored, for example because they were in a temporary table"
+        )
         return remedy.then(advised.verify(replica.key)) | rebuild
     return remedy | _advise_skip_or_rebuild(channel, replica, inputs)
 
@@ -98,9 +100,9 @@ def why_not_start(channel: ReplicationChannel, replica: Instance, inputs: Decisi
     if source is None:
         return ""
     if source.setback is not None and (channel.io_errno or channel.sql_errno):
-        return f"the position of {source.key} went backwards, so their rows may differ"
+        return f"the binary log position of {source.key} went backwards, so its rows may differ from the replica's"
     if _is_ahead_of_read_only_primary(source, replica, inputs):
-        return f"it has transactions that {source.key} has lost"
+        return f"the replica has transactions that {source.key} has lost"
     return ""
 
 
@@ -166,7 +168,7 @@ def advise_lag(problem: Problem, replica: Instance, inputs: DecisionInput) -> Ad
     if not (replica.read_only and replica.semi_sync.source_enabled and inputs.cluster.policy.durability is None):
         return problem.manual
     request = advised.stop_waiting_for_replicas(replica.key)
-    return problem.manual | Advice.of(request, when="its applier waits for acknowledgements")
+    return problem.manual | Advice.of(request, when="its SQL thread waits for semi-sync acknowledgements")
 
 
 def advise_unfit_replica(problem: Problem, replica: Instance, inputs: DecisionInput) -> Advice:

@@ -106,7 +106,7 @@ def _advise_split(top: Instance, inputs: DecisionInput) -> Advice:
             "detaches it", gives_up=dry_runs.CHANNEL_AND_CREDENTIALS, cost=Cost.TIME
         )
         advice = dry_runs.advise_change(inputs, ChangeRequest(ChangeKind.RESET_REPLICA, top.key), reset)
-        advice = advice or by_hand(f"remove the channel from {top.sources[0]} on {top.key} by SQL")
+        advice = advice or by_hand(f"on {top.key}, remove the replication channel whose source is {top.sources[0]}")
         if inputs.cluster.role_of(top.key) is not None:  # A forgotten server may need no split once it is detached.
             advice = advice.then(advised.split(top.key))
     return advice.when(f"{top.key} was separated on purpose")

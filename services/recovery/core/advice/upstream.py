@@ -35,7 +35,7 @@ def advise_unaccepted_upstream(problem: Problem, server: Instance, inputs: Decis
     if cluster.record is None:
         return problem.manual.then(accept) or remove
     if state is UpstreamState.REMOVED:
-        return _advise_waiting_for_move(server, inputs, "primacy has deleted it")
+        return _advise_waiting_for_move(server, inputs, "primacy has deleted that channel")
     if channel is None:
         return Advice.of(accept.that(_CONTINUES)) | remove
     if not is_primary(server, inputs):
@@ -43,14 +43,14 @@ def advise_unaccepted_upstream(problem: Problem, server: Instance, inputs: Decis
     if why_immovable(channel, server, cluster.servers):
         return problem.manual.then(accept) or remove
     is_changed = state is UpstreamState.ACCEPTED
-    return problem.manual | Advice.of(accept.that("keeps the present options") if is_changed else accept)
+    return problem.manual | Advice.of(accept.that("accepts the channel's current options") if is_changed else accept)
 
 
 def advise_stopped_upstream(problem: Problem, primary: Instance, inputs: DecisionInput) -> Advice:
     channel, name = find_reported_channel(problem, primary), dry_runs.get_cluster_name(inputs)
     remove = Advice.of(advised.remove_upstream(name, problem.channel))
     if channel is None:
-        return _advise_waiting_for_move(primary, inputs, "primacy has created it") | remove
+        return _advise_waiting_for_move(primary, inputs, "primacy has created that channel") | remove
     if channel.io_errno in BINLOG_UNAVAILABLE:
         return problem.manual.then(advised.accept_upstream(name, problem.channel)) | remove
     if channel.replicating:
