@@ -138,7 +138,7 @@ async def assert_stays_outside_its_group(suite: Suite, member: LabInstance) -> N
 
     async def is_reported() -> bool:
         findings = (await primacy("status", "--full", nodes)).out
-        return await is_writable(member) or f"{member.endpoint} runs outside its group" in " ".join(findings.split())
+        return await is_writable(member) or f"{member.endpoint} is running outside its" in " ".join(findings.split())
 
     await eventually(is_reported, within=40, message=suite.logs)
     assert not await is_writable(member)

@@ -35,7 +35,7 @@ def test_unacknowledged_surplus_is_no_risk_and_does_not_prevent_the_next_failove
     async def script(fleet: Fleet) -> None:
         await return_with_surplus(fleet)
         assert roles(fleet)["p"] == "diverged"
-        assert "but protection is reduced. p.dc1:3306 needs a rebuild, because it has" in status(fleet)
+        assert "but protection is reduced. p.dc1:3306 needs a rebuild: it has" in status(fleet)
         assert health_of(fleet).story.action.startswith("`primacy server rebuild p.dc1:3306`")
         await asyncio.sleep(60)
         assert not re.search("on hold|cooldown", status(fleet))

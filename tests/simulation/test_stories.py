@@ -102,7 +102,7 @@ def test_lost_site_is_told_as_a_failover_after_which_only_its_server_is_missing(
             fleet.checker.on_fault()
             for _ in range(40):
                 await asyncio.sleep(1)
-                assert "no recovery exists" not in status(fleet)
+                assert "primacy has no recovery for it" not in status(fleet)
             story = re.fullmatch(
                 r"WARNING: \S+: writes work on r\d\.dc\d, but protection is reduced\."
                 r" p\.dc1 \(site dc1\) does not respond\. When p\.dc1 is back, primacy rejoins it.*"
@@ -113,7 +113,7 @@ def test_lost_site_is_told_as_a_failover_after_which_only_its_server_is_missing(
                 status(fleet),
             )
             assert story
-            assert "Nodes: recovery on" in story[0]
+            assert "Nodes: the recovery service on" in story[0]
             isolated = next(node.recovery for node in fleet.nodes if node.host.endswith("dc1"))
             assert isolated is not None
             (health,) = isolated.health.clusters.values()
@@ -164,7 +164,7 @@ def test_advice_opens_the_gate_that_holds_a_failover(command: str, advice: str) 
         await fail(fleet, cluster.members[0], 3)
         assert re.search(r"(PENDING|healthy): \S+: writes stopped \d s ago(, which|\. This) ", status(fleet))
         await asyncio.sleep(7)
-        now = r"stopped \d+ s ago, which an operator has accepted" if "downtime" in command else r"FAIL for \d+ s"
+        now = r"stopped \d+ s ago; an operator has accepted" if "downtime" in command else r"FAIL for \d+ s"
         assert re.search(
             rf"{now}\. The primary p\.dc1 \(site dc1\) is down\. Recovery is on hold, because ", status(fleet)
         )
@@ -340,7 +340,9 @@ def test_policy_is_set_for_a_cluster_by_its_name() -> None:
         assert await fleet.workstation.run(f"cluster name set {fleet.clusters[0].cluster_id} shop")
         assert await fleet.workstation.run("policy set shop --mode advise")
         await asyncio.sleep(3)
-        assert "shop: writes work on p.dc1. There is no automatic failover (the mode is advise)." in status(fleet)
+        assert "shop: writes work on p.dc1. There is no automatic failover (the policy's mode is advise)." in status(
+            fleet
+        )
 
     run(script, THREE, node_count=1)
 

@@ -41,9 +41,9 @@ def test_leader_that_cannot_read_the_servers_hands_over() -> None:
             await asyncio.sleep(30)
             assert leader(fleet) is not blind
             await fleet.workstation.run("status")
-            assert f"{name_of(blind)} cannot read any server" in fleet.workstation.output
+            assert f"{name_of(blind)} cannot be leader: it cannot probe any server" in fleet.workstation.output
             assert f"node update {name_of(blind)} --preference 0" in fleet.workstation.output
-            assert "no working recovery" not in fleet.workstation.output
+            assert "recovery service is not working" not in fleet.workstation.output
 
             await fleet.workstation.run(f"node transfer {name_of(blind)}")  # As if it had won an election.
             await assert_failover(fleet)

@@ -226,7 +226,7 @@ def _is_fresh(staleness: timedelta | None) -> bool:
 def staleness_lines(staleness: timedelta | None) -> list[Line]:
     """Return a warning if the evidence is old or of unknown age."""
     if staleness is None:
-        return [line(warn("the age of the probe results is unknown: check that the discovery service is running"))]
+        return [line(warn("the age of the probe results is unknown: check the discovery service"))]
     if not _is_fresh(staleness):
         return [line(warn(f"the newest probe result is {span_text(staleness)} old: check the discovery service"))]
     return []

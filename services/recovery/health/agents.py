@@ -108,19 +108,17 @@ def summarize_agents(reports: Reports, primary: InstanceKey, members: Sequence[I
     is_unwatched = any(cause.instance == str(primary) for cause in find_unwatched_servers(reports, members))
     if primary_report is None or primary_report.silent or not primary_report.process or is_unwatched:
         return f"{primary} has no working agent, so a failover gets no help from its host" if reports else ""
-    fence = "while the primary's host is up, agents can fence the primary"
+    fence = "can fence the primary while its host is up"
     replicas = [member for member in members if primary in member.sources]
     if not policy.rescue_timeout or not replicas:
         return fence
     if any(member.key == primary and member.settings and member.settings.binlog_encryption for member in members):
-        return f"{fence}, but cannot fetch its binary log after a crash, because the log is encrypted"
+        return f"{fence}, but cannot fetch its binary log, which is encrypted"
     reasons = ((replica.key, _why_no_rescue(replica, primary, reports)) for replica in replicas)
     refusals = [f"{key} {reason}" for key, reason in reasons if reason]
     if len(refusals) == len(replicas):
-        return f"{fence}, but cannot fetch its binary log after a crash: {refusals[0]}"
-    return (f"{fence} and fetch its binary log after a crash") + (
-        f", but not for every replica: {refusals[0]}" if refusals else ""
-    )
+        return f"{fence}, but cannot fetch its binary log: {refusals[0]}"
+    return (f"{fence}, and fetch its binary log") + (f", but not for every replica: {refusals[0]}" if refusals else "")
 
 
 def _why_no_rescue(replica: Instance, primary: InstanceKey, reports: Reports) -> str:

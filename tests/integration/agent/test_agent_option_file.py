@@ -63,7 +63,7 @@ async def test_stock_pair_becomes_strict_and_healthy_with_one_policy_and_one_rol
         await operator.run(f"roll shop -- {command}", within_s=250)
         await expect(suite, health_pb2.VERDICT_HEALTHY)
         status = await operator.run("status")
-        assert "roll" not in status.replace("roll by", "")
+        assert "roll" not in status.replace("rolling restart by", "")
         assert "log_bin" not in parse_options(files[p].read_text()), "it would rename the log"
         assert parse_options(files[r].read_text())["log_bin"] == "binlog"
         for server in fleet:

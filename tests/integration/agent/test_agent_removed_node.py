@@ -155,11 +155,11 @@ async def test_agents_refuse_a_removed_node(
         running.kill()
         (running.directory / "state.json").write_text(json.dumps({**state_of(running), "fencing_token": _HIGH_TOKEN}))
         running.start()
-        await await_status(second, f"the agent of {p.endpoint} refuses the leader")
+        await await_status(second, f"the agent of {p.endpoint} rejects requests from primacy's leader node")
         await join(running, p, third)
         running.kill()
         running.start()
-        await await_status(second, "refuses the leader", present=False)
+        await await_status(second, "rejects requests from primacy's leader node", present=False)
         await await_status(second, "can fence the primary")
         await eventually(lambda: 0 < state_of(running)["fencing_token"] < _HIGH_TOKEN, within=_WITHIN_S)
         assert state_of(running)["processes"]

@@ -241,7 +241,7 @@ async def test_silent_first_node_is_passed_over() -> None:
         done = await primacy("cluster", "primaries", "--nodes", f"127.0.0.1:{free_base_port(2)},{node.node}")
 
     assert done.code == 0
-    assert "the directory is empty" in done.out
+    assert "has not announced a primary" in done.out
 
 
 async def test_full_status_has_the_findings_of_all_pages() -> None:
@@ -502,8 +502,8 @@ async def test_status_has_the_clusters_of_all_pages_and_the_group_once() -> None
     ("answer", "words"),
     [
         pytest.param(analysis_pb2.ListFindingsResponse(staleness=Duration()), "no problems found\nnodes", id="none"),
-        pytest.param(analysis_pb2.ListFindingsResponse(), "the age of the evidence is unknown", id="no-evidence"),
-        pytest.param(OLD, "the newest evidence is 1m00s old", id="old-evidence"),
+        pytest.param(analysis_pb2.ListFindingsResponse(), "the age of the probe results is unknown", id="no-evidence"),
+        pytest.param(OLD, "the newest probe result is 1m00s old", id="old-evidence"),
         pytest.param(NoLeader(), "findings are unknown", id="analysis-does-not-answer"),
     ],
 )

@@ -106,7 +106,10 @@ async def test_nodes_that_cannot_read_the_servers_do_not_lead(hosts: Hosts, lab:
     await status_has(second, "healthy", 0)
 
     lock_out(first)
-    await eventually(lambda: status_has(second, "db-a cannot read any server, although db-b can", 5), within=120)
+    await eventually(
+        lambda: status_has(second, "db-a cannot be leader: it cannot probe any server, although db-b can", 5),
+        within=120,
+    )
     await second.run("node", "transfer", "db-a")  # As if it had won an election.
     fleet["p"].kill()
     await eventually(lambda: writable(fleet.replicas), within=120)

@@ -460,7 +460,7 @@ async def test_phases_cover_the_time_from_the_failure_to_the_end(page: Page) -> 
 
 async def test_routers_are_listed_with_their_problems_and_fit_a_phone(page: Page) -> None:
     node, health = ScriptedNode(cluster_named("shop", 1)), health_pb2.GetHealthResponse()
-    problem = "the router web2@10.0.0.8 has stopped following the nodes"
+    problem = "the router web2@10.0.0.8 no longer fetches routing updates from primacy"
     health.routers.add(name="web1@10.0.0.7", kind="HAProxy", site="fra")
     health.routers.add(name="web2@10.0.0.8", kind="HAProxy", problem=problem)
     node.answers["GetHealth"] = lambda request: health if request.with_routers else health_pb2.GetHealthResponse()

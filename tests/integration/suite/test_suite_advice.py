@@ -138,7 +138,7 @@ async def test_dump_that_reached_no_replica_is_reported_with_a_rebuild_from_the_
             "SET sql_log_bin = 1",
         )
         await operator.run("discover {p}")  # Only a full probe reads gtid_purged.
-        status = await status_with(operator, "WARNING", "has in no binary log", "server rebuild")
+        status = await status_with(operator, "WARNING", "are not in the binary logs of", "server rebuild")
         assert commands(status)[0] in (f"server rebuild {a.endpoint}", f"server rebuild {b.endpoint}")
         assert "A failover now would promote" not in " ".join(status.split())
         plan = await operator.run("server rebuild {a} --plan")

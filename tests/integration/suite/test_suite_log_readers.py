@@ -49,7 +49,7 @@ async def test_gh_ost_on_another_host_is_no_unmonitored_server(lab: Lab, tmp_pat
 
         async def is_only_the_server_reported() -> bool:
             status = " ".join((await run(suite, "status --full")).out.split())
-            assert f"it replicates to server.invalid:{p.port}, which primacy has not read" in status
+            assert f"a failover would leave behind: server.invalid:{p.port}" in status
             assert "gh-ost" not in status.replace(str(tmp_path), "")
             return True
 

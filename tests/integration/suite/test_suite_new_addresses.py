@@ -104,11 +104,11 @@ async def test_haproxy_and_agents_find_nodes_at_new_addresses_and_a_lost_router_
         await await_status(world, f"{primary} does not respond")
         await world.require(f"agent forget {primary}")
         await await_status(world, f"{primary} does not respond", is_shown=False)
-        await await_status(world, f"@{lost.host.address} has stopped following")
+        await await_status(world, f"@{lost.host.address} no longer fetches routing updates")
 
         await primary.kill()
         await await_writes_on(world, replica)
-        await await_status(world, "it last had the former primary")
+        await await_status(world, "it routed to the former primary")
 
         status = " ".join((await world.command("status")).out.split())
         assert "writes work" not in status

@@ -152,7 +152,7 @@ async def test_certificate_that_expires_tomorrow_is_not_healthy(lab: Lab, tmp_pa
         async def only_the_certificate() -> bool:
             health = await health_pb2_grpc.HealthServiceStub(channel).GetHealth(pb.GetHealthRequest(), timeout=5)
             assert {condition.reason for condition in health.fleet.conditions} == {"", "certificate-expires"}
-            assert health.clusters[0].conditions[-1].accepted == "it is a lone server"
+            assert health.clusters[0].conditions[-1].accepted == "it is a standalone server"
             return health.fleet.verdict == pb.VERDICT_WARNING
 
         await eventually(

@@ -83,7 +83,7 @@ async def test_haproxy_with_a_revoked_token_prevents_planned_promotions_until_it
                 assert f"{_REFUSED}: the credential of the router" in output, output
             assert not await is_read_only(fleet["p"])
 
-            assert "a router does not follow" in await _output(operator, "switchover shop --force", code=5)
+            assert "a router has not switched" in await _output(operator, "switchover shop --force", code=5)
             await _await_story(suite, "applications do not reach the primary. The credential", is_critical=True)
 
             await _new_token(operator, "haproxy2", token_file)
@@ -138,7 +138,9 @@ async def test_haproxy_that_hangs_prevents_a_switchover_but_not_that_of_a_shutdo
         async with haproxy_of(suite, fleet) as (proxy, cluster, port):
             await _await_route(proxy, cluster, fleet["p"])
             proxy.process.signal(signal.SIGSTOP)
-            assert "has stopped following the nodes" in await _output(operator, "switchover shop", code=1)
+            assert "no longer fetches routing updates from primacy" in await _output(
+                operator, "switchover shop", code=1
+            )
 
             await restart_with_agent(Installation(lab, fleet, suite, cluster, port, tmp_path))
             assert "switchover" in await operator.run("history --recoveries")

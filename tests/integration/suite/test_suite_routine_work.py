@@ -55,7 +55,7 @@ async def test_pair_fails_over_during_a_dump(lab: Lab, flavor: Flavor, tmp_path:
         async with dumping(r, p):
             await p.execute("ALTER TABLE app.large ADD note INT")  # The dump holds a lock on this table.
             await insert(p, 1)
-            await eventually(lambda: status_has(suite, "as for a backup"), within=30)
+            await eventually(lambda: status_has(suite, "primacy assumes a backup"), within=30)
             await eventually(lambda: is_healthy(suite), within=30)
             p.kill()
             failover = await newest(suite, pb.RECOVERY_KIND_DEAD_PRIMARY)

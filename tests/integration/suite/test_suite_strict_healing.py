@@ -128,4 +128,4 @@ async def test_status_reports_in_advance_that_no_copy_is_possible(lab: Lab, tmp_
     async with Suite(fleet, tmp_path, nodes=1) as suite:
         await suite.settled(fleet)
         await suite.set_policy(durability=Durability.STRICT)
-        await eventually(lambda: status_has(suite, "may need a copy after a crash"), within=60)
+        await eventually(lambda: status_has(suite, "may need a rebuild from another server"), within=60)

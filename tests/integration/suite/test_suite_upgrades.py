@@ -62,7 +62,7 @@ async def test_roll_stops_at_the_first_server_that_accounts_cannot_log_in_to(lab
     ):
         operator = await named_shop(suite, fleet)
         await operator.run("policy set shop --durability strict --reason test")
-        assert "is the plugin of repl@%, app@%" in await operator.run("preflight shop", code=None)
+        assert "is used by repl@%, app@%" in await operator.run("preflight shop", code=None)
 
         output = await operator.run(f"roll shop -- {command}", code=1, within_s=200)
         assert f"{first.endpoint} stays drained, because repl@%, app@% cannot log in" in output

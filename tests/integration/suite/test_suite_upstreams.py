@@ -176,14 +176,14 @@ async def test_wrong_password_is_reported_refused_and_repaired(lab: Lab, tmp_pat
         file.write_text(account.password)
         assert "1045" in await operator.run("switchover shop --to {a}", code=1)
         await operator.run("cluster upstream accept shop --no-login-check")
-        await await_status("a dry run promotes")
+        await await_status("a simulated failover promotes")
 
         await operator.run("cluster upstream accept shop --login-check")
         await await_status("upstream-password")
         file.write_text("after-rotation")
         await operator.run("server replication restart {p}")
         assert await _is_importing(fleet["p"])
-        await await_status("a dry run promotes")
+        await await_status("a simulated failover promotes")
 
         file.write_text("mistyped")
         fleet["p"].kill()

@@ -165,7 +165,7 @@ def _why_no_writer(view: ClusterView, first: Instance) -> tuple[str, Advice]:
     if first.commit_wait is not None and _commits_wait(first, view):
         return why_commits_wait(first.key, first.commit_wait, view.context.now)
     if first.is_outside_group:
-        return f"{first.key} is running, but has not joined its replication group", _return_to_group(first)
+        return f"{first.key} is running outside its replication group", _return_to_group(first)
     if first.sources and (first.role is Role.PRIMARY or not all(view.sources.values())):
         state = "is read-only, and is" if first.read_only else "is"
         return f"the primary {first.key} {state} configured as a replica of {first.sources[0]}", NO_ADVICE

@@ -200,7 +200,7 @@ def test_a_source_that_was_never_read_is_found_but_left_to_a_person(analyst: Ana
     (finding,) = analyst.findings()
     assert finding.kind is K.DEAD_PRIMARY
     assert not finding.actionable
-    assert "never read" in finding.description
+    assert "never reached" in finding.description
 
 
 class TestLockedSemiSync:

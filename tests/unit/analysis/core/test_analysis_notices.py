@@ -275,7 +275,7 @@ def test_primary_that_lacks_an_accepted_upstream_is_reported() -> None:
     ]
 
 
-@pytest.mark.parametrize(("epoch", "first"), [(1, ""), (0, "give it a replica")])
+@pytest.mark.parametrize(("epoch", "first"), [(1, ""), (0, "add a replica")])
 def test_upstream_can_be_accepted_only_in_a_cluster_with_a_record(epoch: int, first: str) -> None:
     importer = replace(P, upstreams=(replace(R1.channels[0].from_source(IMPORT.source), name=IMPORT.name),))
 

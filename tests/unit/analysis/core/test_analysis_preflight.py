@@ -754,7 +754,11 @@ def test_unsupported_series_is_named() -> None:
 
 @pytest.mark.parametrize(
     ("flavor", "version", "remedy"),
-    [(MARIA, "11.4.5-MariaDB", "upgrade to 11.8;"), (MARIA, "12.3.3-MariaDB", "try a"), (MY, "26.10.0", "try a")],
+    [
+        (MARIA, "11.4.5-MariaDB", "upgrade to 11.8;"),
+        (MARIA, "12.3.3-MariaDB", "test this version"),
+        (MY, "26.10.0", "test this version"),
+    ],
 )
 def test_no_upgrade_to_an_older_series_is_advised(flavor: Flavor, version: str, remedy: str) -> None:
     report = looked_at(flavor, {R1: instance(version=version)})

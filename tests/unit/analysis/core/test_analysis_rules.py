@@ -313,17 +313,20 @@ def decided() -> list[tuple[InstanceFacts, int]]:
 # them and people read the table.
 IMPLIED = {
     (3, "it has replicas"),  # Rules 1 and 2 took all without.
-    (3, "no replica reaches it after the timeout"),  # Only replicas that answer are counted as replicating.
+    (
+        3,
+        "no replica reaches it, and the failure timeout has expired",
+    ),  # Only replicas that answer are counted as replicating.
     (4, "some replicas respond, others do not"),  # Rules 2 and 3 took all and none.
     (5, "a replica replicates"),  # Rules 1 to 4 took all silent primaries nobody replicates from.
     (6, "a replica responds"),
-    (6, "a replica reaches it, or the timeout runs"),
+    (6, "a replica still reaches it, or the failure timeout has not expired"),
     (7, "a replica responds"),
-    (7, "a replica reaches it, or the timeout runs"),
+    (7, "a replica still reaches it, or the failure timeout has not expired"),
     (7, "the last probe failed half-way"),  # Rule 6 took the others.
     (8, "commits wait for replicas"),  # There are no fewer than zero clients.
     (9, "commits wait for replicas"),
-    (9, "its binary log is not known to stand still"),  # Rule 8 took the others.
+    (9, "there is no evidence that its binary log has stopped growing"),  # Rule 8 took the others.
     (12, "it responds"),  # Rules 1 to 4 again.
     (13, "it responds"),
     (14, "it responds"),
@@ -331,13 +334,13 @@ IMPLIED = {
     (15, "it has several replicas"),  # One alone cannot be some.
     (17, "it has replicas"),  # Some of none there are not.
     (18, "a replica responds"),
-    (18, "a replica reaches it, or the timeout runs"),
+    (18, "a replica still reaches it, or the failure timeout has not expired"),
     (20, "every replica responds"),  # One that fails to connect answers, and does not replicate.
-    (20, "no replica reaches it after the timeout"),
+    (20, "no replica reaches it, and the failure timeout has expired"),
     *((number, "it is a replica") for number in range(20, 29)),  # Rules 1 to 15 took the primaries.
     (25, "a replica replicates"),
     (26, "a replica responds"),
-    (26, "a replica reaches it, or the timeout runs"),
+    (26, "a replica still reaches it, or the failure timeout has not expired"),
     (27, "it responds"),  # Rules 20 to 24 took the silent ones nobody replicates from.
     (27, "no replica replicates"),  # All that answer fail to connect.
     (28, "it responds"),
@@ -409,5 +412,5 @@ def test_unreachable_primary_explains_why_it_is_not_dead() -> None:
     assert dead.kind == kind_to_proto(K.DEAD_PRIMARY)
     refuting = [condition for condition in dead.conditions if not condition.holds]
     assert [(condition.text, condition.seen) for condition in refuting] == [
-        ("no replica reaches it after the timeout", "1 of 2 direct replicas replicate")
+        ("no replica reaches it, and the failure timeout has expired", "1 of 2 direct replicas replicate")
     ]

@@ -48,7 +48,10 @@ def test_the_instance_and_each_replica_are_told_with_their_ages() -> None:
     [
         (Reading(), "never read"),
         (Reading(last_checked_time=at(1), error="no route"), "never read: no route"),
-        (failed_reading(partial=True), "the last probe failed, after it had responded in part: connection refused"),
+        (
+            failed_reading(partial=True),
+            "the last probe failed, after the server had answered some of its queries: connection refused",
+        ),
         (replace(good_reading(), last_check_valid=False), "a probe has been hanging for longer than the limit"),
     ],
 )

@@ -42,7 +42,7 @@ def test_keys_and_tokens_are_named_once_by_their_first_digits() -> None:
 @pytest.mark.parametrize(
     ("changes", "part"),
     [
-        ({"claimed_name": "carl"}, "unix:ann says carl"),
+        ({"claimed_name": "carl"}, "unix:ann claims to be carl"),
         ({"status": "PERMISSION_DENIED", "reason": "ROLE_MISSING"}, "ROLE_MISSING"),
         ({"status": "CANCELLED"}, "CANCELLED"),
         ({"recovery_id": "r1"}, "recovery r1"),

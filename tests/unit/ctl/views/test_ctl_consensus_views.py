@@ -89,8 +89,8 @@ def test_group_in_trouble_says_what_to_do() -> None:
     found.holds.add(recovery_id="r1", step=3, fencing_token=9, bound=milliseconds(20_000))
     lines = text(group_lines(found))
     assert "no leader in term 7, no lease, transferring leadership; 1 voter in contact, 2 needed" in lines
-    assert "\nhold: step 3 of recovery r1 may still run for up to 20 s  token 9" in lines
-    assert "\nNO_QUORUM: only a minority of the voters is in contact; start or reconnect members" in lines
+    assert "\non hold: step 3 of recovery r1 may still be running, for up to 20 s  token 9" in lines
+    assert "\nNO_QUORUM: only a minority of the voting nodes is in contact; start or reconnect nodes" in lines
     assert "\nquarantined: the log has a gap" in lines
     assert "\nwarning: 4 voters are too many" in lines
 

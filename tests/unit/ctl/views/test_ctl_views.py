@@ -181,8 +181,8 @@ dead-primary p:3306 for 2.00 s  cluster orders  can be recovered
     ("staleness", "words"),
     [
         pytest.param(timedelta(seconds=1), "no problems found", id="fresh"),
-        pytest.param(timedelta(minutes=5), "the newest evidence is 5m00s old", id="old"),
-        pytest.param(None, "the age of the evidence is unknown", id="unknown"),
+        pytest.param(timedelta(minutes=5), "the newest probe result is 5m00s old", id="old"),
+        pytest.param(None, "the age of the probe results is unknown", id="unknown"),
     ],
 )
 def test_no_findings_on_old_evidence_prove_little(staleness: timedelta | None, words: str) -> None:
@@ -291,7 +291,7 @@ not done
   repoint r3:3306 failed: does not respond
        remains: START REPLICA;
 acknowledged by ada at 2026-01-31 12:00:00.000Z: seen
---full shows the policy, each gate and each step"""
+--full shows the policy, each safety check and each step"""
     )
 
 
@@ -409,7 +409,7 @@ def test_group_without_a_leader_is_not_healthy() -> None:
 
     assert not node.is_ready
     assert "no leader" in shown
-    assert "NO_QUORUM on h:2: only a minority of the voters is in contact" in shown
+    assert "NO_QUORUM on h:2: only a minority of the voting nodes is in contact" in shown
 
 
 def test_unknown_blockers_are_said_to_be_unknown() -> None:
@@ -538,7 +538,7 @@ WARNING: shop: writes work. r has stopped.
 def test_status_lists_only_the_agents_with_a_problem_unless_it_is_full() -> None:
     response = health_pb2.GetHealthResponse(clusters=[broken_cluster("shop")])
     cluster, plain_count = response.clusters[0], len(health_lines(response, NOW))
-    cluster.agents_summary = "while its host is up, they can fence the primary and rescue its log"
+    cluster.agents_summary = "can fence the primary while its host is up, and fetch its binary log"
     for host in ("db1", "db2", "db3"):
         cluster.agents[at(host)].CopyFrom(health_pb2.AgentReport(process="7", running=True, free_percent={"/": 50}))
     assert len(health_lines(response, NOW)) == plain_count + 1
@@ -662,7 +662,7 @@ p:3306: dead-primary
       ├─ it is in downtime
       ├─ until 2026-01-31 12:01:00.000Z, by ada
       ├─ To do: its end
-      └─ gates: closed: downtime
+      └─ safety checks (gates): closed: downtime
          ├─ lease: open, node1 leads
          └─ downtime: closed, it is in downtime
             └─ to open it: its end"""
@@ -674,7 +674,7 @@ p:3306: dead-primary
   Blocked for 2.00 s (DOWNTIME): it is in downtime
   To do: its end
   Last reading: it responds
---full shows each reading, rule and gate"""
+--full shows each probe result, detection rule and safety check"""
     )
     assert text(explain_lines([explanation], None, NOW)).endswith(
         "\n└─ blockers: not known, because no recovery service responds"

@@ -116,7 +116,7 @@ async def test_advice_starts_no_replica_while_all_of_them_run() -> None:
     scene.node.apply_registry(policy_item(FLEET, loss_rule=LossRule.LOSSLESS))
     await scene.verdict()
     assert scene.ready.reason == "failover-refused"
-    assert "check that all are monitored" in str(scene.ready.advice)
+    assert "check that all replicas are monitored" in str(scene.ready.advice)
 
 
 @pytest.mark.parametrize("has_account", [True, False])
@@ -142,7 +142,7 @@ MISSING_HOOK = Hooks((Hook(HookPoint.PRE_FAILOVER, "vip", RunProgram(("/missing/
         (report("node2", mode="observe"), pb.VERDICT_WARNING, "node2 in mode observe"),
         (report("node2", state_digest="bb"), pb.VERDICT_CRITICAL, "states differ"),
         (report("node2", state_digest="bb", applied_index=9), pb.VERDICT_HEALTHY, "healthy"),
-        (report("node2", checked_cluster_ids=[]), pb.VERDICT_UNKNOWN, "node2 has not checked"),
+        (report("node2", checked_cluster_ids=[]), pb.VERDICT_UNKNOWN, "node2 has not yet checked"),
         (report("node2", checked_cluster_ids=[CLUSTER, "c2"]), pb.VERDICT_UNKNOWN, "node1 does not know"),
         (
             report("node2", login_problems={CLUSTER: report_failed_login("node2", P, "denied", None)}),
@@ -174,7 +174,7 @@ def test_budget_is_spent_by_the_cost_of_work() -> None:
 
 async def test_problem_of_a_cluster_that_was_not_assessed_yet_has_advice() -> None:
     advice = await Scene().monitor.advise([(CLUSTER, Problem(FindingKind.TRANSACTIONS_LOST, P))])
-    assert advice == [Advice.of(WaitUntil("primacy has read its cluster"))]
+    assert advice == [Advice.of(WaitUntil("primacy has probed the server's cluster"))]
 
 
 async def test_lost_data_centre_is_critical() -> None:
@@ -196,7 +196,7 @@ async def test_mode_advise_is_accepted_and_the_off_switch_is_not() -> None:
     scene = Scene()
     scene.node.apply_registry(policy_item(FLEET, mode=Mode.ADVISE))
     assert await scene.verdict() == pb.VERDICT_HEALTHY
-    assert (scene.ready.status, scene.ready.accepted) == (Condition.STATUS_FALSE, "the mode is advise")
+    assert (scene.ready.status, scene.ready.accepted) == (Condition.STATUS_FALSE, "the policy's mode is advise")
     scene.node.apply_registry(policy_item(FLEET, mode=Mode.ACT), Setting(name="recoveries", value="off"))
     assert await scene.verdict() == pb.VERDICT_PENDING
     assert scene.ready.reason == "recoveries-off"
@@ -371,7 +371,7 @@ def test_advice_after_a_new_password_includes_the_key_that_the_next_login_needs(
 
 
 async def test_story_names_the_refused_login_that_hides_whether_writes_work() -> None:
-    scene, evidence = Scene(), f"{P} refuses the account of primacy"
+    scene, evidence = Scene(), f"{P} refuses primacy's monitoring account"
     conditions = {kind: Condition(type=kind, status=Condition.STATUS_TRUE) for kind in ANALYSIS_CONDITION_TYPES}
     unknown = Condition(status=Condition.STATUS_UNKNOWN, reason="no-evidence", instance=str(P))
     refused = Condition(status=Condition.STATUS_FALSE, reason="prober-refused", instance=str(P), evidence=evidence)

@@ -48,7 +48,7 @@ def test_steps_lead_from_the_durability_to_three_nodes_and_a_router() -> None:
     first = Installation(1, is_routed=False)
     assert "--durability strict --reason" in step_of(installation=first)
     assert "--durability strict --degrade-after 5s" in step_of(primary(), running("a"))
-    assert "add nodes" in step_of(installation=first, policy=STRICT)
+    assert "add primacy nodes" in step_of(installation=first, policy=STRICT)
     assert "--router" in step_of(installation=UNROUTED, policy=STRICT)
     assert step_of(policy=STRICT) == ""
 

@@ -183,7 +183,8 @@ def test_former_primary_that_has_only_imported_more_waits_for_the_import() -> No
     former = replace(DETACHED, executed_gtid_set=f"{gtids(100)},{uuid(77)}:1-9")
     given = advice(K.CAN_REJOIN, UP, former, role=Role.DIVERGED, upstreams=(Upstream(IMPORT, UpstreamState.ACCEPTED),))
     assert given.text.startswith(
-        "wait until p:3306 has imported as much; then `primacy server rejoin a:3306`; if the import"
+        "wait until p:3306 has caught up with it on the external source's transactions; "
+        "then `primacy server rejoin a:3306`; if replication from the external source"
     )
 
 
@@ -268,7 +269,7 @@ def test_missing_table_is_restored_with_its_rows_and_verified() -> None:
     failed = replica("a", io_state=ThreadState.ON, sql_state=ThreadState.OFF, sql_errno=1146)
     given = advice(K.REPLICA_BROKEN, UP, failed)
     assert steps(given) == [ByHand, "server replication start a", "verify a"]
-    assert "as those of a temporary table: `primacy server rebuild a:3306`" in given.text
+    assert "they were in a temporary table: `primacy server rebuild a:3306`" in given.text
 
 
 def test_refused_login_is_repaired_before_the_restart() -> None:

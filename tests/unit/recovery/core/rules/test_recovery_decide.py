@@ -1098,7 +1098,7 @@ def test_failed_reopening_is_repeated_after_its_pause(left_s: int, blockers: lis
 @pytest.mark.parametrize(
     ("old_primary", "target", "first"),
     [
-        (READ_ONLY, None, "wait until the next attempt has adopted a:3306"),
+        (READ_ONLY, None, "wait until the next attempt has accepted a:3306 as the primary"),
         (READ_ONLY, A.key, "correct the error"),
         (replace(READ_ONLY, executed_gtid_set=gtids(105)), None, "`primacy server read-only a:3306 on`"),
     ],
