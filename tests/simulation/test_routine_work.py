@@ -47,7 +47,7 @@ def test_roll_restarts_no_server_during_a_backup() -> None:
 
     async def script(fleet: Fleet) -> None:
         await begin(fleet, Action.DUMP, fleet.clusters[0].members[2], 0.1)
-        assert "primacy assumes a backup" in await fleet.workstation.roll(fleet.clusters[0].cluster_id, restart)
+        assert "as for a backup" in await fleet.workstation.roll(fleet.clusters[0].cluster_id, restart)
 
     run(script, THREE, STRICT, node_count=1)
 

@@ -162,9 +162,9 @@ def test_advice_opens_the_gate_that_holds_a_failover(command: str, advice: str) 
         cluster = fleet.clusters[0]
         assert await fleet.workstation.run(command)
         await fail(fleet, cluster.members[0], 3)
-        assert re.search(r"(PENDING|healthy): \S+: writes stopped \d s ago(, which|\. This) ", status(fleet))
+        assert re.search(r"(PENDING|healthy): \S+: writes stopped \d s ago(; an operator|\. This) ", status(fleet))
         await asyncio.sleep(7)
-        now = r"stopped \d+ s ago; an operator has accepted" if "downtime" in command else r"FAIL for \d+ s"
+        now = r"stopped \d+ s ago; an operator has accepted this outage" if "downtime" in command else r"FAIL for \d+ s"
         assert re.search(
             rf"{now}\. The primary p\.dc1 \(site dc1\) is down\. Recovery is on hold, because ", status(fleet)
         )

@@ -224,4 +224,4 @@ def test_agent_that_refuses_the_leader_is_a_warning_and_promises_nothing() -> No
 def test_no_rescue_is_promised_from_an_encrypted_log(is_encrypted: bool) -> None:
     members = [primary(settings=ServerSettings(binlog_encryption=is_encrypted)), replica("a")]
     summary = summarize_agents({P: AgentReport(process="mysqld")}, P, members, Policy())
-    assert ("cannot rescue" in summary) is is_encrypted
+    assert ("cannot fetch its binary log" in summary) is is_encrypted
