@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Final
 
 from services.recovery.core.advice import dry_runs, outage, rejoin, split_brain
 from services.recovery.core.advice.divergence import advise_verification
@@ -20,7 +21,7 @@ from services.recovery.core.decision.gates import build_request
 from services.recovery.core.decision.registry_gates import Closed
 from services.recovery.core.model import advised
 from services.recovery.core.model.finding import BlockedFinding, BlockerKind
-from services.recovery.core.model.plan import Plan, PlanRefusal, Refusal
+from services.recovery.core.model.plan import Loss, LossState, Plan, PlanRefusal, Refusal
 from services.recovery.core.model.step import RecoveryKind, StepKind, StepState
 from services.shared.advice.advice import (
     NO_ADVICE,
@@ -38,6 +39,21 @@ from services.shared.registry.items import moment
 from services.shared.registry.policy import Durability, LossRule
 from services.shared.topology.drift import handling_of
 from services.shared.topology.key import InstanceKey
+
+_PLANNED_ACTIONS: Final = {
+    RecoveryKind.FENCE: "make {failed} read-only",
+    RecoveryKind.DEAD_INTERMEDIATE: "move the replicas of {failed} to another source",
+    RecoveryKind.DEAD_GROUP_MEMBER: "move the replicas of {failed} to another source",
+    RecoveryKind.RECONCILE: "correct the cluster's semi-sync and read-only settings",
+    RecoveryKind.DEGRADE: "let {failed} commit without a semi-sync replica",
+    RecoveryKind.STOPPED_REPLICA: "start replication on {failed}",
+    RecoveryKind.READ_ONLY_PRIMARY: "make {failed} writable again",
+    RecoveryKind.RESTARTED_PRIMARY: "make {failed} writable again",
+    RecoveryKind.REWIND: "roll back the unacknowledged transactions on {failed}",
+    RecoveryKind.REJOIN: "make {failed} a replica of {successor}",
+    RecoveryKind.REBUILD: "rebuild {failed} from a copy",
+}
+"""The effect of a recovery other than a failover. Each text follows "primacy would"."""
 
 
 def explain_refusal(inputs: DecisionInput, action: Action, plan: Plan) -> Closed:
@@ -172,10 +188,21 @@ def why_refused(plan: Plan) -> str:
 def describe_planned_recovery(plan: Plan | None) -> str:
     """Return the planned recovery as a clause for the blocker of the mode `advise`."""
     if plan is None:
-        return "and primacy has no recovery for it"
+        return "primacy could not repair this in the mode `act` either"
     if plan.successor is None:
-        return f"the recovery is also impossible at the moment: {plan.refusal_reason}"
-    return f"planned: {plan.kind.value} to {plan.successor}, loss {plan.loss.state.value}"
+        return f"the mode `act` would not help at the moment: {plan.refusal_reason}"
+    if plan.kind.counts_as_promotion:
+        return f"in the mode `act`, primacy would promote {plan.successor}, and {_describe_possible_loss(plan.loss)}"
+    action = _PLANNED_ACTIONS.get(plan.kind, "repair {failed}").format(failed=plan.failed, successor=plan.successor)
+    return f"in the mode `act`, primacy would {action}"
+
+
+def _describe_possible_loss(loss: Loss) -> str:
+    if loss.state is LossState.PROVEN_NONE:
+        return "lose nothing"
+    if loss.state is LossState.BOUNDED and (count := loss.transaction_count):
+        return f"may lose up to {count} transaction{'' if count == 1 else 's'}"
+    return "may lose the last writes"
 
 
 def _why_loss_refused(plan: Plan) -> str:

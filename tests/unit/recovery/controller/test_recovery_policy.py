@@ -52,7 +52,7 @@ async def test_no_server_is_changed_where_policy_does_not_say_act(mode: Mode, sc
         assert node.consensus.records == {}
         (blocked,) = node.app.blocked("")
         assert blocked.blocker is BlockerKind.POLICY
-        advised = "planned: dead_primary to a:3306, loss unknown" in blocked.reason
+        advised = "primacy would promote a:3306, and may lose the last writes" in blocked.reason
         assert advised is (mode is Mode.ADVISE)
 
 
