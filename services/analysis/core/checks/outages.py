@@ -7,6 +7,7 @@ an operator can read 300 findings as one.
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import datetime, timedelta
@@ -379,10 +380,22 @@ def _error(channel: ReplicationChannel) -> tuple[int, str, str]:
     if channel.sql_errno and channel.sql_state is not ThreadState.ON:
         worker = next((worker for worker in channel.failed_workers if worker.error_number), None)
         number, text = (channel.sql_errno, channel.sql_error) if worker is None else (worker.error_number, worker.error)
-        return number, text, "SQL thread"
+        return number, _shorten_row_error(text), "SQL thread"
     if channel.io_errno and channel.io_state is ThreadState.OFF and channel.io_errno not in CONNECTION_ERRORS:
         return channel.io_errno, channel.io_error, "IO thread"
     return 0, "", ""
+
+
+def _shorten_row_error(text: str) -> str:
+    """Return the table, the cause and the GTID of a failed row event, without log positions and handler codes.
+
+    Any other error is returned unchanged.
+    """
+    cause = re.search(r"(Could not execute \w+ event on table .+), Error_code: \d+; handler error ", text, re.DOTALL)
+    if cause is None:
+        return text
+    gtid = re.match(r"Worker \d+ failed executing transaction '([^']+:\d+)'", text)
+    return f"{cause[1]} (transaction {gtid[1]})" if gtid else cause[1]
 
 
 def broken(view: ClusterView) -> Iterator[Seen]:

@@ -362,6 +362,22 @@ def test_the_error_of_a_worker_is_told_and_not_that_its_coordinator_stopped() ->
     assert broken.seen == "its SQL thread has stopped with error 1062: Duplicate entry '7' for key 't.PRIMARY'"
 
 
+@pytest.mark.parametrize(
+    ("prefix", "suffix"),
+    [
+        ("Worker 1 failed executing transaction 'u:7' at source log b.1, end_log_pos 335; ", " (transaction u:7)"),
+        ("Worker 1 failed executing transaction 'ANONYMOUS' at source log b.1, end_log_pos 335; ", ""),
+        ("", ""),
+    ],
+)
+def test_error_of_a_row_event_is_shortened_to_its_cause(prefix: str, suffix: str) -> None:
+    cause = "Could not execute Write_rows event on table app.t; Duplicate entry '7' for key 't.PRIMARY'"
+    codes = ", Error_code: 1062; handler error HA_ERR_FOUND_DUPP_KEY; the event's source log b.1, end_log_pos 335"
+    stopped = with_channel(R1, sql_state=ThreadState.OFF, sql_errno=1062, sql_error=prefix + cause + codes)
+    (broken,) = [notice for notice in notices(P, stopped, R2) if notice.kind is K.REPLICA_BROKEN]
+    assert broken.seen == f"its SQL thread has stopped with error 1062: {cause}{suffix}"
+
+
 def test_what_the_decision_table_says_is_not_repeated() -> None:
     dead, replica = a_primary(answers=False), a_replica(1, State.FAILING)
     assert found(dead, replica, context=judged(FindingKind.DEAD_PRIMARY)) == {K.NO_WRITABLE_PRIMARY: ["db0"]}
