@@ -84,6 +84,8 @@ def _brief(text: str, without: str = "") -> str:
 
 def _words(name: str, value: Any) -> Iterator[str]:
     match value:
+        case dict() if ":" in name:  # An entry of a map by server.
+            yield f"{name}=({' '.join(_words('', value))})"
         case dict():
             for key, element in value.items():
                 if key not in _NOT_SHOWN:

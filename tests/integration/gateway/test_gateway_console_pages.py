@@ -299,6 +299,7 @@ async def test_repeated_attempts_are_one_entry_and_the_audit_log_names_the_clust
         record.data = recovery_pb2.Recovery(kind=recovery_pb2.RECOVERY_KIND_REJOIN, state=state).SerializeToString()
     node.first["WatchRecords"] = lambda: records
     request = {"scope": {"cluster": fleet[0].cluster_id}, "policy": {"mode": "MODE_ACT"}, "validate_only": True}
+    request["fixes"] = {"db1:3306": {"variables": {"read_only": "ON"}, "channel_timers": False}}
     call = AuditRecord(caller="cert:ann", method="/a.B/SetPolicy", status="OK", arguments=json.dumps(request))
     call.start_time.GetCurrentTime()
     node.answers["ListAuditRecords"] = lambda _: ListAuditRecordsResponse(records=[call])
@@ -307,7 +308,8 @@ async def test_repeated_attempts_are_one_entry_and_the_audit_log_names_the_clust
         await expect(page.locator(".line .what .quiet")).to_have_text(["shop · 3 attempts", "shop · failed"])
         await page.get_by_role("link", name="Audit").click()
         cells = page.locator("td:not(:first-child)")
-        await expect(cells).to_have_text(["cert:ann", "Dry run: set policy", "shop", "ok", "mode: act"])
+        details = "mode: act · db1:3306 (read only: ON)"
+        await expect(cells).to_have_text(["cert:ann", "Dry run: set policy", "shop", "ok", details])
         await page.goto("about:blank")
 
 

@@ -10,7 +10,7 @@ const PAGE_SIZE = 100;
 const REFRESH_MS = 5_000;
 const HIDDEN_FIELDS = ['request_id', 'owner', 'etag', 'cluster', 'cluster_id', 'validate_only', 'update_mask', 'digest'];
 /** These only modify a call, so `false` says nothing; unlike `read_only`. */
-const UNSET_FLAG = /^(force|skip_|accept_|allow_)/;
+const UNSET_FLAG = /^(force|cancel|skip_|accept_|allow_|choose_)/;
 
 let search = { text: '', page_token: '' };
 
@@ -73,6 +73,11 @@ const findField = (message, name) => (message && typeof message === 'object' ? (
 function details(value, name = '') {
   if (HIDDEN_FIELDS.includes(name) || value === '' || value === null) return [];
   if (Array.isArray(value)) return value.flatMap((element) => details(element, name));
+  if (typeof value === 'object' && name.includes(':')) {
+    // An entry of a map by server has the changes for that server, so `false` means unchanged.
+    const changes = Object.entries(value).flatMap(([field, inner]) => (inner === false ? [] : details(inner, field)));
+    return [`${shorten(name)} (${changes.join(', ')})`];
+  }
   if (typeof value === 'object') return Object.entries(value).flatMap(([field, inner]) => details(inner, field));
   const label = name.replaceAll('_', ' ');
   if (typeof value === 'boolean') return value ? [label] : UNSET_FLAG.test(name) ? [] : [`${label}: no`];

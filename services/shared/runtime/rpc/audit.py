@@ -69,7 +69,8 @@ class _Writer:
     def _value(self, field: Any, value: Any) -> Any:
         if isinstance(value, Mapping):
             return {
-                self._text(str(key)): self._text(str(element)) for key, element in islice(value.items(), _MAX_ITEMS)
+                self._text(str(key)): self.fields(element) if isinstance(element, Message) else self._text(str(element))
+                for key, element in islice(value.items(), _MAX_ITEMS)
             }
         if field.is_repeated:
             return self._items(field, value)

@@ -33,6 +33,12 @@ def test_call_is_one_line_with_what_it_changed() -> None:
     assert shown() == text
 
 
+def test_changes_are_listed_by_server() -> None:
+    fix = {"variables": {"read_only": "ON"}, "channel_timers": False}
+    arguments = json.dumps({"fixes": {"db1:3306": fix, "db2:3306": fix}})
+    assert "  db1:3306=(read_only=ON) db2:3306=(read_only=ON)  " in shown(arguments=arguments)
+
+
 def test_keys_and_tokens_are_named_once_by_their_first_digits() -> None:
     issued = {"key_id": "b" * 64, "names": ["ann"], "issuer_key_id": "c" * 64}
     arguments = json.dumps({"digest": "a" * 64, "key_id": "b" * 64, "certificate": issued})

@@ -20,7 +20,14 @@ from primacy.consensus.v1 import registry_pb2 as registry
 from primacy.consensus.v1 import registry_pb2_grpc as pb_grpc
 from primacy.consensus.v1 import state_pb2
 from primacy.discovery.v1 import discovery_pb2  # noqa: F401  Its methods are looked up by name.
-from primacy.recovery.v1 import export_pb2, notification_pb2, recovery_pb2, topology_pb2  # noqa: F401  The same.
+from primacy.recovery.v1 import (  # noqa: F401  The same.
+    cluster_pb2,
+    export_pb2,
+    notification_pb2,
+    planned_work_pb2,
+    recovery_pb2,
+    topology_pb2,
+)
 
 from lab.eventually import eventually
 from lab.nodes.certificates import Authority
@@ -208,6 +215,12 @@ def test_text_of_a_request_is_short_and_harmless_whatever_it_has() -> None:
 
 def test_text_of_a_request_says_what_a_switch_was_set_to() -> None:
     assert json.loads(message_text(topology_pb2.SetReadOnlyRequest()))["read_only"] is False
+
+
+def test_messages_in_a_map_are_recorded_as_json() -> None:
+    request = topology_pb2.ConfigureServersRequest()
+    request.fixes["db1:3306"].variables["read_only"] = "ON"
+    assert json.loads(message_text(request))["fixes"]["db1:3306"]["variables"] == {"read_only": "ON"}
 
 
 def test_record_names_the_recovery_of_an_answer_from_another_node() -> None:
